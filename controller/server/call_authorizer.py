@@ -20,7 +20,7 @@ from functools import lru_cache
 from typing import TYPE_CHECKING, Any, NamedTuple
 from uuid import UUID
 
-from controller.server.interceptor import Permit
+from controller.server.interceptor import Permit, user_agent
 from controller.server.startup_acls import StartupAcls
 from controller.server.voter_rights import VoterRights
 from klamm.common.clock import Clock
@@ -318,7 +318,7 @@ class CallAuthorizer:
         return authorizer.acls
 
     def _is_of_another_cluster(self, context: "Context") -> bool:
-        agent = str(dict(context.invocation_metadata() or ()).get("user-agent")).partition(" ")[0]
+        agent = user_agent(context)
         return agent.startswith(BROKER_AGENT) and agent != self._own_agent
 
     def _remember_broker(self, peer: str) -> None:

@@ -51,6 +51,11 @@ Raises ApiError if it is not allowed, and UnreachableError or WrongClusterError 
 should get it."""
 
 
+def user_agent(context: "Context") -> str:
+    """The first word of the caller's user agent."""
+    return str(dict(context.invocation_metadata() or ()).get("user-agent")).partition(" ")[0]
+
+
 async def _allow_all(_method: str, _context: "Context", _request: Any) -> None:
     pass
 

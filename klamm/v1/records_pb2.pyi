@@ -1249,7 +1249,7 @@ class Voter(_message.Message):
     DIRECTORY_ID_FIELD_NUMBER: _builtins.int
     ENDPOINT_FIELD_NUMBER: _builtins.int
     voter_id: _builtins.int
-    """node.id of the controller."""
+    """node.id of the controller. Required in ChangeVoters. Older versions omit a 0."""
     directory_id: _builtins.bytes
     """Its directory id; 16 bytes. Empty until the first leader has learned it."""
     @_builtins.property
@@ -1259,14 +1259,16 @@ class Voter(_message.Message):
     def __init__(
         self,
         *,
-        voter_id: _builtins.int = ...,
+        voter_id: _builtins.int | None = ...,
         directory_id: _builtins.bytes = ...,
         endpoint: Global___Endpoint | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["endpoint", b"endpoint"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_voter_id", b"_voter_id", "endpoint", b"endpoint", "voter_id", b"voter_id"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["directory_id", b"directory_id", "endpoint", b"endpoint", "voter_id", b"voter_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_voter_id", b"_voter_id", "directory_id", b"directory_id", "endpoint", b"endpoint", "voter_id", b"voter_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__voter_id: _TypeAlias = _typing.Literal["voter_id"]  # noqa: Y015
+    _WhichOneofArgType__voter_id: _TypeAlias = _typing.Literal["_voter_id", b"_voter_id"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__voter_id) -> _WhichOneofReturnType__voter_id | None: ...
 
 Global___Voter: _TypeAlias = Voter  # noqa: Y015

@@ -2,13 +2,12 @@
 
 import re
 import shutil
-import subprocess
 from pathlib import Path
 
 import pytest
 from google.protobuf.descriptor_pb2 import FileDescriptorProto, FileDescriptorSet
 
-from tests.baseline import source
+from tests.baseline import breaking, source
 
 
 def own_files(compiled: bytes) -> list[FileDescriptorProto]:
@@ -36,7 +35,8 @@ def test_a_field_number_with_a_new_meaning_is_found(tmp_path: Path) -> None:
     protos = shutil.copytree(source.ROOT / "proto", tmp_path / "proto")
     changed = protos / "klamm" / "v1" / "controller.proto"
     changed.write_text(changed.read_text().replace(" lease_offset =", " unfenced_offset ="))
-    command = (source.BUF, "breaking", protos, "--against", source.PROTOS_FILE)
-    result = subprocess.run(command, capture_output=True, text=True, check=False)
-    assert result.returncode != 0
-    assert 'changed name from "lease_offset" to "unfenced_offset"' in result.stdout
+    admin = protos / "klamm" / "v1" / "admin.proto"
+    admin.write_text(admin.read_text().replace("bool readmit", "optional bool readmit"))
+    found = "\n".join(breaking.complaints(protos))
+    assert 'changed name from "lease_offset" to "unfenced_offset"' in found
+    assert '"readmit" on message "ChangeVotersRequest" changed cardinality' in found
