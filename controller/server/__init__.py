@@ -11,6 +11,7 @@
     watch               streams the records of the log
 
     grpc_server         serves the services on a port
+    connection_count    counts the connections to that port, and warns before the limit
     standard_services   health checks and reflection
     interceptor         runs before every call: authorization, invalid requests
     call_authorizer     authenticates callers, and checks ACLs

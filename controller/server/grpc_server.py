@@ -52,12 +52,12 @@ class GrpcServer:
             StartError: The address cannot be used.
         """
         self.interceptor = CallInterceptor()
-        connections_max = descriptors.connections_max(CONNECTIONS_MAX)
+        self.connections_max = descriptors.connections_max(CONNECTIONS_MAX)
         self._server = grpc.aio.server(
             interceptors=(self.interceptor,),
             options=(
                 *{**dict(SERVER_OPTIONS), **dict(more_options)}.items(),
-                ("grpc.max_allowed_incoming_connections", connections_max),
+                ("grpc.max_allowed_incoming_connections", self.connections_max),
             ),
         )
         address = format_address(host, port)

@@ -186,6 +186,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has {{ $value }} stray partitions, which may be the only copy of records."
 
+      - alert: ControllerConnections
+        expr: controller_connections >= 0.8 * controller_connections_max
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has {{ $value }} connections. At its limit, brokers and voters cannot connect."
+
       - alert: GroupFallsBehind
         expr: sum by (job, consumergroup, topic) (kafka_consumergroup_lag) > 10000
         for: 5m

@@ -38,6 +38,8 @@ tests:
       - {series: 'broker_under_replicated_partitions{job="klamm", instance="b1"}', values: 0x60}
       - {series: 'broker_partitions_with_late_transactions{job="klamm", instance="b1"}', values: 0x60}
       - {series: 'broker_stray_partitions{job="klamm", instance="b1"}', values: 0x60}
+      - {series: 'controller_connections{job="klamm", instance="c1"}', values: 9x60}
+      - {series: 'controller_connections_max{job="klamm", instance="c1"}', values: 512x60}
       - {series: 'kafka_consumergroup_lag{job="klamm", instance="b1", consumergroup="g", topic="t"}', values: 500x60}
       - {series: 'klamm_certificate_expiry_seconds{job="klamm", instance="b1", listener="SSL"}', values: 2592000-60x60}
       # Not a node of Klamm.
@@ -374,6 +376,17 @@ tests:
         eval_time: 1m
         exp_samples:
           - {labels: '{instance="b1"}', value: 1}
+
+  - name: a controller has used 80 % of its connections
+    interval: 1m
+    input_series:
+      - {series: 'controller_connections{job="klamm", instance="c1"}', values: 450x5}
+      - {series: 'controller_connections_max{job="klamm", instance="c1"}', values: 512x5}
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="ControllerConnections", alertstate="firing"})
+        eval_time: 3m
+        exp_samples:
+          - {labels: '{instance="c1"}', value: 1}
 
   - name: a group falls behind
     interval: 1m

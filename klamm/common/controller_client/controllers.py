@@ -32,7 +32,6 @@ from klamm.common.config.listeners import parse_address
 from klamm.common.controller_client.node_channel import Node
 from klamm.common.controller_client.observations import Observations, common_reason
 from klamm.common.errors import (
-    ApiError,
     HandshakeError,
     KlammError,
     NotControllerError,
@@ -43,7 +42,7 @@ from klamm.common.identity import Identity
 from klamm.common.ids import NO_EPOCH, NO_NODE, Epoch, NodeId
 from klamm.common.net import names
 from klamm.common.rpc import status
-from klamm.common.rpc.status import ConnectionLostError, HintedNotControllerError
+from klamm.common.rpc.status import HintedNotControllerError
 from klamm.common.rpc.transport import Transport
 from klamm.common.telemetry import logs
 from klamm.v1 import metadata_pb2 as pb
@@ -229,8 +228,7 @@ class Controllers:
 
     def on_failure(self, node: Node, error: KlammError) -> KlammError:
         """Note that a call has failed with `error`. Returns the error for its caller."""
-        if isinstance(error, UnreachableError | ConnectionLostError):
-            self._seen.failed(node.address, status.problem(error))
+        self._seen.failed(node.address, status.problem(error))
         return error
 
     def try_new_connection(self, node: Node) -> None:
@@ -340,8 +338,6 @@ class Controllers:
             failure = self.on_failure(node, status.from_call(error))
             if isinstance(failure, WrongClusterError):
                 raise failure from None
-            if isinstance(failure, ApiError):
-                self._seen.failed(node.address, failure.message)
             return None
         except UnreachableError:
             return None

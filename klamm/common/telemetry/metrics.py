@@ -274,6 +274,15 @@ CONTROLLER_SESSIONS_LOST = _counter(
     "",
     "Brokers fenced because their process exited or their pings stopped.",
 )
+CONTROLLER_CONNECTIONS = _gauge(
+    _C, "controller_connections", "", "Open connections of nodes and clients to the gRPC port."
+)
+CONTROLLER_CONNECTIONS_MAX = _gauge(
+    _C,
+    "controller_connections_max",
+    "",
+    "The limit at which new connections to that port are closed.",
+)
 CONTROLLER_TOPICS = _gauge(
     _C,
     "controller_topics",

@@ -1,0 +1,70 @@
+"""Counts the connections to a controller's port, and warns before they reach their limit.
+
+grpcio closes the connections beyond the limit without a word, also those of nodes, and it does not
+tell how many there are. So this looks at the sockets of the process.
+"""
+
+import asyncio
+import os
+import socket
+from collections import Counter
+from contextlib import suppress
+
+from klamm.common.config.listeners import normal_address
+from klamm.common.telemetry.logs import logger
+
+_log = logger(__name__)
+
+INTERVAL_S = 1.0
+
+WARN_SHARE = 0.8
+"""The share of the limit at which a warning is logged, as in etcd."""
+
+CLEAR_SHARE = 0.7
+"""The share below which the warning is over."""
+
+
+def by_host(port: int) -> Counter[str]:
+    """The number of this process's accepted connections on a port, by the peer's IP address."""
+    hosts = Counter[str]()
+    for descriptor in _descriptors():
+        with suppress(OSError):  # It is no socket, is not connected, or was closed just now.
+            borrowed = socket.socket(fileno=descriptor)
+            try:
+                is_ip = borrowed.family in (socket.AF_INET, socket.AF_INET6)
+                if is_ip and borrowed.getsockname()[1] == port:
+                    hosts[borrowed.getpeername()[0]] += 1
+            finally:
+                borrowed.detach()
+    return hosts
+
+
+async def warn_near_limit(port: int, limit: int) -> None:
+    """Log when the connections come near `limit`, and when that is over. Runs until cancelled."""
+    is_near = False
+    while True:
+        await asyncio.sleep(INTERVAL_S)
+        if not is_near and len(_descriptors()) < WARN_SHARE * limit:
+            continue
+        hosts = by_host(port)
+        if not is_near and hosts.total() >= WARN_SHARE * limit:
+            is_near = True
+            ((host, count),) = hosts.most_common(1)
+            _log.warning(
+                "close to the limit of connections, at which brokers and voters cannot connect "
+                "either; check whether an application leaks gRPC channels",
+                connections=hosts.total(),
+                limit=limit,
+                busiest_host=normal_address(host),
+                from_that_host=count,
+            )
+        elif is_near and hosts.total() < CLEAR_SHARE * limit:
+            is_near = False
+            _log.info("no longer close to the limit of connections", connections=hosts.total())
+
+
+def _descriptors() -> list[int]:
+    try:
+        return [int(name) for name in os.listdir("/dev/fd")]  # noqa: PTH208 - only the names
+    except OSError:  # No descriptor is left for the listing.
+        return []
