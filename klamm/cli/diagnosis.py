@@ -119,7 +119,7 @@ async def check_majority(
     wait_s = ELECTION_S
     while (reason := await network.why_no_leader(addresses, wait_s)) is not None:
         if directory is None and not reason:  # The link may be too slow for that time.
-            wait_s += ELECTION_S / 2
+            wait_s = max(ELECTION_S, min(2 * wait_s, deadline_s - time.monotonic()))
         controllers = () if directory is None else _controllers(directory)
         running = sum(controller.state == "running" for controller in controllers)
         if controllers and 2 * running <= len(controllers):

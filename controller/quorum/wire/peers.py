@@ -172,7 +172,12 @@ class GrpcPeers:
     def _add_peer(self, node_id: NodeId, address: str, channel: grpc.aio.Channel) -> None:
         peer = _Peer(node_id, address, channel, self._post, self.add_endpoint)
         self._peers[node_id] = peer
-        works = [self._keep_connected, self._follow_name, self._leave_wrong_peer]
+        works = [
+            self._keep_connected,
+            self._connect_slowly,
+            self._follow_name,
+            self._leave_wrong_peer,
+        ]
         peer.tasks = [self._spawn(work(peer)) for work in (*works, self._log_unreachable)]
         if self._pings:
             peer.tasks.append(self._spawn(peer.keep_pinging(self._transport)))
@@ -253,6 +258,16 @@ class GrpcPeers:
     async def _keep_connected(self, peer: "_Peer") -> None:
         await peer.keep_connected(self._transport)
         self._reconnect(peer)
+
+    async def _connect_slowly(self, peer: "_Peer") -> None:
+        """Replace the connection if the link turns out too slow for the usual attempts."""
+        channel = None
+        while channel is None:
+            await peer.wait_until_disconnected()
+            channel = await self._transport.connect_slowly(peer.address, peer.channel)
+        if self._remove(peer):
+            self._add_peer(peer.node_id, peer.address, channel)
+            self._connect_all()
 
     async def _fall_back(self, peer: "_Peer") -> None:
         """While a voter has no connection, look for it at its other addresses. The present one is
@@ -412,8 +427,8 @@ class _Peer:
         self.node_id = node_id
         self.address = address
         self._post_event = post
-        self._channel = channel
-        self.stub: pb_grpc.QuorumServiceAsyncStub = pb_grpc.QuorumServiceStub(self._channel)
+        self.channel = channel
+        self.stub: pb_grpc.QuorumServiceAsyncStub = pb_grpc.QuorumServiceStub(self.channel)
         self._stream: _FetchStream | None = None
         self._snapshot: SnapshotCall | None = None
         """The stream of a download, kept open between chunks."""
@@ -525,13 +540,13 @@ class _Peer:
 
     @property
     def is_connected(self) -> bool:
-        return self._channel.get_state() is grpc.ChannelConnectivity.READY
+        return self.channel.get_state() is grpc.ChannelConnectivity.READY
 
     async def wait_until_connected(self, timeout_s: float) -> bool:
         """Whether the connection is established within this time."""
         try:
             async with asyncio.timeout(timeout_s):
-                await self._channel.channel_ready()
+                await self.channel.channel_ready()
         except (TimeoutError, grpc.aio.UsageError):
             return False
         return True
@@ -539,20 +554,20 @@ class _Peer:
     async def wait_until_disconnected(self) -> None:
         """Return when there is no connection."""
         while self.is_connected:
-            await self._channel.wait_for_state_change(grpc.ChannelConnectivity.READY)
+            await self.channel.wait_for_state_change(grpc.ChannelConnectivity.READY)
 
     async def keep_connected(self, transport: Transport) -> None:
         """Keep the connection open, for when it is needed. Returns when it needs a new channel."""
         with suppress(grpc.aio.UsageError):  # The channel was closed.
-            while not transport.is_outdated(self._channel):
-                state = self._channel.get_state(try_to_connect=True)
-                await self._channel.wait_for_state_change(state)
+            while not transport.is_outdated(self.channel):
+                state = self.channel.get_state(try_to_connect=True)
+                await self.channel.wait_for_state_change(state)
 
     async def keep_pinging(self, transport: Transport) -> None:
         """End the stream whenever the peer's pings have ended and it is silent, until cancelled."""
         try:
             while True:
-                if await transport.wait_lost(self.address, self._channel, self._on_pings_began):
+                if await transport.wait_lost(self.address, self.channel, self._on_pings_began):
                     _log.info("pings ended", peer=self.node_id)
                     self.is_silent = True
                     self._silence_watch = asyncio.create_task(self._end_silent_streams())
@@ -606,7 +621,7 @@ class _Peer:
             self._stream.abandon()
         if self._snapshot is not None:
             self._snapshot.cancel()
-        await self._channel.close()
+        await self.channel.close()
 
 
 class _FetchStream:

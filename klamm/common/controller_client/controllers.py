@@ -15,6 +15,8 @@ IP address, when another node responds on it, and when it breaks after certifica
 Only `close` closes a channel, because that raises CancelledError in the tasks that wait for its
 calls, and would end a broker. One that is replaced or dropped closes itself when its last user has
 let go of it.
+
+Long because the search, the connections and what was seen on them all change with each response.
 """
 
 import asyncio
@@ -108,6 +110,7 @@ class Controllers:
         """How often the client has followed its addresses to a new cluster. A node never does."""
         self._following: dict[str, asyncio.Task[None]] = {}
         """For each address with a host name, the task that waits for a new IP address."""
+        self._slow_attempts: dict[str, asyncio.Task[None]] = {}
         self._checks: set[asyncio.Task[None]] = set()
         self._leader: Leader | None = None
         self._by_id: dict[NodeId, str] = {}
@@ -240,13 +243,22 @@ class Controllers:
         return self._seen.describe(self._nodes)
 
     def mark_unreachable(self, address: str) -> None:
-        """A call to this address has failed: find out in the background whether TLS is the
-        reason."""
+        """A call to this address has failed: find out in the background whether a slow link or TLS
+        is the reason."""
+        if address in self._nodes and address not in self._slow_attempts:
+            attempt = self._connect_slowly(self._nodes[address])
+            self._slow_attempts[address] = asyncio.create_task(attempt)
         if address not in self._tls_errors:
             self._tls_errors[address] = ""
             check = asyncio.create_task(self._explain(address), name=f"TLS check of {address}")
             self._checks.add(check)
             check.add_done_callback(self._checks.discard)
+
+    async def _connect_slowly(self, node: Node) -> None:
+        channel = await self.transport.connect_slowly(node.address, node.channel)
+        del self._slow_attempts[node.address]
+        if channel is not None and self._nodes.get(node.address) is node:
+            self._nodes[node.address] = self._node_on(node.address, channel)
 
     async def _explain(self, address: str) -> None:
         why = await self.transport.explain(address)
@@ -368,8 +380,9 @@ class Controllers:
             self.add(controller.grpc, NodeId(controller.node_id))
 
     async def close(self) -> None:
-        for check in (*self._checks, *self._following.values(), *filter(None, [self._search])):
-            check.cancel()
+        tasks = (*self._checks, *self._slow_attempts.values(), *self._following.values())
+        for task in filter(None, (*tasks, self._search)):
+            task.cancel()
         await asyncio.gather(*(node.close() for node in self._nodes.values()))
 
     async def _run_search(self) -> Leader:
@@ -483,7 +496,10 @@ class Controllers:
 
     def new_node(self, address: str) -> Node:
         """A new connection to `address`."""
-        return Node(address, self.transport.open_channel(address))
+        return self._node_on(address, self.transport.open_channel(address))
+
+    def _node_on(self, address: str, channel: grpc.aio.Channel) -> Node:
+        return Node(address, channel)
 
 
 async def until_found(attempt: Callable[[], Awaitable[Leader | None]]) -> Leader:

@@ -19,6 +19,8 @@ See docs/decisions/070-cluster-identity.md.
 import asyncio
 from collections.abc import Callable, Sequence
 
+import grpc.aio
+
 from klamm.common.controller_client.controllers import Controllers, Leader, until_found
 from klamm.common.controller_client.node_channel import Headers, Node
 from klamm.common.errors import KlammError, NotControllerError, UnreachableError, WrongClusterError
@@ -101,8 +103,8 @@ class NamedCluster(Controllers):
             return WrongClusterError(f"{address} {problem}")
         return UnreachableError(f"{address} {problem}")
 
-    def new_node(self, address: str) -> Node:
-        return Node(address, self.transport.open_channel(address), self._headers)
+    def _node_on(self, address: str, channel: grpc.aio.Channel) -> Node:
+        return Node(address, channel, self._headers)
 
     def _headers(self) -> Headers:
         return ((HEADER, self._identity.to_header()),)

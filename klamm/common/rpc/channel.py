@@ -34,6 +34,10 @@ RECONNECT_MS = 100
 CONNECT_TIMEOUT_MS = 1_000
 """For one attempt: a few round trips to a distant node, on a busy machine."""
 
+SLOW_CONNECT_TIMEOUT_MS = 6_000
+"""For the attempts of `Transport.connect_slowly`: a round trip for TCP, and all the time that a
+server allows for the handshakes."""
+
 KEEPALIVE_TIME_MS = 5_000
 """Between two pings on a connection, from either end, also if there are no calls."""
 

@@ -2,6 +2,7 @@
 
     TlsConfig ─▶ Transport ─┬─ server_credentials   new connections use the newest certificate
                             ├─ open_channel         host:port → calls
+                            ├─ connect_slowly       the same, for a link with a long round trip
                             ├─ pinged, wait_lost    a connection that notices a lost node
                             └─ explain              why there is no connection, as a message
 
@@ -14,7 +15,7 @@ import asyncio
 from collections import Counter
 from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
-from weakref import WeakKeyDictionary
+from weakref import WeakKeyDictionary, WeakSet
 
 import grpc
 import grpc.aio
@@ -32,7 +33,13 @@ _log = logs.logger(__name__)
 FAILURES_BEFORE_WARNING = 5
 """Attempts in a row to reach a liveness port. One may fail because a machine is busy."""
 
-_PORT_UNREACHABLE = "a firewall is blocking klamm.liveness.port, or the link is slow"
+_POLL_S = 0.1
+"""Between two looks at a channel's state. A cancelled wait for a change would keep it open."""
+
+_PORT_UNREACHABLE = (
+    f"there was no connection within {liveness.PING_TIMEOUT_MS} ms, so the link or the name server "
+    "is slow, or a firewall is blocking klamm.liveness.port"
+)
 _PORT_MISDIRECTED = (
     "its klamm.liveness.port reaches a different controller; behind a NAT, give each controller "
     "its own port and forward it under the same number"
@@ -55,6 +62,7 @@ class Transport:
         self.cluster_id = cluster_id
         self._certificates = None if config is None else certificates.of(config)
         self._opened_with = WeakKeyDictionary[grpc.aio.Channel, tls.Material | None]()
+        self._slow = WeakSet[grpc.aio.Channel]()
         self._failed_pings = Counter[str]()
 
     @property
@@ -72,12 +80,48 @@ class Transport:
     def open_channel(self, address: str) -> grpc.aio.Channel:
         """Open a channel to `host:port`. It connects at its first call. The caller has to close it
         or let go of it; see `channel.open_channel`."""
+        return self._open(address, ())
+
+    def _open(self, address: str, more_options: channel.Options) -> grpc.aio.Channel:
         agent = channel.broker_agent(self.cluster_id)
         options = [("grpc.primary_user_agent", agent)] if self.cluster_id else []
         material = self._material
-        opened = channel.open_channel(address, _channel_credentials(material), options)
+        opened = channel.open_channel(
+            address, _channel_credentials(material), [*options, *more_options]
+        )
         self._opened_with[opened] = material
         return opened
+
+    async def connect_slowly(
+        self, address: str, usual: grpc.aio.Channel
+    ) -> grpc.aio.Channel | None:
+        """Make one attempt with SLOW_CONNECT_TIMEOUT_MS, if the `usual` channel fails to connect.
+
+        That channel keeps making its short attempts meanwhile, because TCP backs off within a long
+        one, and would notice a healed cut seconds later.
+
+        Returns:
+            A connected channel to replace `usual`, if only the long attempt succeeds. It
+            `is_outdated` when it loses its connection. Otherwise None, after a pause.
+        """
+        states = grpc.ChannelConnectivity
+        await asyncio.sleep(_POLL_S)
+        if usual.get_state() is not states.TRANSIENT_FAILURE:
+            return None
+        timeout = ("grpc.min_reconnect_backoff_ms", channel.SLOW_CONNECT_TIMEOUT_MS)
+        slow = self._open(address, [timeout])
+        while slow.get_state(try_to_connect=True) in (states.IDLE, states.CONNECTING):  # noqa: ASYNC110
+            await asyncio.sleep(_POLL_S)
+        is_connected = slow.get_state() is states.READY
+        if not is_connected:
+            await slow.close()
+        # If the node has only come back, the next short attempt succeeds, too.
+        await asyncio.sleep((channel.CONNECT_TIMEOUT_MS + 2 * channel.RECONNECT_MS) / 1_000)
+        if not is_connected or usual.get_state() is states.READY:
+            return None
+        _log.info("connected over a slow link", address=address)
+        self._slow.add(slow)
+        return slow
 
     @asynccontextmanager
     async def pinged(
@@ -161,12 +205,13 @@ class Transport:
             return True
 
     def is_outdated(self, opened: grpc.aio.Channel) -> bool:
-        """Whether a channel is disconnected, and would reconnect with old certificates.
+        """Whether a channel is disconnected, and would reconnect with old certificates, or with
+        the long attempts of `connect_slowly`.
 
         Existing connections remain, because TLS checks certificates only in the handshake.
         """
-        is_newest = self._opened_with.get(opened) is self._material
-        return not is_newest and opened.get_state() is not grpc.ChannelConnectivity.READY
+        is_usual = self._opened_with.get(opened) is self._material and opened not in self._slow
+        return not is_usual and opened.get_state() is not grpc.ChannelConnectivity.READY
 
     def server_credentials(self) -> grpc.ServerCredentials | None:
         """The credentials for a server's port; None stands for plain text."""
