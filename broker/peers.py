@@ -11,10 +11,14 @@ from collections.abc import Awaitable, Callable
 from typing import Any, Protocol
 
 from klamm.common.config.broker import BrokerConfig
+from klamm.common.config.listeners import format_address
 from klamm.common.ids import NodeId
 from klamm.common.metadata.image import MetadataImage
 from klamm.common.net.kafka_link import KafkaLink
 from klamm.common.protocol.api import ApiKey
+from klamm.common.telemetry.logs import RetryLog, logger
+
+_log = logger(__name__)
 
 FENCED_CHECK_S = 0.25
 """How often a request that waits for its response checks whether the broker is fenced."""
@@ -99,6 +103,7 @@ class Peers:
         self._timeout_ms = config.replica_socket_timeout_ms
         self._image = image
         self._peers: dict[NodeId, Peer] = {}
+        self._retries: dict[NodeId, RetryLog] = {}
 
     # Any: the message's class depends on the key, see the codec.
     async def ask(self, broker_id: NodeId, key: ApiKey, version: int, request: object) -> Any:
@@ -110,9 +115,33 @@ class Peers:
         """
         broker = self._image().brokers.get(broker_id)
         endpoint = None if broker is None else broker.endpoint(self._listener)
+        if broker_id not in self._retries:
+            self._retries[broker_id] = RetryLog(_log, "reach a broker", broker=broker_id)
+        retries = self._retries[broker_id]
         if endpoint is None:
-            raise ConnectionError(f"broker {broker_id} has no address")
+            why = f"broker {broker_id} has no address for the listener {self._listener}"
+            retries.failed(why, request=key.title)
+            raise ConnectionError(why)
         address = endpoint.host, endpoint.port
+        now_s = asyncio.get_running_loop().time
+        began_s = now_s()
+        try:
+            response = await self._ask_at(broker_id, address, key, version, request)
+        except OSError as error:
+            where = format_address(*address)
+            retries.failed(error, waited_s=now_s() - began_s, address=where, request=key.title)
+            raise
+        retries.succeeded()
+        return response
+
+    async def _ask_at(
+        self,
+        broker_id: NodeId,
+        address: tuple[str, int],
+        key: ApiKey,
+        version: int,
+        request: object,
+    ) -> Any:
         peer = self._peers.get(broker_id)
         if peer is None or peer.address != address:
             if peer is not None:

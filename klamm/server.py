@@ -8,6 +8,7 @@
         klamm.http.port, and the next one      health and metrics of the broker, of the controller
 
 A signal to any of these processes stops the whole node: first the broker, then the controller.
+That is a graceful shutdown even after `kill -9` of the parent process alone.
 
 Both get the same configuration, and ignore each other's listeners. A controller that is the only
 voter creates a new cluster only if neither role has data. If only the broker has data, the
@@ -211,10 +212,26 @@ async def run(
             )
             processes.append(process)
         await until_one_ends()
+        for role, process in zip(by_role, processes, strict=False):
+            if process.returncode is not None and not stop.is_set():
+                _say(f"the {role} {_describe_exit(process.returncode)}, so the node stops")
     finally:
         codes = await _stop_all(processes)
     # SIGTERM ends a process that has no handler yet. It has not opened its directory either.
     return 0 if stop.is_set() and codes <= {0, -signal.SIGTERM} else 1
+
+
+def _describe_exit(code: int) -> str:
+    if code == -signal.SIGKILL:
+        return "was killed by SIGKILL, as when the kernel is out of memory"
+    if code < 0:
+        return f"was killed by signal {-code} ({signal.strsignal(-code)})"
+    return f"exited with status {code}"
+
+
+def _say(message: str) -> None:
+    with suppress(OSError):  # The terminal may be gone, as after SIGHUP.
+        print(f"klamm: {message}", file=sys.stderr, flush=True)  # noqa: T201 - for the operator
 
 
 async def _stop_all(processes: Sequence[Process]) -> set[int]:

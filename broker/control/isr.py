@@ -12,12 +12,12 @@ from collections.abc import Callable, Iterable
 from itertools import islice
 from typing import Protocol
 
-from tenacity import AsyncRetrying, RetryCallState, retry_if_exception_type, wait_random
+from tenacity import AsyncRetrying, retry_if_exception_type, wait_random
 
 from broker.replica.isr import IsrAnswer, IsrChange
 from klamm.common.errors import ErrorCode, KlammError
 from klamm.common.ids import Epoch, NodeId, Offset, TopicId, TopicPartition
-from klamm.common.telemetry.logs import log_for_each, logger
+from klamm.common.telemetry.logs import RetryLog, log_for_each, logger
 from klamm.common.turns import Turns
 from klamm.v1 import controller_pb2 as pb
 
@@ -121,12 +121,14 @@ class AlterPartitionManager:
         return TopicPartition(self._topic_name(topic_id), partition)
 
     async def _send_with_retries(self) -> dict[Key, IsrAnswer]:
+        retries = RetryLog(_log, "send AlterPartition to the controller")
         retrying = AsyncRetrying(
             retry=retry_if_exception_type(KlammError),
             wait=wait_random(*RETRY_PAUSE_S),
-            before_sleep=_log_retry,
+            before_sleep=retries.before_sleep,
         )
         answers: dict[Key, IsrAnswer] = await retrying(self._send)
+        retries.succeeded()
         return answers
 
     async def _send(self) -> dict[Key, IsrAnswer]:
@@ -167,8 +169,3 @@ def _answer(row: pb.AlterPartitionResult) -> IsrAnswer:
         partition_epoch=row.partition_epoch,
         isr=tuple(NodeId(broker_id) for broker_id in row.isr),
     )
-
-
-def _log_retry(attempt: RetryCallState) -> None:
-    error = attempt.outcome.exception() if attempt.outcome is not None else None
-    _log.warning("AlterPartition failed, retrying", reason=error)

@@ -10,14 +10,14 @@ from collections.abc import Callable
 from itertools import islice
 from typing import NamedTuple, Protocol
 
-from tenacity import AsyncRetrying, RetryCallState, retry_if_exception_type, wait_random
+from tenacity import AsyncRetrying, retry_if_exception_type, wait_random
 
 from broker.control.isr import ATTEMPT_MS_MAX, RETRY_PAUSE_S, ROWS_MAX, BrokerEpochSource
 from klamm.common.errors import KlammError
 from klamm.common.ids import Epoch, NodeId, TopicId
 from klamm.common.metadata.codec import log_end_to_proto
 from klamm.common.metadata.records import LogEnd
-from klamm.common.telemetry.logs import logger
+from klamm.common.telemetry.logs import RetryLog, logger
 from klamm.v1 import controller_pb2 as pb
 from klamm.v1 import records_pb2
 
@@ -101,12 +101,14 @@ class LossReports:
             await self._changed.wait()
             self._changed.clear()
             while rows := tuple(islice(self._waiting, ROWS_MAX)):
+                retries = RetryLog(_log, "report lost replicas to the controller")
                 retrying = AsyncRetrying(
                     retry=retry_if_exception_type(KlammError),
                     wait=wait_random(*RETRY_PAUSE_S),
-                    before_sleep=_log_retry,
+                    before_sleep=retries.before_sleep,
                 )
                 await retrying(self._send, rows)
+                retries.succeeded()
                 for row in rows:
                     del self._waiting[row]
             self._on_all_received()
@@ -140,8 +142,3 @@ def _end_to_proto(row: _End) -> pb.ReportedLogEnd:
         leader_epoch=row.leader_epoch,
         end=log_end_to_proto(row.end),
     )
-
-
-def _log_retry(attempt: RetryCallState) -> None:
-    error = attempt.outcome.exception() if attempt.outcome is not None else None
-    _log.warning("failed to report lost replicas, retrying", reason=error)

@@ -42,7 +42,7 @@ from klamm.common.log.snapshot import CorruptSnapshotError
 from klamm.common.metadata.snapshot_batches import SnapshotReader
 from klamm.common.rpc.status import ConnectionLostError
 from klamm.common.rpc.stream import MessageStream
-from klamm.common.telemetry.logs import logger
+from klamm.common.telemetry.logs import RetryLog, logger
 from klamm.v1 import quorum_pb2 as pb
 
 _log = logger(__name__)
@@ -110,6 +110,7 @@ class MetadataFollower:
         self._epoch = Epoch(0)
         self._failures = 0
         """The number of streams that have ended since the log was last fetched."""
+        self._retries = RetryLog(_log, "fetch metadata from the active controller")
         self._foreign: set[str] = set()
         """The addresses at which another cluster has responded, since ours last did."""
         self.high_watermark = LOG_START
@@ -136,8 +137,7 @@ class MetadataFollower:
             except (StartError, UnknownRecordError):
                 raise
             except KlammError as error:
-                if self._failures < FAILURES_A_STEP:
-                    _log.info("failed to fetch metadata, retrying", reason=error)
+                self._retries.failed(error)
                 self._failures += 1
                 factor = min(1 + self._failures // FAILURES_A_STEP, PAUSE_FACTOR_MAX)
                 await asyncio.sleep(factor * random.uniform(*PAUSE_MS) / 1_000)
@@ -154,6 +154,7 @@ class MetadataFollower:
             except HandshakeError:
                 raise
             except UnreachableError:
+                self._retries.failed(self._controllers.describe())
                 await node.while_running((), self._probe(), self._controllers.wait_leader())
 
     async def _probe(self) -> None:
@@ -201,6 +202,7 @@ class MetadataFollower:
                 else:
                     self._load_batches(response)
                 self._failures = 0
+                self._retries.succeeded()
                 if self._loader.end != end:
                     search.cancel()
                     search = self._search_if_stalled(leader)

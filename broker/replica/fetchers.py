@@ -11,6 +11,9 @@ from klamm.common.config.broker import BrokerConfig
 from klamm.common.ids import NO_NODE, NodeId, TopicId
 from klamm.common.metadata.image import MetadataImage
 from klamm.common.metadata.records import Endpoint
+from klamm.common.telemetry.logs import logger
+
+_log = logger(__name__)
 
 Key = tuple[TopicId, int]
 
@@ -35,6 +38,8 @@ class Fetchers:
         self._throttle = throttle
         self._leader_of: dict[Key, tuple[NodeId, FollowedPartition]] = {}
         self._fetchers: dict[NodeId, Fetcher] = {}
+        self._without_listener: set[NodeId] = set()
+        """Brokers that lacked the inter-broker listener when they were to be followed."""
         self._running: dict[NodeId, asyncio.Task[None]] = {}
         self._tasks: asyncio.TaskGroup | None = None
 
@@ -51,6 +56,14 @@ class Fetchers:
                 await asyncio.get_running_loop().create_future()
             finally:
                 self._tasks = None
+
+    def count_unreachable(self) -> int:
+        """The leaders of followed partitions from which nothing can be fetched."""
+        count = sum(fetcher.is_unreachable for fetcher in self._fetchers.values())
+        if self._without_listener:
+            leaders = {leader for leader, _ in self._leader_of.values()}
+            count += len(leaders & self._without_listener)
+        return count
 
     def broken_since(self, since_ms: int) -> tuple[NodeId, ...]:
         """Leaders whose connection was closed at `since_ms` or later, and that have not answered
@@ -98,8 +111,20 @@ class Fetchers:
 
     def _make(self, leader: NodeId, image: MetadataImage) -> Fetcher | None:
         endpoint = self._endpoint(leader, image)
+        listener = self._config.inter_broker_listener_name
         if endpoint is None:
+            if leader in image.brokers and leader not in self._without_listener:
+                self._without_listener.add(leader)
+                _log.warning(
+                    "cannot reach a leader, because it does not advertise the listener of "
+                    "inter.broker.listener.name",
+                    leader=leader,
+                    listener=listener,
+                )
             return None
+        if leader in self._without_listener:
+            self._without_listener.remove(leader)
+            _log.info("a leader advertises the listener now", leader=leader, listener=listener)
         fetcher = self._fetchers[leader] = Fetcher(
             leader,
             endpoint.host,

@@ -24,7 +24,7 @@ from klamm.common.protocol.messages.write_txn_markers import (
     WritableTxnMarkerTopic,
     WriteTxnMarkersRequest,
 )
-from klamm.common.telemetry.logs import logger
+from klamm.common.telemetry.logs import RetryLog, logger
 
 _log = logger(__name__)
 
@@ -70,15 +70,22 @@ class MarkerSender:
         """Send the marker until every partition has it or was deleted. There is no deadline."""
         left = set(partitions)
         again_s = AGAIN_S
+        retries = RetryLog(_log, "write a transaction marker", producer_id=marker.producer_id)
         while left:
             by_leader = self._by_leader(left)
             asked = [self._ask(marker, *item) for item in by_leader.items() if item[0] != NO_NODE]
-            left = set(by_leader.get(NO_NODE, ()))
+            errors = dict.fromkeys(by_leader.get(NO_NODE, ()), ErrorCode.LEADER_NOT_AVAILABLE)
             for outcomes in await asyncio.gather(*asked):
-                left |= {name for name, code in outcomes.items() if code not in _FINAL_CODES}
+                errors |= {
+                    name: code for name, code in outcomes.items() if code not in _FINAL_CODES
+                }
+            left = set(errors)
             if left:
+                name, code = errors.popitem()
+                retries.failed(code.name, partition=name)
                 await asyncio.sleep(again_s)
                 again_s = min(2 * again_s, AGAIN_S_MAX)
+        retries.succeeded()
 
     def _by_leader(self, partitions: set[TopicPartition]) -> dict[NodeId, list[TopicPartition]]:
         """The partitions by leader, without deleted ones. Those that have no leader are under
@@ -119,10 +126,7 @@ class MarkerSender:
                     leader, ApiKey.WRITE_TXN_MARKERS, self._version_for(leader), _request(waiting)
                 )
                 answers = {marker.producer_id: _outcomes(marker) for marker in response.markers}
-            except OSError as error:
-                _log.info(
-                    "failed to send transaction markers, will retry", leader=leader, error=error
-                )
+            except OSError:  # `Peers` has logged it.
                 answers = {}
             for marker in waiting:
                 lost = dict.fromkeys(marker.partitions, ErrorCode.REQUEST_TIMED_OUT)

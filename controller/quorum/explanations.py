@@ -35,6 +35,7 @@ def explain_no_leader(
     earlier_leader: tuple[NodeId, Epoch] | None,
     *,
     has_log: bool,
+    foreign: Sequence[Peer] = (),
 ) -> str:
     """Why a controller knows no leader, and what to do.
 
@@ -44,6 +45,7 @@ def explain_no_leader(
         unreachable: The voters to which it has no connection, or that have stopped responding.
         earlier_leader: See `Quorum.earlier_leader`.
         has_log: Whether its log has ever had a record.
+        foreign: The voters at whose addresses another cluster responds.
     """
     if earlier_leader is not None:
         leader, epoch = earlier_leader
@@ -56,6 +58,12 @@ def explain_no_leader(
             f"controller {me} has not found the quorum that it joins: start the controllers of "
             "controller.quorum.bootstrap.servers. The first controller of a new cluster needs "
             "`kafka-storage format --standalone`"
+        )
+    if foreign:
+        addresses = ", ".join(peer.address for peer in foreign)
+        return (
+            f"controller {me} finds another cluster id at {addresses}: format all controllers with "
+            "the same cluster id, or correct the addresses of the voters"
         )
     needed = f"{len(voters) // 2 + 1} of {len(voters)} voters are needed"
     names = ", ".join(f"{peer.node_id} at {peer.address}" for peer in unreachable)
@@ -129,6 +137,7 @@ def explain_other_voters(state: RaftState) -> str:
     commands += [f"`klamm quorum remove --id {voter}`" for voter in actual if voter not in listed]
     return (
         f"controller.quorum.voters lists {listed}, but the voters of the quorum are {actual}: the "
-        "setting decides them only when a cluster is created. To change the quorum, start all "
-        f"listed controllers and run {', then '.join(commands)}; otherwise correct the setting"
+        "setting decides them only when a cluster is created. To change the quorum, start the "
+        f"controllers {sorted({*listed, *actual})} and run {', then '.join(commands)}; otherwise "
+        "correct the setting"
     )

@@ -312,6 +312,11 @@ class Quorum:
         return self._peers.earlier_leader() if self.leader == NO_NODE else None
 
     @property
+    def foreign(self) -> tuple[Peer, ...]:
+        """The voters at whose addresses a controller with another cluster id responds."""
+        return tuple(peer for peer in self.peers if peer.node_id in self._peers.foreign())
+
+    @property
     def no_leader_reason(self) -> str:
         """For people: why this controller knows no leader, and what to do; empty if it knows
         one."""
@@ -320,7 +325,12 @@ class Quorum:
         has_log = self.log_end.offset > 0
         missing = [peer for peer in self.peers if peer in (*self.unreachable, *self.silent)]
         return explain_no_leader(
-            self.node_id, self.peers, missing, self.earlier_leader, has_log=has_log
+            self.node_id,
+            self.peers,
+            missing,
+            self.earlier_leader,
+            has_log=has_log,
+            foreign=self.foreign,
         )
 
     @property

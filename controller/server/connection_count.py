@@ -65,6 +65,6 @@ async def warn_near_limit(port: int, limit: int) -> None:
 
 def _descriptors() -> list[int]:
     try:
-        return [int(name) for name in os.listdir("/dev/fd")]  # noqa: PTH208 - only the names
+        return [int(name) for name in os.listdir("/dev/fd")]
     except OSError:  # No descriptor is left for the listing.
         return []

@@ -193,6 +193,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has {{ $value }} connections. At its limit, brokers and voters cannot connect."
 
+      - alert: LeaderUnreachable
+        expr: broker_unreachable_leaders > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot fetch from {{ $value }} leaders. Its log has their addresses and the errors."
+
       - alert: GroupFallsBehind
         expr: sum by (job, consumergroup, topic) (kafka_consumergroup_lag) > 10000
         for: 5m

@@ -38,6 +38,7 @@ tests:
       - {series: 'broker_under_replicated_partitions{job="klamm", instance="b1"}', values: 0x60}
       - {series: 'broker_partitions_with_late_transactions{job="klamm", instance="b1"}', values: 0x60}
       - {series: 'broker_stray_partitions{job="klamm", instance="b1"}', values: 0x60}
+      - {series: 'broker_unreachable_leaders{job="klamm", instance="b1"}', values: 0x60}
       - {series: 'controller_connections{job="klamm", instance="c1"}', values: 9x60}
       - {series: 'controller_connections_max{job="klamm", instance="c1"}', values: 512x60}
       - {series: 'kafka_consumergroup_lag{job="klamm", instance="b1", consumergroup="g", topic="t"}', values: 500x60}
@@ -387,6 +388,16 @@ tests:
         eval_time: 3m
         exp_samples:
           - {labels: '{instance="c1"}', value: 1}
+
+  - name: a follower has been unable to fetch from a leader for a minute
+    interval: 1m
+    input_series:
+      - {series: 'broker_unreachable_leaders{job="klamm", instance="b1"}', values: 1x5}
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="LeaderUnreachable", alertstate="firing"})
+        eval_time: 3m
+        exp_samples:
+          - {labels: '{instance="b1"}', value: 1}
 
   - name: a group falls behind
     interval: 1m

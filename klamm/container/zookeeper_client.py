@@ -5,7 +5,7 @@ from contextlib import closing, suppress
 
 from klamm.common.config.listeners import format_address
 from klamm.common.errors import StartError
-from klamm.common.telemetry.logs import logger
+from klamm.common.telemetry.logs import RetryLog, logger
 from klamm.container import membership
 from klamm.container.membership import COMMAND, MESSAGE_BYTES_MAX, Request, Response
 from klamm.container.plan import Connect
@@ -68,6 +68,7 @@ async def find_cluster(connect: Connect, directory: str, timeout_ms: int) -> tup
     obstacle = f"Nothing responded at {where}"
     advice = "start the ZooKeeper service with Klamm's image, on the same network"
     _log.info("looking up the controllers that replace ZooKeeper", at=connect.given.text)
+    retries = RetryLog(_log, "find the controllers", at=connect.given.text)
     with suppress(TimeoutError):
         async with asyncio.timeout(timeout_ms / 1_000):
             while True:
@@ -78,10 +79,12 @@ async def find_cluster(connect: Connect, directory: str, timeout_ms: int) -> tup
                         continue
                     membership.check_response(connect.request, response, connect.given, directory)
                     if response.controllers:
+                        retries.succeeded()
                         _warn_of_settings(connect.request, response)
                         return response, format_address(host, response.own_port)
                     obstacle = f"The controllers at {where} did not elect a leader"
                     advice = "start all ZooKeeper services with Klamm's image, and check their logs"
+                retries.failed(obstacle, advice=advice)
                 await asyncio.sleep(RETRY_S)
     raise StartError(f"{obstacle} within {timeout_ms / 1_000:g} s: {advice}.")
 

@@ -49,6 +49,7 @@ from klamm.common.config.listeners import format_address, parse_address
 from klamm.common.ids import NO_NODE, Epoch, NodeId
 from klamm.common.metadata.records import Endpoint
 from klamm.common.net import names
+from klamm.common.rpc import status
 from klamm.common.rpc.liveness import LEADER_SILENCE_MS, PINGS_RETURN_MS
 from klamm.common.rpc.transport import Transport
 from klamm.common.telemetry import logs, metrics
@@ -63,9 +64,14 @@ ADDRESS_TIMEOUT_S = 1.0
 WRONG_PEER_PAUSE_S = 0.25
 """Between the response of another node and the next connection, which may reach it again."""
 
-UNREACHABLE_LOG_S = 5.0
-"""How long a peer may be unreachable before we check whether TLS is the reason. Also the time
-between two checks of a voter's recorded address, while another one is in use."""
+PROBE_INTERVAL_S = 1.0
+"""Between two requests that only find out why a peer fails, for the log."""
+
+ADDRESS_CHECK_S = 5.0
+"""Between two checks of a voter's recorded address, while another one is in use."""
+
+FOREIGN_S = 10.0
+"""How long a voter counts as foreign after another cluster has responded at its address."""
 
 LEADS_S = 5.0
 """How long a peer counts as the leader after it has accepted a fetch."""
@@ -121,6 +127,9 @@ class GrpcPeers:
         """The peers and addresses at which another node has responded; each is logged once."""
         self._warned_s: dict[NodeId, float] = {}
         """When the last warning about each voter's advertised address was logged."""
+        self._foreign_s: dict[NodeId, float] = {}
+        """When another cluster last responded at each peer's address."""
+        self._retries: dict[NodeId, logs.RetryLog] = {}
         self._transport = transport or Transport()
         self.connect: Connect = self._transport.open_channel
         self._me = me
@@ -194,6 +203,14 @@ class GrpcPeers:
         """The peers that have stopped responding, as when they are paused or cut off. Their
         connections stay open for up to a minute."""
         return tuple(peer.node_id for peer in self._peers.values() if peer.is_silent)
+
+    def foreign(self) -> tuple[NodeId, ...]:
+        """The peers at whose addresses a controller with another cluster id responds."""
+        return tuple(
+            peer
+            for peer, seen_s in self._foreign_s.items()
+            if asyncio.get_running_loop().time() - seen_s < FOREIGN_S
+        )
 
     def earlier_leader(self) -> tuple[NodeId, Epoch] | None:
         """The leader and epoch that other voters follow, if that epoch is earlier than this node's.
@@ -284,7 +301,7 @@ class GrpcPeers:
         because its loss could cause an election."""
         voter = peer.node_id
         while True:
-            await asyncio.sleep(UNREACHABLE_LOG_S)
+            await asyncio.sleep(ADDRESS_CHECK_S)
             recorded = self._addresses.recorded.get(voter, peer.address)
             if recorded == peer.address or not peer.is_connected:
                 continue
@@ -323,13 +340,16 @@ class GrpcPeers:
 
     async def _responds(self, voter: NodeId, channel: grpc.aio.Channel) -> bool:
         """Whether this voter of this cluster responds on a channel."""
+        response = await _unless_failed(self._probe(voter, channel))
+        return response is not None and response.error == pb.QUORUM_ERROR_INVALID_REQUEST
+
+    async def _probe(self, voter: NodeId, channel: grpc.aio.Channel) -> pb.ReadIndexResponse:
         # The receiver checks that it is meant, and then rejects a caller without an id. So the
         # request has no effect, and unlike DescribeQuorum it needs no further permission.
         caller = pb.Caller(cluster_id=self._cluster_id, node_id=NO_NODE, receiver_id=voter)
         stub: pb_grpc.QuorumServiceAsyncStub = pb_grpc.QuorumServiceStub(channel)
-        call = stub.ReadIndex(pb.ReadIndexRequest(caller=caller), timeout=self._timeout_ms / 1_000)
-        response = await _unless_failed(call)
-        return response is not None and response.error == pb.QUORUM_ERROR_INVALID_REQUEST
+        request = pb.ReadIndexRequest(caller=caller)
+        return await stub.ReadIndex(request, timeout=self._timeout_ms / 1_000)
 
     async def _follow_name(self, peer: "_Peer") -> None:
         await names.wait_moved(
@@ -339,6 +359,8 @@ class GrpcPeers:
 
     async def _leave_wrong_peer(self, peer: "_Peer") -> None:
         refusal = await peer.wrong_peer
+        if refusal is Refusal.INCONSISTENT_CLUSTER_ID:
+            self._foreign_s[peer.node_id] = asyncio.get_running_loop().time()
         if (peer.node_id, peer.address) not in self._wrong:
             self._wrong.add((peer.node_id, peer.address))
             _log.warning(
@@ -364,10 +386,25 @@ class GrpcPeers:
         return True
 
     async def _log_unreachable(self, peer: "_Peer") -> None:
-        """Log if TLS is the reason why a controller cannot be reached for some time."""
-        await asyncio.sleep(UNREACHABLE_LOG_S)
-        if not peer.is_connected and (why := await self._transport.explain(peer.address)):
-            _log.warning("cannot connect to a controller", peer=peer.node_id, reason=why)
+        """Log why requests to a controller fail, and when they succeed again."""
+        if peer.node_id not in self._retries:
+            self._retries[peer.node_id] = logs.RetryLog(
+                _log, "reach a controller", peer=peer.node_id
+            )
+        retries = self._retries[peer.node_id]
+        while True:
+            await asyncio.sleep(PROBE_INTERVAL_S)
+            if not peer.is_connected and retries.has_warned:
+                continue
+            try:
+                if peer.has_failed or peer.is_silent or not peer.is_connected:
+                    await self._probe(peer.node_id, peer.channel)
+            except grpc.aio.AioRpcError as error:
+                why = "" if peer.is_connected else await self._transport.explain(peer.address)
+                retries.failed(why or status.problem(status.from_call(error)), address=peer.address)
+            else:
+                peer.has_failed = False
+                retries.succeeded()
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         task = asyncio.get_running_loop().create_task(work)
@@ -438,6 +475,8 @@ class _Peer:
         """Runs `_end_silent_streams` from the end of the pings until they return."""
         self.is_silent = False
         """Whether its pings have ended or a call has timed out, and it has not responded since."""
+        self.has_failed = False
+        """Whether the last request has failed."""
         self._is_denied = False
         self.wrong_peer: asyncio.Future[Refusal] = asyncio.get_running_loop().create_future()
         """Done when a response shows that another node is at this address."""
@@ -516,6 +555,7 @@ class _Peer:
 
     def _post(self, event: Event) -> None:
         refusal = event.response.refusal if isinstance(event, ResponseReceived) else None
+        self.has_failed = not isinstance(event, ResponseReceived)
         if isinstance(event, ResponseReceived):
             self.is_silent = False
         if _ends_fetch(event):

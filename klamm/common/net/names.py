@@ -123,5 +123,7 @@ def _resolve(host: str) -> frozenset[str]:
         if name.failures == FAILURES_BEFORE_WARNING:
             _log.warning("the host name of another node does not resolve", host=host, error=error)
         return frozenset()
+    if name.failures >= FAILURES_BEFORE_WARNING:
+        _log.info("the host name of another node resolves again", host=host)
     name.failures = 0
     return frozenset(str(info[4][0]) for info in found)

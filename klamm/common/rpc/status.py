@@ -80,7 +80,10 @@ _PROBLEMS = (
     ("DEADLINE_EXCEEDED", "timed out"),
     ("UNAVAILABLE: (errors resolving|DNS resolution failed)", "the host name does not resolve"),
     ("UNAVAILABLE: failed to connect.*Connection refused", "connection refused"),
-    ("UNAVAILABLE: failed to connect.*(Timeout|timed out)", "timed out while connecting"),
+    (
+        "UNAVAILABLE: failed to connect.*(Timeout|timed out|Endpoint closing)",
+        "timed out while connecting",
+    ),
     ("UNAVAILABLE: failed to connect.*(Socket closed|reset by peer|Broken pipe)", _CLOSED_AT_ONCE),
 )
 """Patterns for the errors of grpcio, and the same in fewer words."""

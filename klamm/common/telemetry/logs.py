@@ -14,15 +14,21 @@ import time
 import traceback
 from collections.abc import Callable
 from datetime import UTC, datetime
-from typing import IO
+from typing import IO, TYPE_CHECKING
 
 from klamm.common.errors import lacks_descriptor
+
+if TYPE_CHECKING:
+    from tenacity import RetryCallState
 
 FIELD_CHARACTERS_MAX = 4_096
 """Longer values are truncated."""
 
 LINES_PER_S = 10
 """The default limit of a `RateLimitedLogger`."""
+
+QUIET_S = 4.0
+"""How long attempts may fail before a `RetryLog` warns; longer than an election."""
 
 LINES_OF_A_CHANGE_MAX = 50
 """A change of more partitions than this is one line at INFO; see `log_for_each`."""
@@ -125,7 +131,52 @@ class RepeatedFailures:
             self._log.warning(self._event, **fields)
 
     def succeeded(self, work: str) -> None:
-        self._failing.discard(work)
+        if work in self._failing:
+            self._failing.remove(work)
+            self._log.info("succeeded after earlier failures", work=work, failure=self._event)
+
+
+class RetryLog:
+    """Logs the attempts to work with another node. A failure is usual during a failover, so the
+    first one is logged at INFO. If they last for QUIET_S, there is one warning, and another line
+    when the work succeeds again. Use it in an event loop."""
+
+    def __init__(self, log: EventLogger, work: str, /, **fields: object) -> None:
+        """`work` completes "cannot …", such as "fetch from a leader". All lines have `fields`."""
+        self._log = log
+        self._work = work
+        self._fields = fields
+        self._since_s: float | None = None
+        """When the first of the failed attempts began; None if the last one has succeeded."""
+        self.has_warned = False
+
+    def failed(self, error: object, *, waited_s: float = 0, **fields: object) -> None:
+        """An attempt has failed, or is still waiting, after `waited_s`."""
+        now_s = _loop_time_s()
+        if self._since_s is None:
+            self._since_s = now_s - waited_s
+            self._log.info(f"failed to {self._work}", **self._fields, **fields, error=error)
+        if not self.has_warned and (waited_s >= QUIET_S or now_s - self._since_s >= QUIET_S):
+            self.has_warned = True
+            event = f"cannot {self._work}, still retrying"
+            self._log.warning(event, **self._fields, **fields, error=error)
+
+    def before_sleep(self, attempts: "RetryCallState") -> None:
+        """`failed` as a callback of tenacity."""
+        error = None if attempts.outcome is None else attempts.outcome.exception()
+        self.failed(error, waited_s=attempts.seconds_since_start or 0)
+
+    def succeeded(self) -> None:
+        if self.has_warned:
+            self._log.info(f"can {self._work} again", **self._fields)
+        self._since_s = None
+        self.has_warned = False
+
+
+def _loop_time_s() -> float:
+    import asyncio  # Commands that only print something should not wait for this import.
+
+    return asyncio.get_running_loop().time()
 
 
 def log_for_each(

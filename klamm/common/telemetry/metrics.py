@@ -422,6 +422,13 @@ BROKER_STRAY_PARTITIONS = _gauge(
     "Directories named `*-stray`, which may hold the only copy of some records. They must be "
     "removed manually.",
 )
+BROKER_UNREACHABLE_LEADERS = _gauge(
+    _B,
+    "broker_unreachable_leaders",
+    "",
+    "Leaders from which this follower has been unable to fetch for some seconds. Its log has their "
+    "addresses and the errors.",
+)
 BROKER_UNUSABLE_PARTITIONS = _gauge(
     _B,
     "broker_unusable_partitions",

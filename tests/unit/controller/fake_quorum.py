@@ -51,6 +51,7 @@ class FakeQuorum(Quorum):
     voters = VoterSet(tuple(Voter(node_id=peer.node_id) for peer in PEERS))
     no_vote_reason = ""
     unreachable: tuple[Peer, ...] = ()
+    foreign: tuple[Peer, ...] = ()
     silent: tuple[Peer, ...] = ()
     earlier_leader: tuple[NodeId, Epoch] | None = None
 
