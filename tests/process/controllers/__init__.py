@@ -15,6 +15,7 @@ test_full_of_segments.py        a disk that is full of old segments
 test_wiped_disks.py             most disks are wiped at once
 test_snapshots.py               nodes that were down while the log was trimmed
 test_narrow_links.py            snapshots on slow links
+test_slow_links.py              connections over links with a long round trip
 test_namespaces.py              linearizability under faults, in network namespaces
 test_namespace_history.py       the check of that test's history
 test_delays.py                  the delays of that test's network

@@ -7,11 +7,16 @@ from pathlib import Path
 
 import pytest
 
-from klamm.client import BadRequestError, ControllerClient, WrongClusterError, connect
+from klamm.client import (
+    BadRequestError,
+    ControllerClient,
+    UnreachableError,
+    WrongClusterError,
+    connect,
+)
 from klamm.local_cluster.processes import cluster_file
 from klamm.v1 import admin_pb2 as admin
 from klamm.v1 import metadata_pb2 as pb
-from tests.deadline import until
 from tests.process.commands import klamm
 from tests.process.launcher import CALL_MS, Nodes
 from tests.process.running import free_address, running
@@ -21,16 +26,21 @@ pytestmark = pytest.mark.process
 Pair = tuple[Nodes, Nodes]
 
 
+def advertise(nodes: Nodes, address: str) -> None:
+    """Configure the only controller to advertise this address."""
+    voters = f"controller.quorum.voters=1@{address}"
+    nodes.configure(1, voters, f"advertised.listeners=CONTROLLER://{address}")
+
+
 @pytest.fixture
 def pair(tmp_path: Path) -> Iterator[Pair]:
-    """A remote cluster and a local one. The remote one advertises the addresses of the local one,
+    """A remote cluster and a local one. The remote broker advertises the address of the local one,
     as two containers of one image do, and its real addresses stand for tunnels."""
     with closing(Nodes(tmp_path / "remote")) as remote, closing(Nodes(tmp_path / "own")) as own:
         for nodes in (own, remote):
             nodes.root.mkdir()
             nodes.addresses[1] = free_address()
-            voters = f"controller.quorum.voters=1@{own.addresses[1]}"
-            nodes.configure(1, voters, f"advertised.listeners=CONTROLLER://{own.addresses[1]}")
+            advertise(nodes, nodes.servers)
             nodes.format(1)
             nodes.configure(
                 2,
@@ -42,7 +52,7 @@ def pair(tmp_path: Path) -> Iterator[Pair]:
             nodes.start(1)
             nodes.start(2)
         for nodes in (own, remote):
-            until(lambda: nodes.broker_states().get(2) == "active", "the broker")  # noqa: B023
+            nodes.wait_logged(2, "RUNNING")
         yield remote, own
 
 
@@ -61,18 +71,29 @@ async def test_nothing_reaches_the_cluster_at_the_advertised_addresses(pair: Pai
         await create(own_client, "orders", "own")
         assert refusal in remote.ask("topics", "delete", "orders", fails=True)
         assert refusal in remote.klamm("produce", "orders", *by_broker, typed="a\n", fails=True)
-        assert refusal in remote.klamm("status", *by_broker, fails=True)
 
         page = await client.list_topics(pb.ListTopicsRequest(page_size=1))
         with pytest.raises(BadRequestError, match="page_token: belongs to another cluster"):
             await own_client.list_topics(pb.ListTopicsRequest(page_token=page.next_page_token))
-        watch = client.watch_partitions()
+        watch = client.watch_partitions(timeout_ms=10 * CALL_MS)
         token = (await anext(watch)).resume_token
         with pytest.raises(BadRequestError, match="resume_token: belongs to another cluster"):
             await anext(own_client.watch_partitions(resume_token=token))
 
         remote.kill(2)
         remote.kill(1)
+        advertise(remote, own.servers)
+        remote.start(1)
+        await client.list_topics(pb.ListTopicsRequest(), CALL_MS)
+        while own.servers not in client.controllers.addresses:
+            await client.controllers.refresh()
+        remote.kill(1)
+        with pytest.raises(UnreachableError):
+            await client.list_topics(pb.ListTopicsRequest(), 500)
+        deletion = admin.DeleteTopicsRequest(topics=[admin.TopicReference(name="orders")])
+        with pytest.raises(UnreachableError):
+            await client.delete_topics(deletion, 500)
+
         remote.format(1)
         remote.start(1)
         with pytest.raises(WrongClusterError, match="created anew"):  # noqa: PT012 - a stream
@@ -110,7 +131,7 @@ def test_the_identity_of_a_local_cluster(tmp_path: Path) -> None:
 
         for name in cluster.controllers:
             cluster.kill(name)
-        cluster.start_node("controller-1")
+        cluster.do(cluster.cluster.node("controller-1").start())
         assert asyncio.run(incarnation_at(address, is_current=False)) == first
         cluster.start_node("controller-2")
         assert asyncio.run(incarnation_at(address, is_current=True)) == first

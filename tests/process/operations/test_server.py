@@ -216,6 +216,16 @@ def test_a_second_ctrl_c_kills_both_processes(server: Server) -> None:
     assert not (server.file.parent / "data/broker/.kafka_cleanshutdown").exists()
 
 
+def test_a_node_says_which_half_has_ended(server: Server) -> None:
+    process = server.start()
+    until(lambda: "RUNNING" in server.log.read_text(), "it to serve")
+    for pid in server.nodes():
+        if b"broker" in Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0"):
+            os.kill(pid, signal.SIGKILL)
+    assert process.wait(PROCESSES_S) == 1
+    assert "the broker was killed by SIGKILL" in server.log.read_text()
+
+
 def test_a_daemon_runs_until_kafka_server_stop(server: Server) -> None:
     node_id = 1_000_000 + os.getpid()  # Other tests' nodes on this machine must not be stopped.
     text = server.file.read_text().replace("id=1\n", f"id={node_id}\n")

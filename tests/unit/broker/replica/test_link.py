@@ -12,6 +12,7 @@ from broker.api import fetch
 from broker.replica.fetcher import Fetcher
 from broker.replica.link import FETCH_VERSION, Link, tcp_connector
 from broker.replica.throttles import FollowerThrottle
+from klamm.common import node
 from klamm.common.clock import SystemClock
 from klamm.common.config.security import PLAIN_TEXT
 from klamm.common.errors import TOO_MANY_OPEN_FILES
@@ -203,3 +204,52 @@ async def test_a_follower_does_not_acknowledge_what_it_cannot_flush(tmp_path: Pa
             running.cancel()
             with suppress(asyncio.CancelledError):
                 await running
+
+
+@pytest.mark.parametrize("error", ["refused", "no response", "NOT_LEADER_OR_FOLLOWER"])
+async def test_an_unreachable_leader_is_logged_once_and_so_is_its_return(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, error: str
+) -> None:
+    """The last error is that of a follower that finds itself at the leader's `localhost`."""
+    for module in ("klamm.common.telemetry.logs", "broker.replica.fetcher"):
+        monkeypatch.setattr(f"{module}.QUIET_S", 0.05)
+    caplog.set_level("INFO")
+    (tmp_path / "1").mkdir()
+    (tmp_path / "2").mkdir()
+    one = Replicas(tmp_path / "1")
+    two = Replicas(tmp_path / "2", node_id="2")
+    two.broker_epoch = EPOCHS[TWO]
+    for replicas in (one, two):
+        replicas.publish(partition_image(leader=ME, replicas=(ME, TWO)))
+    one.partition().append_as_leader(batch(b"record"), needs_in_sync=True)
+    mended = asyncio.Event()
+
+    async def connect(host: str, port: int) -> Link:
+        if error == "refused" and not mended.is_set():
+            raise ConnectionRefusedError(error)
+        if error == "no response":
+            await mended.wait()
+        return await connected(port)
+
+    def warnings() -> list[dict[str, object]]:
+        found = (vars(record) for record in caplog.records if record.levelname == "WARNING")
+        return [record["fields"] for record in found if str(record["fields"]["error"]) == error]
+
+    async with listening(lambda *ask: answering_for(one if mended.is_set() else two)(*ask)) as port:
+        fetcher = Fetcher(
+            NodeId(1),
+            "localhost",
+            port,
+            broker_epoch=lambda: EPOCHS[TWO],
+            connect=connect,
+            config=two.config,
+            clock=SystemClock(),
+            throttle=FollowerThrottle(NodeId(1), FakeClock()),
+        )
+        fetcher.follow(two.partition())
+        running = asyncio.create_task(fetcher.run())
+        await wait_until(lambda: warnings() and fetcher.is_unreachable)
+        mended.set()
+        await wait_until(lambda: not fetcher.is_unreachable and "leader again" in caplog.text)
+        await node.end([running])
+    assert [fields["address"] for fields in warnings()] == [f"localhost:{port}"]

@@ -14,6 +14,7 @@ from controller.quorum.wire.peers import GrpcPeers
 from controller.raft.voters import ReplicaKey, Voter, VoterSet
 from klamm.common.ids import DirectoryId, NodeId
 from tests.deadline import DEADLINE_MS, DEADLINE_S, wait_until
+from tests.tcp_proxy import tcp_proxy
 from tests.unit.controller.quorum.nodes import CLUSTER, Member, members, place
 
 VOTER = NodeId(1)
@@ -22,7 +23,7 @@ VOTER = NodeId(1)
 @pytest.fixture(autouse=True)
 def short_waits(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("controller.quorum.wire.peers.ADDRESS_TIMEOUT_S", 0.1)
-    monkeypatch.setattr("controller.quorum.wire.peers.UNREACHABLE_LOG_S", 0.05)
+    monkeypatch.setattr("controller.quorum.wire.peers.ADDRESS_CHECK_S", 0.05)
 
 
 @pytest.fixture
@@ -152,3 +153,27 @@ async def test_one_warning_names_the_voter_and_both_addresses(
         "advertised": f"127.0.0.1:{dead_port}",
         "used": f"127.0.0.1:{voter.port}",
     }
+
+
+async def test_an_unreachable_voter_is_logged_once_and_so_is_its_return(
+    voter: Member, dead_port: int, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr("controller.quorum.wire.peers.PROBE_INTERVAL_S", 0.01)
+    monkeypatch.setattr("klamm.common.telemetry.logs.QUIET_S", 0.05)
+    caplog.set_level("INFO")
+    peers = peers_with(recorded_port=dead_port)
+    async with closed_after(peers):
+        await wait_until(lambda: "cannot reach a controller" in caplog.text)
+        peers.use(voter_at(voter.port))
+        await wait_until(lambda: "can reach a controller again" in caplog.text)
+    (warning,) = (record for record in caplog.records if "cannot reach" in record.message)
+    expected = {"peer": VOTER, "address": f"127.0.0.1:{dead_port}", "error": "connection refused"}
+    assert vars(warning)["fields"] == expected
+
+
+@pytest.mark.slow
+async def test_a_voter_is_reached_over_a_slow_link(voter: Member) -> None:
+    async with tcp_proxy([f"127.0.0.1:{voter.port}"], round_trip_s=0.6) as address:
+        peers = peers_with(recorded_port=int(address.rpartition(":")[2]))
+        async with closed_after(peers):
+            await wait_reached(peers)

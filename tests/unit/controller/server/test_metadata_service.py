@@ -7,6 +7,7 @@ from dataclasses import replace
 
 import grpc.aio
 import pytest
+from tenacity import AsyncRetrying, stop_after_delay
 
 from controller.server import watch
 from controller.server.metadata_service import NAME, MetadataService
@@ -439,3 +440,16 @@ async def test_effective_configs_have_the_source_of_each_value(world: ServedMeta
     assert told["retention.ms"] == ("60000", pb.CONFIG_SOURCE_TOPIC)
     assert told["segment.bytes"] == ("2000000", pb.CONFIG_SOURCE_NODE)
     assert told["cleanup.policy"] == ("delete", pb.CONFIG_SOURCE_DEFAULT)
+
+
+async def test_watches_are_limited(world: ServedMetadata, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("controller.server.metadata_service.WATCHES_MAX", 1)
+    request = pb.WatchRequest(progress_interval_ms=10, allow_stale=True)
+    first = world.stub.Watch(request)
+    await first.read()
+    with pytest.raises(grpc.aio.AioRpcError, match="its limit of 1 watches"):
+        await world.stub.WatchPartitions(pb.WatchPartitionsRequest()).read()
+    first.cancel()
+    async for attempt in AsyncRetrying(stop=stop_after_delay(DEADLINE_S), reraise=True):
+        with attempt:
+            await world.stub.Watch(request).read()

@@ -27,6 +27,7 @@ from klamm.v1.admin_pb2 import CreateTopicsRequest
 from klamm.v1.controller_pb2 import AllocateProducerIdsRequest, SessionRequest
 from klamm.v1.metadata_pb2 import DescribeClusterRequest
 from tests.deadline import DEADLINE_MS, DEADLINE_S, wait_until
+from tests.tcp_proxy import tcp_proxy
 from tests.unit.klamm.common.controller_client.fakes import (
     FakeController,
     Leadership,
@@ -427,3 +428,15 @@ async def test_a_leader_named_by_an_unreachable_address_is_found_at_the_given_on
             client.controllers.learn_leader(quorum.leader, quorum.epoch)
         await client.create_topics(CreateTopicsRequest(), DEADLINE_MS)
     assert controllers[2].calls.count("CreateTopics") == 1
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_node", [True, False])
+async def test_a_controller_is_reached_over_a_slow_link(is_node: bool) -> None:
+    async with (
+        three_controllers() as (quorum, controllers),
+        tcp_proxy([controllers[1].address], round_trip_s=0.6) as address,
+        ControllerClient([address], is_node=is_node) as client,
+    ):
+        quorum.elect(1)
+        await client.create_topics(CreateTopicsRequest(), DEADLINE_MS)

@@ -4,20 +4,19 @@ import asyncio
 import itertools
 import subprocess
 import sys
-from collections.abc import AsyncIterator, Iterable
-from contextlib import asynccontextmanager, suppress
+from collections.abc import AsyncIterator
 from typing import Any
 
 import pytest
 
 from klamm.client import CommitUnknownError, UnreachableError, WrongClusterError, connect
-from klamm.common.config.listeners import parse_address
 from klamm.common.controller_client.client import ControllerClient
 from klamm.common.identity import Identity
 from klamm.common.ids import Epoch, NodeId
 from klamm.v1.admin_pb2 import CreateTopicsRequest
 from klamm.v1.metadata_pb2 import DescribeClusterRequest
 from tests.deadline import DEADLINE_MS, DEADLINE_S, PROCESSES_S, wait_until
+from tests.tcp_proxy import tcp_proxy
 from tests.unit.klamm.common.controller_client.fakes import (
     FakeController,
     Leadership,
@@ -66,39 +65,6 @@ async def error_with(client: ControllerClient, *parts: str) -> str:
                 await client.create_topics(CreateTopicsRequest(), 150)
             message = str(raised.value)
     return message
-
-
-@asynccontextmanager
-async def tcp_balancer(backends: Iterable[str]) -> AsyncIterator[str]:
-    """The address of a proxy that gives each connection to the next backend."""
-    turns = itertools.cycle(backends)
-    links: list[asyncio.Task[None]] = []
-
-    async def copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        try:
-            with suppress(OSError):
-                while data := await reader.read(65_536):
-                    writer.write(data)
-        finally:
-            writer.close()
-
-    async def link(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        try:
-            inner_reader, inner_writer = await asyncio.open_connection(*parse_address(next(turns)))
-            await asyncio.gather(copy(reader, inner_writer), copy(inner_reader, writer))
-        finally:
-            writer.close()
-
-    server = await asyncio.start_server(
-        lambda *streams: links.append(asyncio.create_task(link(*streams))), "127.0.0.1", 0
-    )
-    try:
-        yield f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
-    finally:
-        server.close()
-        for task in links:
-            task.cancel()
-        await asyncio.gather(*links, return_exceptions=True)
 
 
 @OTHERS
@@ -162,7 +128,7 @@ async def test_a_cluster_that_contradicts_the_expected_one_is_never_followed(
 
 async def test_each_leader_is_found_behind_a_tcp_balancer(ours: World) -> None:
     quorum, controllers = ours
-    async with tcp_balancer(hide(controllers)) as address, connect(address) as client:
+    async with tcp_proxy(hide(controllers)) as address, connect(address) as client:
         for leader in (3, 2, 1):
             quorum.elect(leader)
             await client.create_topics(CreateTopicsRequest(), DEADLINE_MS)
@@ -187,7 +153,7 @@ async def test_the_leader_is_found_behind_a_balancer_that_chooses_for_each_call(
 @pytest.mark.slow
 async def test_a_query_leaves_a_frozen_controller_behind_a_balancer(ours: World) -> None:
     _, controllers = ours
-    async with tcp_balancer(hide(controllers)) as address, connect(address) as client:
+    async with tcp_proxy(hide(controllers)) as address, connect(address) as client:
         first = await client.describe_cluster(DescribeClusterRequest(), DEADLINE_MS)
         controllers[first.header.responder_id].is_frozen = True
         await client.describe_cluster(DescribeClusterRequest(), DEADLINE_MS)
@@ -196,7 +162,7 @@ async def test_a_query_leaves_a_frozen_controller_behind_a_balancer(ours: World)
 async def test_a_change_with_a_lost_response_is_not_repeated_behind_a_balancer(ours: World) -> None:
     quorum, controllers = ours
     controllers[3].hang.clear()
-    async with tcp_balancer(hide(controllers)) as address, connect(address) as client:
+    async with tcp_proxy(hide(controllers)) as address, connect(address) as client:
         change = asyncio.create_task(client.create_topics(CreateTopicsRequest(), DEADLINE_MS))
         await wait_until(lambda: changes(controllers))
         quorum.elect(1)
@@ -208,7 +174,7 @@ async def test_a_change_with_a_lost_response_is_not_repeated_behind_a_balancer(o
 
 async def test_the_error_names_whom_a_balancer_has_reached(ours: World) -> None:
     _, controllers = ours
-    async with tcp_balancer(hide(controllers)[:2]) as address, connect(address) as client:
+    async with tcp_proxy(hide(controllers)[:2]) as address, connect(address) as client:
         message = await error_with(
             client,
             f"{address}: controller 1 names controller 3 at {NOWHERE} as the leader, controller 2",
@@ -218,7 +184,7 @@ async def test_the_error_names_whom_a_balancer_has_reached(ours: World) -> None:
 
 
 async def test_the_error_names_a_port_with_nothing_behind_it() -> None:
-    async with tcp_balancer([NOWHERE]) as address, connect(address) as client:
+    async with tcp_proxy([NOWHERE]) as address, connect(address) as client:
         await error_with(client, f"{address}: the connection was closed before the handshake")
 
 

@@ -1,0 +1,31 @@
+"""A controller counts its connections, and warns before the limit."""
+
+import asyncio
+import logging
+
+import pytest
+
+from controller.server import connection_count
+from controller.server.grpc_server import GrpcServer
+from klamm.common.rpc.channel import open_channel
+from tests.deadline import wait_until
+
+
+async def test_a_warning_near_the_limit(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr(connection_count, "INTERVAL_S", 0.01)
+    caplog.set_level(logging.INFO, connection_count.__name__)
+    server = GrpcServer("127.0.0.1", 0)
+    await server.start()
+    watch = asyncio.create_task(connection_count.warn_near_limit(server.port, 10))
+    channels = [open_channel(f"127.0.0.1:{server.port}") for _ in range(8)]
+    await asyncio.gather(*(channel.channel_ready() for channel in channels))
+    await wait_until(lambda: "leaks gRPC channels" in caplog.text)
+    fields = vars(caplog.records[-1])["fields"]
+    assert (fields["connections"], fields["busiest_host"]) == (8, "127.0.0.1")
+    await asyncio.gather(*(channel.close() for channel in channels))
+    await wait_until(lambda: "no longer close" in caplog.text)
+    assert caplog.text.count("leaks") == 1
+    watch.cancel()
+    await server.stop()
