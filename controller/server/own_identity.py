@@ -29,6 +29,9 @@ READ_BYTES = 256 * 1024
 SNAPSHOT_WAIT_MS = 500
 """How long a call waits for a snapshot that is being loaded, before it is told to try again."""
 
+_WITHOUT_METADATA = ("/FindController", "/DescribeQuorum")
+"""The methods with which a controller with an empty disk says what is wrong."""
+
 
 class OwnIdentity:
     def __init__(self, quorum: Quorum, metadata: DecisionLog) -> None:
@@ -73,7 +76,7 @@ class OwnIdentity:
                     self._stored_id = self._stored_id or incarnation.of_record(decode(record))
             self._searched = Offset(header.next_offset)
 
-    async def check(self, context: "Context") -> None:
+    async def check(self, method: str, context: "Context") -> None:
         """Check the cluster that a call names in its header. Nodes send no such header.
 
         Raises:
@@ -87,8 +90,13 @@ class OwnIdentity:
             await self._metadata.wait_applied(self._quorum.log_start_offset, SNAPSHOT_WAIT_MS)
             if not await self.load():
                 raise UnreachableError(f"controller {self._quorum.node_id} is loading its metadata")
-        if not self.current.matches(Identity.from_header(str(header))):
+        named = Identity.from_header(str(header))
+        if not self.current.matches(named):
             raise IdentityMismatchError(self.current)
+        # The call would wait for the first records, which may be those of a new cluster.
+        is_empty = not self.current.incarnation_id and not self._metadata.image.features
+        if named.incarnation_id and is_empty and not method.endswith(_WITHOUT_METADATA):
+            raise UnreachableError(f"controller {self._quorum.node_id} has no metadata yet")
 
 
 def check_issuer(field: str, issuer: Identity, own: Identity) -> None:
