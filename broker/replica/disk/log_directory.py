@@ -17,6 +17,7 @@
       recovery-point-offset-checkpoint the offsets before which a log needs no check after a crash
       log-start-offset-checkpoint      the log start offsets, if earlier records are on the disk
       history-id                       the history of the metadata that was followed last
+      <id>.<count>.assignments         how far it was followed; see `strays`
       flushed-logs                     the state of each log when it was flushed last
       boot-id, broker-epoch and others the last use of the directory; see `last_use`
 
@@ -239,7 +240,7 @@ class LogDirectory:
     def _load_last_use(self, boot_id: str, entries: Sequence[str]) -> None:
         has_logs = any(map(_PARTITION_DIRECTORY.fullmatch, entries))
         self.last_use.load(boot_id, entries, has_logs=has_logs)
-        self.history.load()
+        self.history.load(entries)
         if self.last_use.is_epoch_unknown:
             self.history.forget()  # The controllers would not notice that they are out of date.
         self.last_use.end_clean_shutdown()

@@ -2,9 +2,10 @@
 
 The broker's registration has a random *history id*. The controllers keep it for as long as they
 know this log directory without interruption; a restore or a recovery replaces it. The file
-`history-id` has the one that the broker followed last.
+`history-id` has the one that the broker followed last. An older copy of the controllers' disks has
+the same id, so the name of the empty file `….assignments` says how far it was followed.
 
-    the same id   ──▶ the partition was deleted or moved: delete it
+    both match    ──▶ the partition was deleted or moved: delete it
     anything else ──▶ remove the file ──▶ rename such partitions to …-stray ──▶ write the new id
 
 So the file only names a history that has assigned all partitions in the directory to this broker,
@@ -21,11 +22,14 @@ from klamm.common.ids import LOG_START, Offset, TopicPartition, format_uuid, par
 from klamm.common.log import checkpoint
 from klamm.common.log.checksummed_text import decode_lines, encode_lines
 from klamm.common.log.files import Files
+from klamm.common.metadata import assignment_counts
+from klamm.common.metadata.assignment_counts import Count
 from klamm.common.telemetry.logs import logger
 
 _log = logger(__name__)
 
 HISTORY_ID = "history-id"
+ASSIGNMENTS_SUFFIX = ".assignments"
 STRAY_SUFFIX = "-stray"
 
 ADVICE = "see 'Stray partitions' in docs/how-to/back-up-and-recover.md"
@@ -34,8 +38,8 @@ ADVICE = "see 'Stray partitions' in docs/how-to/back-up-and-recover.md"
 class FollowedHistory:
     """The history of the metadata that a log directory belongs to.
 
-    For each registration, call `compare`, then check all partitions, then call
-    `adopt`. The disk is only used when the history changes, which is rare.
+    For each image, call `compare`, then check the partitions, then call `adopt`. The disk is only
+    synced when the history changes, which is rare.
     """
 
     def __init__(self, files: Files, directory: Path) -> None:
@@ -43,6 +47,15 @@ class FollowedHistory:
         self._path = directory / HISTORY_ID
         self._id: UUID | None = None
         self._has_write_failed = False
+        self._count_files: list[str] = []
+        """The names that end with ASSIGNMENTS_SUFFIX: one, or none before the first count."""
+        self._counts: list[Count] = []
+        """The counts in the latest image."""
+        self._adopted_id: UUID | None = None
+        """The history that this process has adopted last."""
+        self._mixed_id: UUID | None = None
+        """A history that has gone back while this process followed it. The image may have records
+        of both branches, so only the next start can check the partitions against it."""
 
     @property
     def is_followed(self) -> bool:
@@ -50,12 +63,14 @@ class FollowedHistory:
         it proves deletions."""
         return self._id is not None
 
-    def load(self) -> None:
-        """Read the file. If it is missing or damaged, no deletion is proven.
+    def load(self, entries: Iterable[str]) -> None:
+        """Read the files among these names in the log directory. If `history-id` is missing or
+        damaged, no deletion is proven.
 
         Raises:
             OSError.
         """
+        self._count_files = [name for name in entries if name.endswith(ASSIGNMENTS_SUFFIX)]
         try:
             data = checkpoint.read_whole(self._files, self._path)
             if data is not None:
@@ -68,14 +83,61 @@ class FollowedHistory:
                 error=error,
             )
 
-    def compare(self, history_id: UUID) -> None:
-        """Stop following the history unless it has this id."""
-        if self._id in (None, history_id):
+    def compare(self, history_id: UUID, counts: list[Count]) -> None:
+        """Stop following the history, unless an image continues it. Call this before the image's
+        new partitions are created.
+
+        Args:
+            history_id: The id in the broker's registration.
+            counts: The image's `assignment_counts`.
+        """
+        seen = self._counts[-1:]
+        self._counts = counts
+        if self._id is None:
             return
+        if self._id == history_id and self._includes_seen(seen):
+            try:
+                self._store_count()
+            except OSError:  # `adopt` tries again, and logs the error.
+                self._try_to_forget()
+                self._id = history_id
+                self._has_write_failed = True
+            return
+        if history_id == self._adopted_id:
+            self._mixed_id = history_id
         _log.warning(
             "the controllers' log does not continue the metadata this broker has followed. "
             "Partitions that are no longer assigned to it are kept as strays"
         )
+        self._try_to_forget()
+
+    def _includes_seen(self, seen: list[Count]) -> bool:
+        """Whether the latest image has the count of the image before it; at first, the stored."""
+        texts = (name.removesuffix(ASSIGNMENTS_SUFFIX) for name in self._count_files)
+        try:
+            seen = seen or [assignment_counts.parse(text) for text in texts]
+        except ValueError:
+            return False
+        return all(assignment_counts.includes(self._counts, each) for each in seen)
+
+    def _store_count(self) -> None:
+        """Let only the latest count have a file. A name needs no sync of its own: it is durable as
+        soon as that of a new partition beside it is."""
+        directory = self._path.parent
+        latest = [f"{each}{ASSIGNMENTS_SUFFIX}" for each in self._counts[-1:]]
+        former = [name for name in self._count_files if name not in latest]
+        if latest and latest[0] not in self._count_files:
+            if former and self._files.exists(directory / former[-1]):
+                self._files.rename(directory / former.pop(), directory / latest[0])
+            else:
+                self._files.open(directory / latest[0]).close()
+        self._count_files = former + latest
+        for name in former:
+            if self._files.exists(directory / name):
+                self._files.remove(directory / name)
+        self._count_files = latest
+
+    def _try_to_forget(self) -> None:
         try:
             self.forget()
         except OSError as error:
@@ -95,11 +157,15 @@ class FollowedHistory:
     def adopt(self, history_id: UUID) -> None:
         """Follow this history. It must assign all partitions in the directory to this broker. If
         the file cannot be written, the next call tries again."""
+        if history_id == self._mixed_id:
+            return
+        self._adopted_id = history_id
         if self._id == history_id and not self._has_write_failed:
             return
         self._id = history_id
         data = encode_lines(f"{format_uuid(history_id)}\n".encode())
         try:
+            self._store_count()
             # After a power failure, a stray must not have its former name beside the new id.
             self._files.sync_directory(self._path.parent)
             checkpoint.write_atomically(self._files, self._path, data)

@@ -103,6 +103,24 @@ def test_a_backup_that_is_restored_twice_costs_no_records(cluster: Running, tmp_
     assert sorted(cluster.records("grown")) == sorted(expected)
 
 
+def test_an_older_copy_of_the_controllers_disk_deletes_nothing(cluster: Running) -> None:
+    """The brokers have not registered since the copy was made, and its epochs are used again."""
+    create(cluster, "earlier", "1")
+    disk = data_directory(cluster, "controller-1")
+    cluster.stop("controller-1")
+    copy = shutil.copytree(disk, disk.with_name("copy"))
+    cluster.start_node("controller-1")
+    create(cluster, "orders", "1")
+    for name in (*cluster.brokers, "controller-1"):
+        cluster.kill(name)
+    shutil.rmtree(disk)
+    copy.rename(disk)
+    for name in ("controller-1", *cluster.brokers):
+        cluster.start_node(name)
+    assert strays(cluster, "broker-1") == ["orders-0.0-stray"]
+    assert cluster.records("earlier") == ORDERS
+
+
 def test_the_only_replica_leads_with_a_new_disk_and_with_its_former_one(cluster: Running) -> None:
     create(cluster, "orders", "1")
     disk = data_directory(cluster, "broker-1")

@@ -4,6 +4,7 @@ lead in place of records that it cannot identify."""
 import asyncio
 import errno
 import shutil
+from collections.abc import Iterable
 from dataclasses import replace
 from pathlib import Path
 from random import Random
@@ -18,7 +19,9 @@ from klamm.cli.partition_files import PartitionFiles
 from klamm.common import node
 from klamm.common.errors import StartError
 from klamm.common.ids import EPOCH_JUMP, NO_NODE, Epoch, Offset
+from klamm.common.metadata import assignment_counts
 from klamm.common.metadata.records import FIRST_HISTORY
+from klamm.common.persistent_map import Map
 from tests.deadline import wait_until
 from tests.sim.disk import SimFiles
 from tests.unit.broker.api.worlds import ME, TOPIC, TWO, Replicas, partition_image
@@ -73,6 +76,91 @@ async def test_a_new_history_takes_the_place_of_the_former_one(
     set_history(again, history_id)
     again.publish(ELSEWHERE)
     assert kept(again) == expected
+
+
+def set_assignments(replicas: Replicas, leaderships: Iterable[str]) -> None:
+    """Let the next image have these assignments, each by the id of its leadership."""
+    configs = replicas.image.configs
+    resource = assignment_counts.RESOURCE
+    replicas.image = replace(replicas.image, configs=configs.set(resource, Map()))
+    for leadership_id in leaderships:
+        record = assignment_counts.next_record(replicas.image, leadership_id)
+        config = Map({record.key: record.value or ""})
+        replicas.image = replace(replicas.image, configs=configs.set(resource, config))
+
+
+MANY = [str(number) for number in range(assignment_counts.LEADERSHIPS_MAX)]
+
+
+@pytest.mark.parametrize("is_restarted", [True, False], ids=["at the start", "while running"])
+@pytest.mark.parametrize(
+    ("seen", "found", "expected"),
+    [
+        pytest.param("aab", "aab", [], id="the same"),
+        pytest.param("aab", "aabbcd", [], id="continued"),
+        pytest.param("", "ab", [], id="upgraded"),
+        pytest.param("a", ["a", *MANY[1:]], [], id="long ago"),
+        pytest.param("a", ["a", *MANY], [STRAY], id="too long ago"),
+        pytest.param("a", "", [STRAY], id="a copy from before all counts"),
+        pytest.param("aab", "aaccc", [STRAY], id="a copy from before that leadership"),
+        pytest.param("aa", "accc", [STRAY], id="a copy from within it"),
+    ],
+)
+async def test_only_metadata_with_all_seen_assignments_delete(
+    replicas: Replicas, is_restarted: bool, seen: str, found: Iterable[str], expected: list[str]
+) -> None:
+    set_assignments(replicas, seen[:-1])
+    replicas.publish(ELSEWHERE)
+    set_assignments(replicas, seen)
+    fill(replicas)
+    if is_restarted:
+        replicas = await restarted(replicas)
+    set_assignments(replicas, found)
+    replicas.publish(ELSEWHERE)
+    assert kept(replicas) == expected
+
+
+@pytest.mark.parametrize(("is_restarted", "expected"), [(True, []), (False, [STRAY])])
+async def test_metadata_that_have_gone_back_prove_deletions_only_after_a_start(
+    replicas: Replicas, is_restarted: bool, expected: list[str]
+) -> None:
+    """The image of a running broker may keep a topic that the controllers have forgotten."""
+    set_assignments(replicas, "ab")
+    fill(replicas)
+    if is_restarted:
+        replicas = await restarted(replicas)
+    set_assignments(replicas, "ac")
+    replicas.publish(partition_image(leader_epoch=5))
+    again = await restarted(replicas)
+    set_assignments(again, "ac")
+    again.publish(ELSEWHERE)
+    assert kept(again) == expected
+
+
+@pytest.mark.parametrize("failure", ["none", "rename"])
+async def test_a_killed_broker_knows_the_assignment_of_its_newest_partition(failure: str) -> None:
+    files = SimFiles()
+    directory = Path("/data")
+    files.make_directory(directory)
+    replicas = Replicas(directory, files=files)
+    await replicas.manager.load()
+    set_assignments(replicas, "a")
+    replicas.publish(ELSEWHERE)
+    await replicas.manager.stop()
+    replicas = Replicas(directory, files=files)
+    await replicas.manager.load()
+    set_assignments(replicas, "a")
+    replicas.publish(ELSEWHERE)
+    if failure != "none":
+        files.fail(failure, errno.ENOSPC, once=False)
+    set_assignments(replicas, "aa")
+    fill(replicas)
+    files.heal()
+    again = Replicas(directory, files=files)
+    await again.manager.load()
+    set_assignments(again, "ab")
+    again.publish(ELSEWHERE)
+    assert STRAY in files.list(directory)
 
 
 def test_an_unregistered_broker_deletes_nothing(replicas: Replicas) -> None:
