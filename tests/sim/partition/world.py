@@ -163,14 +163,21 @@ class World:
 
     def _next_of(self, producer: int) -> tuple[int, int]:
         """The epoch and the sequence number for a producer's next batch. One that may have expired
-        begins a new epoch, unless its transaction is open."""
+        begins a new epoch, unless its transaction is open.
+
+        So does one of which only a marker may be left. A replica that has copied only the marker
+        expects sequence 0, as in Kafka's ProducerAppendInfo, and a client then raises its epoch.
+        """
         if producer == NO_PRODUCER:
             return -1, -1
         last = self.model.last_of(producer)
         if last is None:
             return 0, 0
         is_idle = self.clock.wall_ms() - last.appended_ms >= PRODUCER_EXPIRATION_MS
-        if last.kind is not Kind.TRANSACTIONAL and (is_idle or last.may_be_expired):
+        own = (entry for entry in reversed(self.model.entries) if entry.producer_id == producer)
+        last_record = next(entry for entry in own if not entry.is_marker)
+        may_be_expired = last.may_be_expired or last_record.may_be_expired
+        if last.kind is not Kind.TRANSACTIONAL and (is_idle or may_be_expired):
             return last.producer_epoch + 1, 0
         return last.producer_epoch, last.sequence + 1
 

@@ -12,10 +12,12 @@ from broker.replica.producer_state import (
     SEQUENCE_MAX,
     Duplicate,
     Incoming,
+    Marker,
     Producers,
     adapted_limit,
     appended,
     check,
+    ended,
     expired,
 )
 from klamm.common.errors import ErrorCode
@@ -118,3 +120,10 @@ def test_the_partitions_with_the_most_producers_lose_some_if_a_broker_has_too_ma
     assert sizes[-1] == 200
     assert adapted_limit(PRODUCERS_MAX, 0) == PRODUCERS_MAX
     assert adapted_limit(PRODUCERS_MIN, 10**9) == PRODUCERS_MIN
+
+
+def test_a_producer_of_which_only_a_marker_is_known_must_begin_with_sequence_0() -> None:
+    """As in Kafka, although an unknown producer may begin with any."""
+    producers = ended(NO_PRODUCERS, Marker(PID, 0, True, coordinator_epoch=0), Offset(8), now_ms=0)
+    assert check(producers, batch(1)) is ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER
+    assert check(producers, batch(0, epoch=1)) is ErrorCode.NONE
