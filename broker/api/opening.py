@@ -4,6 +4,8 @@ Most are appended unread; see `admission.must_be_opened`. Of the others, small o
 once, because a change of threads takes longer, and large ones in the thread for records.
 """
 
+import time
+from collections import deque
 from collections.abc import Callable, Mapping
 from functools import partial
 from typing import NamedTuple
@@ -17,6 +19,10 @@ from klamm.common.protocol.messages.produce import ProduceRequest
 AT_ONCE_BYTES = 32 * 1024
 """Limit for the `admission.opening_cost` of all batches that are opened at once. That takes up to a
 millisecond."""
+
+TRIP_S = 0.005
+"""The batches of a request share a trip to the thread, because a trip takes milliseconds on a busy
+broker. After this much CPU time, other requests get their turn."""
 
 GROWN_BYTES_MAX = 64 * 1024 * 1024
 """Limit for what `compression.type` adds to the batches of a request, which are all in memory."""
@@ -73,16 +79,27 @@ def open_at_once(works: Mapping[Place, Work]) -> Opened:
 async def open_in_thread(works: Mapping[Place, Work]) -> Opened:
     """Open batches until they have grown by GROWN_BYTES_MAX; clients send the others again."""
     opened: Opened = {}
-    grown_bytes = 0
-    for place, work in works.items():
-        if grown_bytes >= GROWN_BYTES_MAX:
-            why = f"compression.type adds over {GROWN_BYTES_MAX} bytes to the request's batches"
-            opened[place] = ApiError(ErrorCode.REQUEST_TIMED_OUT, why)
-            continue
-        batch = opened[place] = await records_thread.run(_result, work.open)
+    left = deque(works.items())
+    room_bytes = GROWN_BYTES_MAX
+    while left and room_bytes > 0:
+        room_bytes = await records_thread.run(_open_some, left, opened, room_bytes)
+    why = f"compression.type adds over {GROWN_BYTES_MAX} bytes to the request's batches"
+    return opened | {place: ApiError(ErrorCode.REQUEST_TIMED_OUT, why) for place, _ in left}
+
+
+def _open_some(left: deque[tuple[Place, Work]], opened: Opened, room_bytes: int) -> int:
+    """Move batches from `left` to `opened` for TRIP_S, and at least one. Returns by how many bytes
+    the others may still grow."""
+    deadline_s = time.thread_time() + TRIP_S
+    while left and room_bytes > 0:
+        place, work = left.popleft()
+        batch = _result(work.open)
+        opened[place] = batch
         if isinstance(batch, memoryview):
-            grown_bytes += len(batch) - work.size_bytes
-    return opened
+            room_bytes -= len(batch) - work.size_bytes
+        if time.thread_time() >= deadline_s:
+            break
+    return room_bytes
 
 
 def _result(work: Callable[[], memoryview]) -> memoryview | ApiError:

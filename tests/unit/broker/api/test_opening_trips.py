@@ -1,0 +1,34 @@
+"""The batches of a request share trips to the thread, and other requests get their turns."""
+
+import asyncio
+import threading
+
+import pytest
+
+from broker import records_thread
+from broker.api import opening
+
+
+async def test_a_trip_ends_after_its_time(monkeypatch: pytest.MonkeyPatch) -> None:
+    order: list[str] = []
+    monkeypatch.setattr("time.thread_time", lambda: 0.002 * len(order))
+
+    def request(name: str, batches: int) -> dict[opening.Place, opening.Work]:
+        def open_batch() -> memoryview:
+            order.append(name)
+            return memoryview(b"")
+
+        return {(name, index): opening.Work(1, 0, open_batch) for index in range(batches)}
+
+    are_queued = threading.Event()
+
+    async def release() -> None:
+        are_queued.set()
+
+    await asyncio.gather(
+        records_thread.run(are_queued.wait),
+        opening.open_in_thread(request("a", 7)),
+        opening.open_in_thread(request("b", 1)),
+        release(),
+    )
+    assert "".join(order) == "aaabaaaa"
