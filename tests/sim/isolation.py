@@ -5,7 +5,7 @@
 | a `ThreadPoolExecutor`         | its work is done at once, in the order of submission     |
 | `random`, `secrets` and `uuid` | numbers from the seed                                    |
 | `asyncio.shield` and `gather`  | the same callbacks in all versions of Python             |
-| a monotonic clock              | the simulated time                                       |
+| a monotonic clock, CPU time    | the simulated time                                       |
 | a thread, socket or wall clock | `NotSimulatedError`                                      |
 
 `time.perf_counter` stays real, because the simulated code uses it only for metrics.
@@ -61,6 +61,7 @@ def isolated(seed: int, now_s: Callable[[], float]) -> Iterator[None]:
         _in_this_thread(asyncio, "shield", _shield),
         _in_this_thread(asyncio, "gather", _gather),
         _in_this_thread(time, "monotonic", now_s, OWN_PACKAGES),
+        _in_this_thread(time, "thread_time", now_s, OWN_PACKAGES),
         _in_this_thread(time, "monotonic_ns", now_ns, OWN_PACKAGES),
         _in_this_thread(time, "clock_gettime_ns", now_ns, OWN_PACKAGES),
         _in_this_thread(threading.Thread, "start", forbid("a thread")),

@@ -11,6 +11,7 @@ from uuid import UUID
 import pytest
 
 from broker.api import fetch
+from broker.replica.fetch_sessions import END_POLL_EPOCH
 from broker.replica.fetcher import Fetcher
 from broker.replica.follower import FetchAnswer, FetchPosition
 from broker.replica.link import FETCH_VERSION, Link
@@ -51,6 +52,8 @@ class ParkingLink:
 
     async def fetch(self, request: FetchRequest, timeout_ms: int) -> FetchResponse:
         await asyncio.sleep(0)
+        if request.session_epoch == END_POLL_EPOCH:
+            return FetchResponse(error_code=ErrorCode.FETCH_SESSION_ID_NOT_FOUND)
         if request.max_wait_ms > 0:
             await self._closed.wait()
         if self._closed.is_set():
