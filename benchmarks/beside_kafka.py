@@ -25,7 +25,7 @@ import tempfile
 import time
 from collections.abc import Callable, Sequence
 from contextlib import closing
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from benchmarks import many_partitions, scale, scale_quorums, small_cluster, systems
@@ -62,13 +62,15 @@ class Part:
     measure: Callable[[systems.System, Results], None]
     tuned_rows: Sequence[Row] = ()
     """The rows for which the README also shows Kafka with lowered timeouts."""
+    variants: Sequence[systems.System] = ()
+    """Other configurations of Klamm, which only the detailed table shows."""
 
     def chosen(self, only: str | None) -> list[systems.System]:
         """The systems that run this part, given the option --only."""
         chosen = systems.chosen(only, self.kafka_heap_gb)
         if self.tuned_rows and only != "klamm":
             chosen.append(systems.with_lowered_timeouts(systems.kafka(self.kafka_heap_gb)))
-        return chosen
+        return chosen if only == "kafka" else [*chosen, *self.variants]
 
 
 def small_part(repeats: int) -> Part:
@@ -129,6 +131,7 @@ def imitated_part(partitions: int, brokers: int) -> Part:
         "that failover is timed from the moment the broker is fenced.",
         kafka_heap_gb=scale_quorums.KAFKA_HEAP_GB,
         measure=lambda system, results: asyncio.run(measure(system, results)),
+        variants=[replace(systems.KLAMM, name=scale_quorums.KlammWithoutPings.NAME)],
     )
 
 

@@ -106,7 +106,7 @@ def chosen(only: str | None, kafka_heap_gb: int) -> list[System]:
 def title(system: System) -> str:
     """The heading of a system's column: "Klamm", "Apache Kafka 4.4.0", or for lowered timeouts
     "Apache Kafka 4.4.0, tuned"."""
-    if system is KLAMM:
+    if system.server == KLAMM.server:
         return system.name
     (jar,) = JARS.glob("kafka-clients-*.jar")
     name = f"Apache Kafka {jar.stem.removeprefix('kafka-clients-')}"
