@@ -16,6 +16,7 @@ import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Coroutine, Iterable, Iterator, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Generic, TypeVar
 
 from broker import records_thread
@@ -167,8 +168,11 @@ class CoordinatedPartition(ABC, Generic[Change]):
         at = log.log_start_offset
         self.begin_replay()
         while at < end:
+            # Records of unknown versions are skipped, and a damaged record could look like one.
+            read = partial(log.read_verified, at, LOAD_BYTES, end)
             try:
-                data = await self.partition.read_verified(at, LOAD_BYTES, end, Lane.WRITES)
+                with self.partition.storage_errors():
+                    data = await self.partition.old_data.read(read, Lane.WRITES)
             except ApiError:
                 if not self.leads:
                     raise

@@ -24,7 +24,8 @@
     throttles      replication quotas, for followers that are not in sync (KIP-73)
     disk_reserve   keeps a part of the disk free, so that a full disk has a way out
     disk_watch     ends a broker whose whole disk has failed
-    cold_reads     loads data that is not in the page cache in threads; notices a disk that hangs
+    old_data       waits for the data of one log that is not in the page cache
+    cold_reads     loads that data in threads, for all logs; notices a disk that hangs
     maintenance    periodic work: ISRs, retention, compaction, flushing
     upkeep         keeps an unexpected error in compaction or retention from ending the broker
     topic_configs  the effective configs of topics

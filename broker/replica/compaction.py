@@ -39,7 +39,7 @@ from klamm.common.ids import LOG_START, Offset, OffsetAndEpoch
 from klamm.common.log.cleaner import KEY_BYTES, Cleaner, Expiry, LatestOffsets
 from klamm.common.log.damage import append_damaged
 from klamm.common.log.index import NO_TIMESTAMP, RELATIVE_OFFSET_MAX
-from klamm.common.log.log import Log
+from klamm.common.log.log import Generation, Log
 from klamm.common.log.record_batch import headers_in_order
 from klamm.common.log.records import CorruptBatchError
 from klamm.common.log.segment import Segment
@@ -195,9 +195,9 @@ class Compaction:
             if not log.closed_segments(partition.last_stable_offset):
                 partition.storage.holds_expired = False
                 return
-            truncations = log.truncations
+            generation = log.generation
             cleaned_up_to, expiry = await _read_checkpoint(log)
-            if _is_obsolete(partition, truncations):
+            if _is_obsolete(partition, generation):
                 return
             closed = log.closed_segments(partition.last_stable_offset)
             now_ms = self._clock.wall_ms()
@@ -230,14 +230,14 @@ class Compaction:
         cleaned_up_to: Offset,
     ) -> None:
         log = partition.log
-        truncations = log.truncations
+        generation = log.generation
         began_s = time.monotonic()
         buffer_bytes = self._config.dynamic.log_cleaner_dedupe_buffer_size
         is_aborted = partition.producers.aborted_predicate()
         latest = LatestOffsets(dirty.start, max(1, buffer_bytes // KEY_BYTES), is_aborted)
         progress = _Progress()
         while latest.end < dirty.end and not latest.is_full:
-            if _is_obsolete(partition, truncations):
+            if _is_obsolete(partition, generation):
                 return
             progress.on_read(latest.end)
             await _run_at_half_speed(latest.take, await _next(partition, latest, dirty.end))
@@ -263,7 +263,7 @@ class Compaction:
         # Records are removed durably, so the later ones that supersede them must be durable first.
         await asyncio.to_thread(log.flush)
         while old:
-            count = await _rewrite(partition, old, cleaner, truncations)
+            count = await _rewrite(partition, old, cleaner, generation)
             if not count:
                 return
             del old[:count]
@@ -272,7 +272,7 @@ class Compaction:
         epoch = log.epochs.epoch_at(Offset(latest.end - 1))
         point = OffsetAndEpoch(epoch=epoch, offset=latest.end)
         write = partial(write_cleaned, log, point, cleaner.next_expiry)
-        await asyncio.to_thread(log.unless_truncated, truncations, write)
+        await asyncio.to_thread(log.unless_truncated, generation, write)
         _log.info(
             "log compacted",
             partition=partition.name,
@@ -295,10 +295,9 @@ def _is_compacted(partition: Partition) -> bool:
     return partition.usable and "compact" in partition.config.cleanup_policy
 
 
-def _is_obsolete(partition: Partition, truncations: int) -> bool:
-    """Whether a pass has to end, because its log is gone, or has been truncated or copied anew
-    since `Log.truncations` had this value."""
-    return not partition.usable or partition.log.truncations != truncations
+def _is_obsolete(partition: Partition, generation: Generation) -> bool:
+    """Whether a pass has to end, because its log is gone, or was truncated or copied anew."""
+    return not partition.usable or not generation.is_current
 
 
 async def _next(partition: Partition, latest: LatestOffsets, end: Offset) -> bytes:
@@ -311,7 +310,8 @@ async def _next(partition: Partition, latest: LatestOffsets, end: Offset) -> byt
 
 
 async def _read_chunk(partition: Partition, start: Offset, end: Offset) -> bytes:
-    return await partition.read_old(partial(partition.log.read_verified, start, CHUNK_BYTES, end))
+    read = partial(partition.log.read_verified, start, CHUNK_BYTES, end)
+    return await partition.old_data.read(read)
 
 
 async def _run_at_half_speed(
@@ -327,13 +327,13 @@ async def _run_at_half_speed(
 
 
 async def _rewrite(
-    partition: Partition, old: Sequence[Segment], cleaner: Cleaner, truncations: int
+    partition: Partition, old: Sequence[Segment], cleaner: Cleaner, generation: Generation
 ) -> int:
     """Compact some of the segments, from the first one on, into a single new one, which replaces
     them. As many are taken as fit into one segment, so that no small files are left.
 
     Returns how many were replaced; 0 if they were deleted meanwhile, or are still needed, or if
-    `Log.truncations` has changed.
+    the log was truncated.
     """
     log = partition.log
     group = [old[0]]
@@ -349,7 +349,7 @@ async def _rewrite(
                 group.append(segment)
             at = segment.base_offset
             while at < segment.end_offset:
-                if _is_obsolete(partition, truncations):
+                if _is_obsolete(partition, generation):
                     return 0
                 progress.on_read(at)
                 try:
@@ -367,7 +367,7 @@ async def _rewrite(
             await asyncio.to_thread(_inherit_age, new, group)
         # Meanwhile, a replica may have begun to copy the log.
         is_safe = not cleaner.purged_end or cleaner.purged_end <= partition.replicated_offset
-        is_current = _is_compacted(partition) and log.truncations == truncations
+        is_current = _is_compacted(partition) and generation.is_current
         if is_current and is_safe:
             with upkeep.changing_log():
                 replaced = log.replace(group, new)

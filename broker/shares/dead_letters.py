@@ -194,7 +194,7 @@ class DeadLetters:
         if start > last:
             return {}
         try:
-            data = await partition.read_old(partial(partition.log.read, start, READ_BYTES))
+            data = await partition.old_data.read(partial(partition.log.read, start, READ_BYTES))
             return await records_thread.run(_records_between, data, first, last)
         except (ApiError, OSError, CorruptBatchError, StorageError) as error:
             _log.warning(

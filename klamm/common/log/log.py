@@ -54,6 +54,17 @@ class Truncation(NamedTuple):
     """Where the log ends afterwards."""
 
 
+class Generation:
+    """A token for "unchanged since". Take `Log.generation` before a wait, and check it later."""
+
+    __slots__ = ("is_current",)
+
+    def __init__(self) -> None:
+        self.is_current = True
+        """Whether the log is still open, and was not truncated, so that no offset has passed to
+        another record. Records may have been appended, have expired, or have been compacted."""
+
+
 class Log:
     """One log. Created by `Log.open` or `Log.reopen`."""
 
@@ -84,8 +95,7 @@ class Log:
         self.before_truncation: Callable[[Truncation], None] = lambda _: None
         """Lets the owner durably withdraw what its files say about the records that are about to be
         deleted. If it raises, the log is not truncated."""
-        self.truncations = 0
-        """Counts truncations: one makes the result of an earlier `flush` obsolete."""
+        self.generation = Generation()
 
     @classmethod
     def open(
@@ -505,7 +515,7 @@ class Log:
             as a whole.
 
         Raises:
-            CorruptLogError: The log is damaged. It is unchanged, or truncated if `truncations` has
+            CorruptLogError: The log is damaged. It is unchanged, or truncated if `generation` has
                 changed.
             NoSpaceError: The disk is full, or too many files are open; the log is unchanged.
             StorageError: The disk failed.
@@ -559,7 +569,8 @@ class Log:
         self.epochs = epochs
         self._segments.durable_end = min(self._segments.durable_end, epochs.end_offset)
         self._changes += 1
-        self.truncations += 1
+        self.generation.is_current = False
+        self.generation = Generation()
 
     def delete_before(self, offset: Offset) -> None:
         """Delete the segments whose records are all before `offset`, except for the active one."""
@@ -618,11 +629,11 @@ class Log:
             self._changes += is_replaced
         return is_replaced
 
-    def unless_truncated(self, truncations: int, write: Callable[[], None]) -> None:
-        """Call `write` if `Log.truncations` still has this value. No truncation begins meanwhile,
+    def unless_truncated(self, generation: Generation, write: Callable[[], None]) -> None:
+        """Call `write` if this generation is still current. No truncation begins meanwhile,
         so `before_truncation` finds what was written. May be called in another thread."""
         with self._disk:
-            if self.truncations == truncations:
+            if generation.is_current:
                 write()
 
     def remove_replaced(self) -> None:
@@ -670,6 +681,7 @@ class Log:
         repeatedly."""
         with self._disk:
             self._closed = True
+            self.generation.is_current = False
             self._segments.close()
 
     def _check(self) -> None:

@@ -66,7 +66,7 @@ MUTANTS = (
     Mutant(
         "loaded records wake nobody",
         "a follower whose records had to be loaded is not told that they are there",
-        _patch(Partition, "_on_loaded", lambda self, is_cached: None),
+        _patch(Partition, "_on_loaded", lambda self: None),
         "cold records",
     ),
     Mutant(

@@ -91,19 +91,19 @@ async def test_a_load_whose_read_does_not_advance_begins_again_after_a_pause(
     monkeypatch.setattr(coordinated_partition, "LOAD_AGAIN_S", 0.001)
     assert await commit(one) is ErrorCode.NONE
     partition = one.groups.partitions.of("g").partition
-    read_verified = partition.read_verified
+    read = partition.old_data.read
     events: list[str] = []
 
     async def fail_once(*arguments: Any) -> bytes:
         events.append("read")
         if len(events) > 1:
-            return await read_verified(*arguments)
+            return await read(*arguments)
         asyncio.get_running_loop().call_soon(events.append, "other work")
         if isinstance(outcome, ApiError):
             raise outcome
         return outcome
 
-    monkeypatch.setattr(partition, "read_verified", fail_once)
+    monkeypatch.setattr(partition.old_data, "read", fail_once)
     await next_coordinator(one)
     assert (1, 5, "m") in await committed(one)
     assert events == ["read", "other work", "read"]

@@ -17,7 +17,7 @@ from broker.replica.partition import Partition
 from klamm.common.config.topic import TopicConfig
 from klamm.common.errors import CorruptLogError, ErrorCode
 from klamm.common.ids import Epoch, Offset, OffsetAndEpoch, TopicPartition
-from klamm.common.log.log import Log
+from klamm.common.log.log import Generation, Log
 from klamm.common.log.record_batch import empty_batch, iter_batches, read_records
 from klamm.common.telemetry import metrics
 from tests.deadline import DEADLINE_S, wait_until
@@ -208,6 +208,7 @@ async def test_a_damaged_log_is_not_compacted(tmp_path: Path) -> None:
     world.files.damage(log.directory / f"{0:020}.log", 100, 1)
     opened = Log.open(world.files, log.directory, log.config, clean_shutdown=True)
     world.partition.storage.log = opened
+    world.partition.old_data._log = opened
     size_bytes = opened.size_bytes
     await world.compact()
     assert opened.size_bytes == size_bytes
@@ -315,9 +316,9 @@ async def test_a_truncation_overtakes_the_checkpoint_of_a_pass(
     log = world.partition.log
     unless_truncated = log.unless_truncated
 
-    def truncate_first(truncations: int, write: Callable[[], None]) -> None:
+    def truncate_first(generation: Generation, write: Callable[[], None]) -> None:
         log.truncate_to(Offset(0))
-        unless_truncated(truncations, write)
+        unless_truncated(generation, write)
 
     monkeypatch.setattr(log, "unless_truncated", truncate_first)
     await world.compact()

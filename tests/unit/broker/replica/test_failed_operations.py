@@ -164,7 +164,7 @@ async def expire(broker: Broker) -> None:
 async def maintenance_round(broker: Broker) -> None:
     """Retention, although nothing has expired, and the verification of checksums."""
     await maintenance._expire(broker.partition)
-    await broker.partition.verify_from(Offset(4), 1)
+    await maintenance.verify_from(broker.partition, Offset(4), 1)
 
 
 async def recreate(broker: Broker) -> None:
@@ -444,7 +444,7 @@ async def test_a_damaged_follower_that_cannot_cut_its_log_stays_reported(
         broker = Broker(deepcopy(stopped))
         await broker.start()
         partition = broker.partition
-        await partition.verify_from(Offset(4), 1)
+        await maintenance.verify_from(partition, Offset(4), 1)
         broker.files.fail(operation, code, after=after)
         broker.replicas.publish(FOLLOWS)
         has_failed = not broker.files._faults

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from broker.api.list_offsets import read_log
 from broker.replica import maintenance
 from broker.replica.context import NO_ROOM_MS, FetchRow
 from broker.replica.disk.checkpoint_files import HIGH_WATERMARKS
@@ -237,11 +238,11 @@ async def test_files_that_cannot_be_opened_yet_do_not_take_a_partition_offline(
             with pytest.raises(ApiError, match="too many open files"):
                 use()
         with pytest.raises(ApiError, match="too many open files"):
-            await held.look_up(youngest_batch)
+            await read_log(held, youngest_batch)
         held.expire()
     assert held.offline is None
     append(again, b"3")
-    assert await held.verify_from(Offset(0), 1_000) == 3
+    assert await maintenance.verify_from(held, Offset(0), 1_000) == 3
 
 
 def test_new_partitions_are_synced_by_the_next_attempt(replicas: Replicas, files: SimFiles) -> None:

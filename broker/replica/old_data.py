@@ -1,0 +1,129 @@
+"""Waits for the data of one log that is not in the page cache.
+
+    read            runs a read, after a thread has loaded what the read lacks
+    preload         only loads, for a caller that reads or appends afterwards
+    begin_preload   loads in the background, for a fetch, which has other partitions to serve
+
+`cold_reads` has the threads, which all logs share.
+"""
+
+import asyncio
+from collections.abc import Callable, Hashable
+from contextlib import suppress
+from typing import TypeVar
+
+from broker.replica.cold_reads import ColdReads, Lane, Rehearsal, miss_of
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.ids import TopicPartition
+from klamm.common.log.log import Log
+from klamm.common.log.page_cache import NotCachedError, cached_only
+
+DISK_WAIT_S_MAX = 30.0
+"""How long a lookup or an append waits for old data. Clients have given up by then."""
+
+Result = TypeVar("Result")
+
+
+class OldData:
+    """The waits for one log's data. Requests have a `timeout_s`, and background work has none."""
+
+    def __init__(self, name: TopicPartition, log: Log, cold_reads: ColdReads) -> None:
+        self._name = name
+        self._log = log
+        self._cold_reads = cold_reads
+        self._is_offline = False
+        self._has_load_failed = False
+        """Whether data could not be loaded in a thread, so that the next read that misses the page
+        cache waits for the disk. It then meets the disk's error, if there is one."""
+        self._deadlines: dict[asyncio.Timeout, None] = {}
+        """The deadlines of the requests that wait."""
+
+    async def read(
+        self, read: Callable[[], Result], lane: Lane = Lane.REPLAYS, timeout_s: float | None = None
+    ) -> Result:
+        """Call `read`, which only reads this log. If it needs the disk, wait for a thread first.
+
+        Meanwhile, records may be appended, expire or be compacted, and the role may change.
+
+        Raises:
+            ApiError: NOT_LEADER_OR_FOLLOWER if the log is closed, or was truncated or went offline
+                during the wait. Also as `preload`.
+            Also what `read` raises.
+        """
+        generation = self._log.generation
+        if generation.is_current:
+            with suppress(NotCachedError), cached_only():
+                return read()
+            await self._load(read, lane, timeout_s)
+            if generation.is_current and self._is_readable:
+                return read()
+        raise self._changed()
+
+    async def preload(
+        self, rehearse: Rehearsal, lane: Lane = Lane.REPLAYS, timeout_s: float | None = None
+    ) -> None:
+        """Load what `rehearse` reads. The caller has to check its partition again afterwards.
+
+        Raises:
+            ApiError: Only with `timeout_s`: KAFKA_STORAGE_ERROR if the disk hangs, and
+                NOT_LEADER_OR_FOLLOWER after `fail_requests`.
+        """
+        if self.needs_disk(rehearse):
+            await self._load(rehearse, lane, timeout_s)
+
+    def needs_disk(self, rehearse: Rehearsal) -> bool:
+        """Whether a read would now wait for data that is not in the page cache."""
+        return self._is_readable and miss_of(rehearse) is not None
+
+    def begin_preload(
+        self, key: Hashable, rehearse: Rehearsal, lane: Lane, on_ended: Callable[[], None]
+    ) -> bool:
+        """Load what `rehearse` reads in the background, unless that is under way for this key, and
+        then call `on_ended`. Returns False if the caller has to wait for the disk instead."""
+        if self._has_load_failed:
+            self._has_load_failed = False
+            return False
+
+        def on_loaded(is_cached: bool) -> None:
+            self._has_load_failed |= not is_cached
+            on_ended()
+
+        self._cold_reads.begin((self, key), self._while_readable(rehearse), lane, on_loaded)
+        return True
+
+    def fail_requests(self) -> None:
+        """End the waits of all requests, because their clients should turn to another broker."""
+        for deadline in self._deadlines:
+            if not deadline.expired():
+                deadline.reschedule(asyncio.get_running_loop().time())
+        self._deadlines.clear()
+
+    def on_offline(self) -> None:
+        """Load nothing from now on, because the log's files and its state may disagree."""
+        self._is_offline = True
+
+    async def _load(self, rehearse: Rehearsal, lane: Lane, timeout_s: float | None) -> None:
+        deadline = asyncio.timeout(timeout_s)
+        try:
+            async with deadline:
+                if timeout_s is not None:
+                    self._deadlines[deadline] = None
+                await self._cold_reads.load(self._while_readable(rehearse), lane)
+        except TimeoutError:
+            if deadline not in self._deadlines:
+                raise self._changed() from None
+            why = f"{self._name}: the disk has not returned old data within {timeout_s:g} s"
+            raise ApiError(ErrorCode.KAFKA_STORAGE_ERROR, why) from None
+        finally:
+            self._deadlines.pop(deadline, None)
+
+    @property
+    def _is_readable(self) -> bool:
+        return not (self._is_offline or self._log.has_failed or self._log.is_closed)
+
+    def _while_readable(self, rehearse: Rehearsal) -> Rehearsal:
+        """The log may be closed or fail between two rehearsals."""
+        return lambda: rehearse() if self._is_readable else None
+
+    def _changed(self) -> ApiError:
+        return ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, f"{self._name} has changed during a read")
