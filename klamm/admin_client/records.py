@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 from klamm.admin_client import offsets
 from klamm.admin_client.kafka_client import KafkaClient, Topics, check
 from klamm.admin_client.offsets import Timestamp
-from klamm.common.errors import ErrorCode
+from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.log.record_batch import iter_batches, walk_records
 from klamm.common.log.records import Record
 from klamm.common.protocol.api import ApiKey
@@ -24,6 +24,9 @@ from klamm.common.protocol.messages.fetch import (
 
 PARTITION_BYTES_MAX = 1024 * 1024
 """Limit for the batches of a partition in one response; a larger batch is returned alone."""
+
+FETCHED_BYTES_MAX = 50 * 1024 * 1024
+"""A read that has this many bytes does not ask again for the partitions that were left out."""
 
 DECOMPRESSED_BYTES_MAX = 64 * 1024 * 1024
 
@@ -80,6 +83,9 @@ async def read(
 
     Returns:
         The records, and the positions after them.
+
+    Raises:
+        ApiError: REQUEST_TIMED_OUT: A broker could not load the records from its disk in time.
     """
     if not positions:
         return [], {}
@@ -106,9 +112,12 @@ async def _partitions(client: KafkaClient, topic: str) -> list[int]:
     return sorted(row.partition_index for row in answer.topics[0].partitions)
 
 
-async def _fetch(
+async def _fetch_rows(
     client: KafkaClient, topic: str, positions: Mapping[int, int]
-) -> dict[int, Fetched]:
+) -> dict[int, Any]:
+    """Each partition's part of a fetch response. A broker leaves out records that it has yet to
+    load from its disk, so these partitions are fetched again. Raises as `read`."""
+
     def request(topics: Topics) -> FetchRequest:
         partitions = [
             FetchPartition(
@@ -127,13 +136,35 @@ async def _fetch(
         ]
         return SimpleNamespace(topics=topics)
 
+    rows: dict[int, Any] = {}
+    size_bytes = 0
     places = [(topic, index) for index in positions]
-    rows = await client.ask_leaders(
-        ApiKey.FETCH, places, request, result, waits=False, version_max=LEADERS_VERSION
-    )
+    while places and size_bytes < FETCHED_BYTES_MAX:
+        responses = await client.ask_leaders(
+            ApiKey.FETCH, places, request, result, waits=False, version_max=LEADERS_VERSION
+        )
+        left_out = []
+        for (_, index), row in responses.items():
+            rows[index] = row
+            size_bytes += len(row.records or b"")
+            if not (row.error_code or row.records) and positions[index] < row.high_watermark:
+                left_out.append((topic, index))
+        if len(left_out) == len(places):
+            raise ApiError(
+                ErrorCode.REQUEST_TIMED_OUT,
+                f"the leader of {topic}-{places[0][1]} has not loaded the records from its disk in "
+                "time. Try again",
+            )
+        places = left_out
+    return rows
+
+
+async def _fetch(
+    client: KafkaClient, topic: str, positions: Mapping[int, int]
+) -> dict[int, Fetched]:
     fetched: dict[int, Fetched] = {}
     lost: list[int] = []
-    for (_, index), row in rows.items():
+    for index, row in (await _fetch_rows(client, topic, positions)).items():
         if row.error_code == ErrorCode.OFFSET_OUT_OF_RANGE:
             lost.append(index)
             continue
