@@ -26,6 +26,7 @@
     disk_watch     ends a broker whose whole disk has failed
     old_data       waits for the data of one log that is not in the page cache
     cold_reads     loads that data in threads, for all logs; notices a disk that hangs
+    load_room      limits the loads of a fetch to what its response has room for
     maintenance    periodic work: ISRs, retention, compaction, flushing
     upkeep         keeps an unexpected error in compaction or retention from ending the broker
     topic_configs  the effective configs of topics

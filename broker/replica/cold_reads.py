@@ -8,9 +8,9 @@ A *rehearsal* is the same read with its result thrown away (`klamm/common/log/pa
 finds one missing range after another: those of the indexes, of headers, and of the records. It runs
 on the event loop, so it always sees the log as it is now.
 
-Reads that writes wait for have threads of their own, so they never queue behind replays. A blocked
-event loop used to get a broker with a hanging disk fenced; now `is_hanging` does. See
-docs/decisions/067-old-data-is-loaded-in-threads.md.
+Lookups, and reads that writes wait for, have threads of their own, so they never queue behind
+replays. A blocked event loop used to get a broker with a hanging disk fenced; now `is_hanging`
+does. See docs/decisions/067-old-data-is-loaded-in-threads.md.
 """
 
 import asyncio
@@ -52,6 +52,8 @@ class Lane(Enum):
 
     WRITES = "cold-writes"
     """Writes wait for the read: that of an append, an in-sync follower, or a coordinator."""
+    LOOKUPS = "cold-lookups"
+    """Lookups by time, which read little, and whose clients soon give up."""
     REPLAYS = "cold-replays"
     """Consumers, followers that are catching up, and background work."""
 
@@ -158,6 +160,14 @@ class ColdReads:
             return
         task = self._background[key, lane] = asyncio.create_task(self.load(rehearse, lane))
         task.add_done_callback(partial(self._on_ended, (key, lane), on_ended))
+
+    @property
+    def has_background_loads(self) -> bool:
+        return bool(self._background)
+
+    def is_under_way(self, key: Hashable, lane: Lane) -> bool:
+        """Whether `begin` has queued a load for this key that has not ended."""
+        return bool(self._background) and (key, lane) in self._background
 
     def _wake_turned_away(self) -> None:
         readers = self._turned_away

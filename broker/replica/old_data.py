@@ -31,6 +31,8 @@ class OldData:
         self._name = name
         self._log = log
         self._cold_reads = cold_reads
+        self.deferred: Hashable | None = None
+        """The key of the last read that has missed the page cache, and has had no load since."""
         self._is_offline = False
         self._has_load_failed = False
         """Whether data could not be loaded in a thread, so that the next read that misses the page
@@ -80,6 +82,8 @@ class OldData:
     ) -> bool:
         """Load what `rehearse` reads in the background, unless that is under way for this key, and
         then call `on_ended`. Returns False if the caller has to wait for the disk instead."""
+        if key == self.deferred:
+            self.deferred = None
         if self._has_load_failed:
             self._has_load_failed = False
             return False
@@ -90,6 +94,10 @@ class OldData:
 
         self._cold_reads.begin((self, key), self._while_readable(rehearse), lane, on_loaded)
         return True
+
+    def is_loading(self, key: Hashable) -> bool:
+        """Whether `begin_preload` has a load for this key under way in the lane of replays."""
+        return self._cold_reads.is_under_way((self, key), Lane.REPLAYS)
 
     def fail_requests(self) -> None:
         """End the waits of all requests, because their clients should turn to another broker."""

@@ -7,20 +7,23 @@ import asyncio
 import errno
 import os
 import threading
-from collections.abc import AsyncIterator, Awaitable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Iterable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
-from broker.api import list_offsets
+from broker.api import fetch, list_offsets
 from broker.api.context import ConnectionState
 from broker.replica import cold_reads
-from klamm.common.errors import ErrorCode
+from klamm.admin_client import records as admin_records
+from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.log import page_cache
 from klamm.common.log.record_batch import iter_batches
 from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic
 from klamm.common.protocol.messages.list_offsets import (
     ListOffsetsPartition,
     ListOffsetsRequest,
@@ -47,7 +50,7 @@ class Disk:
     waits_on_loop: int = 0
 
     def evict(self, directory: Path) -> None:
-        self.evicted = {path.stat().st_ino for path in directory.glob(f"{TOPIC}-0/*")}
+        self.evicted = {path.stat().st_ino for path in directory.glob(f"{TOPIC}-*/*")}
 
 
 @pytest.fixture
@@ -103,9 +106,12 @@ def offsets(response: Any) -> list[int]:
     return [header.base_offset for header, _ in iter_batches(records)]
 
 
-def look_up(replicas: Replicas, timestamp_ms: int) -> Awaitable[Any]:
-    asked = ListOffsetsPartition(partition_index=0, current_leader_epoch=-1, timestamp=timestamp_ms)
-    topics = [ListOffsetsTopic(name=TOPIC, partitions=[asked])]
+def look_up(replicas: Replicas, timestamp_ms: int, count: int = 1) -> Awaitable[Any]:
+    asked = [
+        ListOffsetsPartition(partition_index=index, current_leader_epoch=-1, timestamp=timestamp_ms)
+        for index in range(count)
+    ]
+    topics = [ListOffsetsTopic(name=TOPIC, partitions=asked)]
     sent = ListOffsetsRequest(replica_id=-1, topics=topics)
     return list_offsets.handle(replicas.services, context(ApiKey.LIST_OFFSETS, 9), sent)
 
@@ -199,3 +205,123 @@ async def test_an_error_in_a_load_takes_the_partition_offline(
     disk.error = OSError(errno.EIO, os.strerror(errno.EIO))
     response = await fetch_from(replicas, 0)
     assert fetched_row(response).error_code == ErrorCode.KAFKA_STORAGE_ERROR
+
+
+# Several cold partitions.
+
+PARTITIONS = range(6)
+PARTITION_BYTES = 110_000
+ROOM = 2
+"""The partitions that fit into a response."""
+
+
+@pytest.fixture
+async def several(tmp_path: Path, disk: Disk) -> AsyncIterator[Replicas]:
+    """The leader of evicted partitions with one record each. The last one's is the oldest."""
+    made = Replicas(tmp_path)
+    made.publish(*(partition_image(index, replicas=(ME, TWO), isr=(ME,)) for index in PARTITIONS))
+    for index in PARTITIONS:
+        made.partition(index).append_as_leader(batch(VALUE, timestamp_ms=FIRST_MS - index), False)
+    disk.evict(tmp_path)
+    disk.is_working.clear()
+    yield made
+    disk.is_working.set()
+    await made.manager.stop()
+
+
+async def handle_fetch(replicas: Replicas, sent: FetchRequest) -> Any:
+    response = fetch.handle(replicas.services, context(ApiKey.FETCH, 12), sent)
+    return await response if isinstance(response, Awaitable) else response
+
+
+async def fetch_many(
+    replicas: Replicas, indexes: Iterable[int], offset: int = 0, **more: Any
+) -> Any:
+    asked = [
+        FetchPartition(partition=index, fetch_offset=offset, partition_max_bytes=PARTITION_BYTES)
+        for index in indexes
+    ]
+    topics = [FetchTopic(topic=TOPIC, partitions=asked)]
+    sent = FetchRequest(topics=topics, min_bytes=1, max_bytes=ROOM * PARTITION_BYTES, **more)
+    return await handle_fetch(replicas, sent)
+
+
+def loads(replicas: Replicas) -> int:
+    return len(replicas.manager._context.cold_reads._background)
+
+
+async def test_fetches_begin_only_the_loads_that_fit_in_whichever_order_they_ask(
+    several: Replicas, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(fetch, "DISK_WAIT_MS_MAX", 0)
+    await fetch_many(several, PARTITIONS)
+    assert loads(several) == ROOM
+    monkeypatch.setattr(os, "preadv", attempts := Mock(side_effect=os.preadv))
+    await fetch_many(several, reversed(PARTITIONS[: ROOM + 2]))
+    assert loads(several) == ROOM
+    assert attempts.call_count <= ROOM, "only the loads may make the kernel read"
+
+
+@pytest.mark.parametrize("replica_id", [-1, TWO])
+async def test_each_cold_partition_of_a_session_gets_its_turn(
+    several: Replicas, disk: Disk, replica_id: int
+) -> None:
+    disk.is_working.set()
+    options = {"replica_id": replica_id, "max_wait_ms": 100}
+    response = await fetch_many(several, PARTITIONS, session_epoch=0, **options)
+    options["session_id"] = response.session_id
+    left = set(PARTITIONS)
+    epoch = 0
+    async with asyncio.timeout(DEADLINE_S):
+        while left:
+            assert loads(several) <= ROOM
+            rows = [row for topic in response.responses for row in topic.partitions]
+            served = {row.partition_index for row in rows if row.records}
+            left -= served
+            epoch += 1
+            response = await fetch_many(several, served, 1, session_epoch=epoch, **options)
+    assert disk.waits_on_loop == 0
+
+
+@pytest.mark.parametrize(("isr", "count"), [((ME,), ROOM), ((ME, TWO), len(PARTITIONS))])
+async def test_only_a_follower_outside_the_isr_is_limited(
+    several: Replicas, isr: Any, count: int
+) -> None:
+    image = partition_image(replicas=(ME, TWO), isr=isr, partition_epoch=2)
+    several.publish(*(image._replace(partition=index) for index in PARTITIONS))
+    first = await fetch_many(several, PARTITIONS, replica_id=TWO, session_epoch=0)
+    await fetch_many(several, (), replica_id=TWO, session_id=first.session_id, session_epoch=1)
+    assert loads(several) == count
+
+
+@pytest.mark.parametrize("timestamp_ms", [0, list_offsets.MAX_TIMESTAMP])
+async def test_the_partitions_of_a_lookup_wait_for_the_disk_together(
+    several: Replicas, disk: Disk, timestamp_ms: int
+) -> None:
+    looking = asyncio.ensure_future(look_up(several, timestamp_ms, len(PARTITIONS)))
+    await wait_until(lambda: all(several.partition(at).old_data._deadlines for at in PARTITIONS))
+    disk.is_working.set()
+    found = [row.timestamp for row in (await looking).topics[0].partitions]
+    assert found == [FIRST_MS - index for index in PARTITIONS]
+
+
+async def test_the_admin_client_does_not_take_cold_partitions_for_empty(
+    several: Replicas, disk: Disk, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def ask_leaders(_key: ApiKey, places: Any, make: Any, *_: Any, **__: Any) -> Any:
+        response = await handle_fetch(several, make({TOPIC: [index for _, index in places]}))
+        rows = response.responses[0].partitions
+        for data in rows:
+            data.records = bytes(data.records)
+        return {(TOPIC, data.partition_index): data for data in rows}
+
+    client = Mock(ask_leaders=ask_leaders)
+    positions = dict.fromkeys(PARTITIONS, 0)
+    disk.evicted.remove(several.partition(0).log.active_segment.path.stat().st_ino)
+    with monkeypatch.context() as impatient:
+        impatient.setattr(fetch, "DISK_WAIT_MS_MAX", 0)
+        with pytest.raises(ApiError, match="has not loaded the records"):
+            await admin_records.read(client, TOPIC, positions, 100)
+    disk.is_working.set()
+    found, _ = await admin_records.read(client, TOPIC, positions, 100)
+    assert [stored.partition for stored in found] == [*reversed(PARTITIONS)]

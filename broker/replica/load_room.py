@@ -1,0 +1,64 @@
+"""Limits the loads of old data that a fetch begins to what its response has room for. Pure.
+
+    a partition is cold ──▶ is there room? ── yes ──▶ admitted ──▶ read, and released
+                                 └─ no ──▶ waiting ───────┘ in the order of arrival
+
+Further loads would only delay the other readers of old data, and evict each other's pages.
+"""
+
+from collections.abc import Hashable
+from typing import Generic, TypeVar
+
+Key = TypeVar("Key", bound=Hashable)
+
+LOAD_BYTES_MIN = 64 * 1024
+"""A load counts as at least this size. However few bytes a client asks for, the disk has to read
+indexes and a whole batch."""
+
+
+class LoadRoom(Generic[Key]):
+    """The cold partitions of one reader, with the bytes that the reader wants of each."""
+
+    __slots__ = ("_admitted", "_admitted_bytes", "_waiting")
+
+    def __init__(self) -> None:
+        self._admitted: dict[Key, int] = {}
+        self._admitted_bytes = 0
+        self._waiting: dict[Key, int] = {}
+
+    def admits(self, key: Key, size_bytes: int, room_bytes: int) -> bool:
+        """Whether a partition may be loaded for a response that has `room_bytes` left."""
+        return key in self._admitted or (not self._waiting and self._fits(size_bytes, room_bytes))
+
+    def on_cold(self, key: Key, size_bytes: int, *, is_admitted: bool) -> None:
+        """A read has missed the page cache. `is_admitted` is what `admits` has returned for it."""
+        if is_admitted:
+            self._admit(key, size_bytes)
+        else:
+            self._waiting[key] = size_bytes
+
+    def release(self, key: Key) -> None:
+        """The partition needs no load, or is no longer fetched."""
+        if self._admitted or self._waiting:
+            self._admitted_bytes -= self._admitted.pop(key, 0)
+            self._waiting.pop(key, None)
+
+    def admit_waiting(self, room_bytes: int) -> list[Key]:
+        """Admit the waiting partitions that fit into the next response, and return them."""
+        admitted = []
+        while self._waiting:
+            key, size_bytes = next(iter(self._waiting.items()))
+            if not self._fits(size_bytes, room_bytes):
+                break
+            self._admit(key, size_bytes)
+            admitted.append(key)
+        return admitted
+
+    def _fits(self, size_bytes: int, room_bytes: int) -> bool:
+        """The first load always fits, as the first batch of a response does."""
+        return not self._admitted or self._admitted_bytes + size_bytes <= room_bytes
+
+    def _admit(self, key: Key, size_bytes: int) -> None:
+        self.release(key)
+        self._admitted[key] = max(size_bytes, LOAD_BYTES_MIN)
+        self._admitted_bytes += self._admitted[key]
