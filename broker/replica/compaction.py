@@ -365,14 +365,15 @@ async def _rewrite(
         await asyncio.to_thread(_finish, new, cleaner)
         if new.max_timestamp_ms == NO_TIMESTAMP and new.has_records:
             await asyncio.to_thread(_inherit_age, new, group)
-        # Meanwhile, a replica may have begun to copy the log.
-        is_safe = not cleaner.purged_end or cleaner.purged_end <= partition.replicated_offset
-        is_current = _is_compacted(partition) and generation.is_current
-        if is_current and is_safe:
-            with upkeep.changing_log():
-                replaced = log.replace(group, new)
-                if replaced:
-                    partition.producers.forget_aborted(cleaner.cleaned_end)
+        async with log.between_flushes():
+            # Meanwhile, a replica may have begun to copy the log.
+            is_safe = not cleaner.purged_end or cleaner.purged_end <= partition.replicated_offset
+            is_current = _is_compacted(partition) and generation.is_current
+            if is_current and is_safe:
+                with upkeep.changing_log():
+                    replaced = log.replace(group, new)
+                    if replaced:
+                        partition.producers.forget_aborted(cleaner.cleaned_end)
     finally:
         if not replaced:
             with suppress(OSError):

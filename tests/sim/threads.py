@@ -5,6 +5,7 @@
 
 Each piece of work is a greenlet, so only one of them or the event loop runs at a time, and the seed
 decides which. Whoever needs a lock that paused work holds lets that work go on until it is free.
+The event loop must not wait for the lock of a log, which is held during flushes; see MAY_WAIT.
 """
 
 import asyncio
@@ -13,6 +14,7 @@ import sys
 from collections.abc import Callable, Iterator
 from concurrent.futures import Executor
 from contextlib import ExitStack, contextmanager, suppress
+from traceback import walk_stack
 from types import SimpleNamespace
 from typing import Any
 from unittest import mock
@@ -32,6 +34,9 @@ STALL_S = 0.05, 3.0
 
 WITH_LOCKS = "broker.", "klamm.common.log."
 """The packages whose locks are simulated."""
+
+MAY_WAIT = "Log.truncate_to", "Log.truncate_fully_and_start_at", "Flushing.flush_if_due"
+"""The functions in which a broker's event loop may wait for a flush. Decision 67 gives reasons."""
 
 
 class Killed(BaseException):
@@ -128,6 +133,46 @@ class _Lock:
         self._holder = None
 
 
+class _LogLock(_Lock):
+    """Replaces `threading.RLock`, which only logs have. A call that could make the event loop wait
+    fails even while the lock is free, so that no seed has to hit a flush."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._depth = 0
+
+    def acquire(self, blocking: bool = True) -> bool:
+        if self._holder is not getcurrent():
+            if not blocking and self._holder is not None:
+                return False
+            if blocking and is_on_event_loop():
+                _check_may_wait()
+            super().__enter__()
+        self._depth += 1
+        return True
+
+    def release(self) -> None:
+        self._depth -= 1
+        if not self._depth:
+            self._holder = None
+
+    def __enter__(self) -> None:
+        self.acquire()
+
+    def __exit__(self, *_: object) -> None:
+        self.release()
+
+
+def _check_may_wait() -> None:
+    """Check that the caller is within a function of MAY_WAIT, or is no part of a broker."""
+    frames = [frame for frame, _ in walk_stack(sys._getframe())]
+    names = [frame.f_code.co_qualname for frame in frames]
+    is_broker = any(frame.f_globals.get("__name__", "").startswith("broker.") for frame in frames)
+    assert not is_broker or any(name in MAY_WAIT for name in names), (
+        f"the event loop would wait for a flush in {names[3:7]}"
+    )
+
+
 def may_pause() -> None:
     """To be called before each file operation. On the event loop, it does nothing."""
     work = getcurrent()
@@ -164,7 +209,7 @@ class Threads:
             stack.enter_context(mock.patch.object(self._loop, "run_in_executor", self._submit))
             for name, module in list(sys.modules.items()):
                 if name.startswith(WITH_LOCKS) and hasattr(module, "threading"):
-                    locks = SimpleNamespace(Lock=_Lock)
+                    locks = SimpleNamespace(Lock=_Lock, RLock=_LogLock)
                     stack.enter_context(mock.patch.object(module, "threading", locks))
             yield
 

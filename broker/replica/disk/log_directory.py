@@ -580,6 +580,7 @@ class LogDirectory:
     def _close(self, name: TopicPartition, stored: Stored) -> bool:
         data = stored.log
         try:
+            data.undo_failed_append()
             if data.end_offset > data.log_start_offset:
                 data.flush()  # First, because the disk may be too full for the other files.
             if data.saved_version == data.version:

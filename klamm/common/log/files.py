@@ -348,7 +348,8 @@ class SystemFile:
         self._size = size
 
     def sync(self) -> None:
-        os.fsync(self._fd)
+        descriptor = self._open_descriptor  # Another thread may close the file meanwhile.
+        os.fsync(descriptor.number)
 
     def fileno(self) -> int:
         return self._fd

@@ -10,7 +10,8 @@
 agreement.
 
 A log belongs to one thread or event loop. Only `flush`, `checkpoint` and the deletion of files may
-be called in another thread during appends and reads; a truncation waits for them.
+be called in another thread during appends and reads; a truncation waits for them. An event loop
+awaits them with `between_flushes` before it detaches or replaces segments.
 
 After a failed write or sync, all calls raise StorageError until the log is opened again, because
 the contents of the disk are unknown. See `failure`.
@@ -18,9 +19,10 @@ the contents of the disk are unknown. See `failure`.
 Long because every change of the files also changes the state that is kept of them.
 """
 
+import asyncio
 import threading
-from collections.abc import Callable, Sequence
-from contextlib import suppress
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
 
@@ -33,6 +35,7 @@ from klamm.common.log.files import Buffer, Files, FileSlice, unless_disk_is_full
 from klamm.common.log.flushed import FlushedLog, describe, reopen
 from klamm.common.log.log_config import LogConfig as LogConfig
 from klamm.common.log.log_config import OnCorruption
+from klamm.common.log.page_cache import waiting_for_disk
 from klamm.common.log.record_batch import BatchHeader, headers_in_order
 from klamm.common.log.recovery import Cut, Recovered, Recoverer
 from klamm.common.log.segment import Segment, reading
@@ -52,6 +55,16 @@ class Truncation(NamedTuple):
     """If a crash interrupts it, the log ends at or after this offset."""
     end_offset: Offset
     """Where the log ends afterwards."""
+
+
+class _FailedAppend(NamedTuple):
+    """An append that has lacked room, and has left something in the files."""
+
+    segment: Segment
+    """The active segment before the append."""
+    size_bytes: int
+    """The size of that segment before the append."""
+    error: OSError
 
 
 class Generation:
@@ -82,8 +95,10 @@ class Log:
         """The start offsets of leader epochs, and the end offset."""
         self._failure = Failure(lambda: segments.active.path)  # No reference cycle with `self`.
         self._closed = False
-        self._disk = threading.Lock()
-        """Held while files are synced, closed or removed, but not by `append` and `read`."""
+        self._disk = threading.RLock()
+        """Held while files are synced, cut or replaced. `append` and `read` do not wait for it."""
+        self._failed_append: _FailedAppend | None = None
+        """Set until the append is undone, which has to wait for a flush that is under way."""
         self._checkpoint = recovered.checkpoint
         self._missing_from = recovered.report.missing_from
         self._changes = 0
@@ -173,6 +188,8 @@ class Log:
         Raises:
             OSError.
         """
+        if self._failed_append is not None:
+            return None
         return describe(self.files, self.directory, self._segments, self.epochs)
 
     @property
@@ -269,7 +286,7 @@ class Log:
         except OSError as error:
             if not lacks_room(error, Operation.WRITE):
                 raise self._failure.record("append to", error) from error
-            self._take_back(active, size_bytes)
+            self._take_back(_FailedAppend(active, size_bytes, error))
             raise classify(
                 error, Operation.WRITE, "append to", active.path, len(batches)
             ) from error
@@ -336,11 +353,43 @@ class Log:
             with self._failure.writing("sync", Operation.SYNC):
                 self.files.sync_directory(self.directory)
 
-    def _take_back(self, active: Segment, size_bytes: int) -> None:
-        """Undo an append for which there was not enough disk space, including new segments."""
+    def _take_back(self, failed: _FailedAppend) -> None:
+        """Undo an append now. If another thread is flushing, leave that to `_check`."""
+        active = self._segments.active
+        if active is failed.segment and active.size_bytes == failed.size_bytes:
+            return
+        self._failed_append = failed
+        self._changes += 1
+        if self.config.on_corruption is OnCorruption.REFUSE:
+            self.undo_failed_append()  # A controller cannot do without reading its log.
+        else:
+            self._try_to_undo()
+
+    def _try_to_undo(self) -> bool:
+        """Undo the failed append, unless another thread is flushing. Returns whether it did."""
+        if not self._disk.acquire(blocking=False):
+            return False
+        try:
+            self.undo_failed_append()
+        finally:
+            self._disk.release()
+        return True
+
+    def undo_failed_append(self) -> None:
+        """Remove what an append without room has left, if anything, including new segments. Waits
+        for a flush in another thread.
+
+        Raises:
+            StorageError: The disk failed.
+        """
+        if self._failed_append is None or self.has_failed:
+            return
+        active, size_bytes, _ = self._failed_append
+        self._failed_append = None
+        self._changes += 1
         segments = self._segments
         end = self.end_offset
-        with self._disk, self._failure.writing("roll back a partial append to"):
+        with self._disk, waiting_for_disk(), self._failure.writing("roll back a partial append to"):
             segments.remove_after(active)
             segments.durable_end = min(segments.durable_end, end)
             if active.end_offset == end:
@@ -445,7 +494,7 @@ class Log:
         with self._disk:
             if self._closed:
                 return self._segments.durable_end
-            self._check()
+            self._failure.check()
             end = self.end_offset
             with self._failure.attempting("sync", Operation.SYNC):
                 if self._checkpoint is not None:
@@ -453,6 +502,24 @@ class Log:
                 if not self._segments.is_synced(end):
                     self._segments.sync(end)
             return end
+
+    @asynccontextmanager
+    async def between_flushes(self) -> AsyncIterator[None]:
+        """Await the end of a flush in another thread, and let none begin during the block, which
+        must not await anything. The log may have changed, or be closed, when the block begins.
+
+        There is no deadline, since an fsync cannot be interrupted. The caller may be cancelled.
+        """
+        while not self._disk.acquire(blocking=False):
+            await asyncio.to_thread(self._wait_for_flush)
+        try:
+            yield
+        finally:
+            self._disk.release()
+
+    def _wait_for_flush(self) -> None:
+        with self._disk:
+            pass
 
     def rewrite_end(self, durable_end: Offset) -> None:
         """Write the end of the active segment again, from `durable_end` on, after `open`.
@@ -496,7 +563,7 @@ class Log:
         with self._disk:
             if self._closed or self._checkpoint is None:  # A topic may be deleted meanwhile.
                 return end
-            self._check()
+            self._failure.check()
             with self._failure.attempting("write a checkpoint of", Operation.CHECKPOINT):
                 self._checkpoint.note_log_start(self.log_start_offset)
             with self._failure.attempting("sync", Operation.SYNC):
@@ -520,6 +587,7 @@ class Log:
             NoSpaceError: The disk is full, or too many files are open; the log is unchanged.
             StorageError: The disk failed.
         """
+        self.undo_failed_append()
         self._check()
         if offset >= self.end_offset:
             return self.end_offset
@@ -551,6 +619,7 @@ class Log:
             epoch: The epoch of the record before `offset`, if it is known, for instance from a
                 snapshot's id.
         """
+        self.undo_failed_append()
         self._check()
         with self._disk, self._failure.writing("truncate"):
             self.before_truncation(Truncation(kept_up_to=LOG_START, end_offset=offset))
@@ -664,6 +733,7 @@ class Log:
         if self._closed:
             return
         try:
+            self.undo_failed_append()
             if self._failure.reason is None and self.end_offset > self.log_start_offset:
                 if not durably:
                     self.flush()
@@ -674,16 +744,25 @@ class Log:
             if self._failure.reason is None and self.has_unwritten_start:
                 self.checkpoint()
         finally:
-            self.abandon()
+            with self._disk:
+                self.abandon()
 
     def abandon(self) -> None:
         """Close the files without writing anything, because the log will be deleted. May be called
-        repeatedly."""
-        with self._disk:
-            self._closed = True
-            self.generation.is_current = False
-            self._segments.close()
+        repeatedly. A flush in another thread is not waited for, and may fail."""
+        self._closed = True
+        self.generation.is_current = False
+        self._segments.close()
 
     def _check(self) -> None:
+        """Check that the log can be used, and undo a failed append first. Not for other threads.
+
+        Raises:
+            NoSpaceError: A flush is still under way, so the append cannot be undone yet.
+            StorageError: The disk has failed.
+        """
         self._failure.check()
         assert not self._closed, "the log is closed"
+        failed = self._failed_append
+        if failed is not None and not self._try_to_undo():
+            raise classify(failed.error, Operation.WRITE, "append to", failed.segment.path)

@@ -148,8 +148,8 @@ class Segments:
             self._replaced.pop().remove()
 
     def is_synced(self, end: Offset) -> bool:
-        """Whether everything before `end` is durable."""
-        return end <= self.durable_end and not self._names_unsynced
+        """Whether everything before `end` is durable, and so is the undoing of an append."""
+        return end <= self.durable_end and not (self._names_unsynced or self.active.end_unsynced)
 
     def sync(self, end: Offset) -> None:
         """Make everything before `end` durable."""

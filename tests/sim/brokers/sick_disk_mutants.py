@@ -1,6 +1,7 @@
 """Planted bugs in how brokers bear slow, hanging and failed disks. Klamm has had most of them."""
 
 from collections.abc import Callable
+from contextlib import nullcontext
 from typing import Any
 
 from broker.replica import loss_verdict
@@ -11,6 +12,7 @@ from broker.replica.loss_verdict import Evidence, Leader, LossVerdict, Standing
 from broker.replica.partition import Partition
 from controller.plan import partition_leaders
 from klamm.common.log import page_cache
+from klamm.common.log.log import Log
 from tests.sim.planting import Mutant, Patch
 
 SICK = "sick disks"
@@ -104,5 +106,11 @@ MUTANTS = (
         "a broker exits without reporting that its logs may lose their ends",
         _patch(ReplicaContext, "report_loss", _not_of_disks),
         SICK,
+    ),
+    Mutant(
+        "the event loop waits for a flush",
+        "retention and compaction take the lock of a log that a thread may be flushing",
+        _patch(Log, "between_flushes", lambda self: nullcontext()),
+        "cold records",
     ),
 )

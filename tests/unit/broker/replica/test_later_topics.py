@@ -93,8 +93,6 @@ async def replace_during(
     await wait_until(lambda: files.stalled.is_set() or working.done())
     if not files.stalled.is_set():
         return False
-    if former.log._disk.locked():  # The deletion would wait for this call.
-        files.may_go_on.set()
     replicas.publish(ALONE, topic_id=OTHER_ID, configs={})
     files.may_go_on.set()
     await asyncio.gather(working, return_exceptions=True)
