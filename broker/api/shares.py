@@ -12,6 +12,7 @@ import asyncio
 from collections.abc import Awaitable, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 from uuid import UUID
+from zlib import crc32
 
 from broker.api.authorization import may
 from broker.api.context import BrokerServices, RequestContext
@@ -19,6 +20,7 @@ from broker.api.declaration import GROUP, READ, TOPIC, Api, Role, Rule, on_field
 from broker.api.leaders import LeaderHints
 from broker.replica.purgatory import ParkedFetch
 from broker.shares.deliveries import Acknowledgement, Answer, Wanted
+from broker.shares.selection import Room, Selection
 from broker.shares.sessions import (
     FINAL_EPOCH,
     INITIAL_EPOCH,
@@ -26,7 +28,7 @@ from broker.shares.sessions import (
     Partition,
     ShareSession,
 )
-from broker.shares.share_partition import Readable, SharePartition
+from broker.shares.share_partition import SharePartition
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import TopicId
 from klamm.common.metadata.quotas import CONSUMER_BYTE_RATE, client_of
@@ -43,6 +45,13 @@ EXACT_MODE = 1
 MEMBER_ID_CHARACTERS_MAX = 36
 
 WAIT_MS_MAX = 60_000
+
+PARTITION_BYTES_MAX = 1024 * 1024
+"""Limit for the records that a member gets from one partition at a time; one batch can be larger.
+They are in memory until they are sent."""
+
+BATCHES_MAX = 2_000
+"""Limit for the batches that a fetch examines in one step of the event loop."""
 
 Errors = dict[Partition, ApiError | None]
 """What became of acknowledgements; None: they are stored."""
@@ -306,7 +315,7 @@ def _by_topic(
 class _Read(NamedTuple):
     place: Partition
     partition: SharePartition
-    readable: Readable
+    selection: Selection
 
 
 class _Fetch:
@@ -324,10 +333,11 @@ class _Fetch:
         self._request = request
         self._session = session
         self.throttle_ms = 0
-        places = list(session.partitions)
-        turn = request.share_session_epoch % len(places) if places else 0
-        self._places = [*places[turn:], *places[:turn]]
         self._group_id, self._member_id = _member(request)
+        places = list(session.partitions)
+        # Otherwise, members that leave after one fetch would all read the same partition.
+        first = crc32(self._member_id.encode()) % len(places) if places else 0
+        self._places = [*places[first:], *places[:first]]
         self._is_committed_only = services.shares.configs(self._group_id).is_committed_only
         self._payer = client_of(context.principal, context.client_id)
         room = services.quotas.room(CONSUMER_BYTE_RATE, self._payer, services.clock.monotonic_ms())
@@ -395,20 +405,25 @@ class _Fetch:
             return {}  # Nobody would acknowledge the records, or release them.
         rows: dict[Partition, fetching.PartitionData] = {}
         reads: list[_Read] = []
-        size_bytes = 0
-        bytes_max = max(1, self._bytes_max // len(self._places))
-        for place, partition in partitions.items():
-            if size_bytes >= self._bytes_max:
-                break  # Each of them has at least one batch, which can be large.
+        room = Room(self._request.max_records, self._bytes_max, BATCHES_MAX)
+        bytes_max = min(self._bytes_max // len(self._places), PARTITION_BYTES_MAX)
+        for place, partition in sorted(partitions.items(), key=lambda item: item[1].last_turn):
+            own_room = Room(room.records, bytes_max, room.batches)
             try:
-                readable = partition.read(bytes_max, is_committed_only=self._is_committed_only)
+                selection = partition.read(own_room, is_committed_only=self._is_committed_only)
             except ApiError as error:
                 rows[place] = _row(place, error)
                 continue
-            if readable is not None:
-                reads.append(_Read(place, partition, readable))
-                size_bytes += len(readable.records)
-        is_enough = size_bytes >= min(self._request.min_bytes, self._bytes_max)
+            if selection is not None:
+                reads.append(_Read(place, partition, selection))
+                room = room.after(selection)
+                if room.is_used_up:
+                    break
+        is_enough = (
+            room.is_used_up
+            or self._bytes_max - room.size_bytes >= self._request.min_bytes
+            or any(read.selection.is_out_of_locks for read in reads)
+        )
         if reads and (rows or is_enough or is_deadline):
             rows |= self._acquire(reads)
         return rows if rows or is_deadline else None
@@ -418,16 +433,16 @@ class _Fetch:
         request = self._request
         left = self._request.max_records
         is_exact = request.share_acquire_mode == EXACT_MODE
-        for place, partition, readable in reads:
+        for place, partition, selection in reads:
             if left <= 0:
                 break
             wanted = Wanted(left, max(1, request.batch_size), is_exact)
-            records, acquired = partition.acquire(self._member_id, readable, wanted)
+            acquired = partition.acquire(self._member_id, selection, wanted)
             if acquired:
                 left -= sum(part.last - part.first + 1 for part in acquired)
                 rows[place] = fetching.PartitionData(
                     partition_index=place[1],
-                    records=records,
+                    records=selection.records_of(acquired),
                     acquired_records=[
                         fetching.AcquiredRecords(
                             first_offset=part.first,

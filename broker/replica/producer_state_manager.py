@@ -17,7 +17,7 @@ For transactions, two lists are kept beside the table:
 
 from bisect import bisect_left
 from collections import deque
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import replace
 from functools import partial
 from typing import Any, NamedTuple
@@ -126,18 +126,7 @@ class ProducerStateManager:
     def aborted_predicate(self) -> Callable[[BatchHeader], bool]:
         """A function that tells whether a batch belongs to an aborted transaction. It uses the
         present state, and may be called in any thread."""
-        of_producer: dict[int, list[Aborted]] = {}
-        for transaction in self.aborted:
-            of_producer.setdefault(transaction.producer_id, []).append(transaction)
-
-        def is_aborted(header: BatchHeader) -> bool:
-            known = of_producer.get(header.producer_id) if header.is_transactional else None
-            if known is None:
-                return False
-            at = bisect_left(known, header.base_offset, key=lambda abort: abort.marker_offset)
-            return at < len(known) and known[at].first_offset <= header.base_offset
-
-        return is_aborted
+        return among_aborted(self.aborted)
 
     def take(self, header: BatchHeader, batch: bytes | memoryview, now_ms: int) -> None:
         """Update the state with a batch of the log: a producer's, or a transaction marker."""
@@ -407,3 +396,20 @@ def incoming(header: BatchHeader) -> Incoming:
         is_transactional=header.is_transactional,
         timestamp_ms=header.max_timestamp_ms,
     )
+
+
+def among_aborted(aborted: Iterable[Aborted]) -> Callable[[BatchHeader], bool]:
+    """A function that tells whether a batch belongs to one of these transactions, which are in the
+    order of their markers."""
+    of_producer: dict[int, list[Aborted]] = {}
+    for transaction in aborted:
+        of_producer.setdefault(transaction.producer_id, []).append(transaction)
+
+    def is_aborted(header: BatchHeader) -> bool:
+        known = of_producer.get(header.producer_id) if header.is_transactional else None
+        if known is None:
+            return False
+        at = bisect_left(known, header.base_offset, key=lambda abort: abort.marker_offset)
+        return at < len(known) and known[at].first_offset <= header.base_offset
+
+    return is_aborted

@@ -20,6 +20,7 @@ Source: Kafka's SharePartition; KIP-1191 (dead letters), KIP-1206 (limit of reco
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from enum import IntEnum
+from itertools import groupby
 from operator import attrgetter, itemgetter
 from typing import NamedTuple
 
@@ -127,14 +128,25 @@ class Deliveries:
 
     # Acquire.
 
-    def next_offset(self, locks_max: int) -> int | None:
-        """The first offset that could be acquired. None: too many are in use."""
+    def available(self, locks_max: int) -> Iterator[tuple[int, int]]:
+        """The first and last offset of each range that could be acquired, in order. No offset
+        between two ranges is available."""
+        end = self.start + locks_max
         offset = self.start
         for run in self.runs:
-            if run.first > offset or run.state is State.AVAILABLE:
-                return offset
+            if run.first > offset:
+                if run.first > end:
+                    break
+                yield offset, run.first - 1
+            if run.state is State.AVAILABLE:
+                yield run.first, run.last
             offset = run.last + 1
-        return offset if offset < self.start + locks_max else None
+        if offset < end:
+            yield offset, end - 1
+
+    def next_offset(self, locks_max: int) -> int | None:
+        """The first offset that could be acquired. None: too many are in use."""
+        return next((first for first, _ in self.available(locks_max)), None)
 
     def acquire(
         self,
@@ -149,8 +161,8 @@ class Deliveries:
 
         Args:
             read: The first offset that was read from the log, and the last one.
-            batches: Those that have records for the group. Other offsets in `read` are archived:
-                the log has no records there, or only those of aborted transactions.
+            batches: Those that have records for the group. Other available offsets in `read` are
+                archived: the log has no records there, or only those of aborted transactions.
 
         Records that were delivered often are delivered in smaller and smaller parts, the last time
         alone: so others do not suffer if they make members crash.
@@ -245,10 +257,12 @@ class Deliveries:
             if len(given.answers) == 1:
                 after.append(_answered(run, given.answers[0], limits, now_ms))
                 continue
-            for offset in range(run.first, run.last + 1):
-                one = run._replace(first=offset, last=offset)
-                answer = given.answers[offset - given.first]
-                after.append(_answered(one, answer, limits, now_ms))
+            offset = run.first
+            answers = given.answers[run.first - given.first : run.last - given.first + 1]
+            for answer, same in groupby(answers):
+                part = run._replace(first=offset, last=offset + len(list(same)) - 1)
+                after.append(_answered(part, answer, limits, now_ms))
+                offset = part.last + 1
         self._put(after)
 
     def release(self, member: str, limits: Limits) -> bool:

@@ -19,7 +19,7 @@ FINAL_EPOCH = -1
 EPOCH_MAX = 2**31 - 1
 
 PARTITIONS_MAX = 2_000
-"""Limit for the partitions of a session. All of them are read at once, which takes some ten
+"""Limit for the partitions of a session. A fetch may look at all of them, which takes some ten
 microseconds each."""
 
 Partition = tuple[UUID, int]

@@ -13,39 +13,35 @@ member reads it any more.
 
 import asyncio
 from collections import deque
-from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
-from dataclasses import dataclass
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Sequence
+from dataclasses import dataclass, field
+from itertools import count
 from typing import Protocol
 
 from broker.coordination.record_writer import resolve
-from broker.replica.context import FetchRow
 from broker.replica.fetch_sessions import WatchedPartition
 from broker.replica.partition import Partition
 from broker.shares.deliveries import (
     NEVER_MS,
     Acknowledgement,
     Acquired,
-    Batch,
     Deliveries,
     Limits,
     Run,
     Wanted,
     with_reasons,
 )
+from broker.shares.reading import fill
+from broker.shares.selection import Room, Selection
 from klamm.common.clock import Clock
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import NO_NODE, Offset
-from klamm.common.log.record_batch import iter_batches
 from klamm.common.telemetry.logs import logger
 
 _log = logger(__name__)
 
 TRY_AGAIN_S = 0.1
 """Seconds before the coordinator is asked again."""
-
-READ_BYTES_MAX = 1024 * 1024
-"""Limit for the records that a member gets from one partition at a time; one batch can be larger.
-They are in memory until they are sent."""
 
 _FINAL = {
     ErrorCode.GROUP_ID_NOT_FOUND: ErrorCode.UNKNOWN_SERVER_ERROR,
@@ -102,17 +98,7 @@ class Services:
     on_end: Callable[["SharePartition"], None]
     timeout_ms: int
     """After this long, an acknowledgement is answered without knowing whether it was stored."""
-
-
-@dataclass(frozen=True, slots=True)
-class Readable:
-    """Records that can be acquired, at least in part."""
-
-    records: memoryview
-    offsets: tuple[int, int]
-    """The first and last one that were read."""
-    batches: Sequence[Batch]
-    """Those with records for the group."""
+    turns: Iterator[int] = field(default_factory=lambda: count(1))
 
 
 class SharePartition:
@@ -129,6 +115,8 @@ class SharePartition:
         """Why it has ended."""
         self.waiting: dict[Callable[[], None], None] = {}
         """Called when there may be more records to acquire."""
+        self.last_turn = 0
+        """Fetches begin with the partitions whose last turn is longest ago, so none starves."""
         self._services = services
         self._deliveries: Deliveries | None = None
         self._state_epoch = 0
@@ -248,8 +236,9 @@ class SharePartition:
     def limits(self) -> Limits:
         return self._services.limits(self.group_id)
 
-    def read(self, max_bytes: int, *, is_committed_only: bool) -> Readable | None:
-        """Records that can be acquired now. None: there are none, or too many are in use.
+    def read(self, room: Room, *, is_committed_only: bool) -> Selection | None:
+        """Records that can be acquired now. None: there are none, too many are in use, or they are
+        being loaded from the disk. `waiting` is called when that changes.
 
         Raises:
             ApiError: The partition cannot be read.
@@ -267,69 +256,35 @@ class SharePartition:
             return None
         if offset > self.partition.log.end_offset:
             # Records that were finished are lost: an election was unclean.
-            offset = self.partition.log.end_offset
-            self._deliveries = Deliveries(offset)
+            deliveries = self._deliveries = Deliveries(self.partition.log.end_offset)
             self._on_change()
-        row = FetchRow(
-            fetch_offset=Offset(offset),
-            max_bytes=min(max_bytes, READ_BYTES_MAX),
-            is_committed_only=is_committed_only,
-            slice_bytes_min=1 << 62,
-        )
         self.partition.leading()  # Raises an error if it follows.
-        fetched = self.partition.read(row, at_least_one_batch=True)
-        if not fetched.records:
-            return None
-        records = memoryview(bytes(fetched.records))
-        headers = [header for header, _ in iter_batches(records)]
-        if not headers:
-            return None
-        if headers[-1].next_offset > self.partition.high_watermark:
-            # A bit on the disk has flipped. The group would skip everything up to there.
-            raise ApiError(ErrorCode.KAFKA_STORAGE_ERROR, "a batch has an invalid offset")
-        aborted = [
-            (transaction.producer_id, transaction.first_offset, transaction.marker_offset)
-            for transaction in fetched.aborted
-        ]
-        batches = [
-            (header.base_offset, header.next_offset - 1)
-            for header in headers
-            if not header.is_control
-            and not (
-                header.is_transactional
-                and any(
-                    header.producer_id == producer_id and first <= header.base_offset < marker
-                    for producer_id, first, marker in aborted
-                )
-            )
-        ]
-        return Readable(records, (offset, headers[-1].next_offset - 1), batches)
+        selection = Selection(deliveries.available(self.limits.locks_max), room)
+        try:
+            fill(self.partition, selection, is_committed_only=is_committed_only)
+        except ApiError:
+            if not selection.examined_batches:  # Otherwise a later fetch gets the error.
+                raise
+        return selection if selection.examined_batches else None
 
-    def acquire(
-        self, member: str, readable: Readable, wanted: Wanted
-    ) -> tuple[memoryview, list[Acquired]]:
-        """Lock records for a member. Returns the batches that contain them, and their offsets."""
+    def acquire(self, member: str, selection: Selection, wanted: Wanted) -> list[Acquired]:
+        """Lock records for a member, and return their offsets. Offsets without a record for the
+        group are archived."""
         assert self._deliveries is not None, "records were read"
+        self.last_turn = next(self._services.turns)
         before = self._deliveries.start
+        offsets = selection.first, selection.last
         acquired = self._deliveries.acquire(
-            member, readable.offsets, readable.batches, wanted, self.limits, self._now_ms()
+            member, offsets, list(selection.batches), wanted, self.limits, self._now_ms()
         )
         self._set_timer()
         if self._deliveries.start != before:
             self._on_change()
-        if not acquired:
-            if self._deliveries.next_offset(self.limits.locks_max) != readable.offsets[0]:
-                # There are no records for the group here, but perhaps after it. Members that have
-                # found nothing wait from now on.
-                asyncio.get_running_loop().call_soon(self._wake)
-            return memoryview(b""), []
-        begin = end = 0
-        for header, batch in iter_batches(readable.records):
-            if header.next_offset <= acquired[0].first:
-                begin += len(batch)
-            if header.base_offset <= acquired[-1].last:
-                end += len(batch)
-        return readable.records[begin:end], acquired
+        if not selection.batches:
+            # There are no records for the group here, but perhaps after it. Members that have
+            # found nothing wait from now on.
+            asyncio.get_running_loop().call_soon(self._wake)
+        return acquired
 
     def acknowledge(
         self, member: str, given: Iterable[Acknowledgement]

@@ -16,6 +16,7 @@ from broker.shares.deliveries import Answer
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import NodeId, Offset
 from klamm.common.log.record_batch import iter_batches, read_records
+from klamm.common.log.records import CorruptBatchError
 from klamm.common.log.verify import find_damage
 from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages import share_acknowledge, share_fetch
@@ -312,13 +313,14 @@ class ShareMember(Transactional):
 
 def _values(row: Any) -> Mapping[int, bytes]:
     """The values of records by offset. Empty if a bit has flipped: brokers find that later."""
-    data = bytes(row.records or b"")
-    if not data:
+    try:
+        batches = list(iter_batches(row.records or b""))
+    except CorruptBatchError:
         return {}
-    first = Offset(row.acquired_records[0].first_offset)
-    if find_damage(data, first, epochs_checksummed=False) is not None:
-        return {}
-    records = [record for _, batch in iter_batches(data) for record in read_records(batch)]
+    for header, batch in batches:
+        if find_damage(bytes(batch), Offset(header.base_offset), epochs_checksummed=False):
+            return {}
+    records = [record for _, batch in batches for record in read_records(batch)]
     return {record.offset: record.value or b"" for record in records}
 
 

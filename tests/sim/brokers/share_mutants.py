@@ -39,13 +39,12 @@ def _without_locks(self: Deliveries, *read: Any) -> Iterator[Run]:
         yield run._replace(state=State.AVAILABLE) if run.state is State.ACQUIRED else run
 
 
-def _first_new_one(self: Deliveries, _: int) -> int:
-    offset = self.start
-    for run in self.runs:
-        if run.first > offset:
-            break
-        offset = run.last + 1
-    return offset
+def _only_new_ones(self: Deliveries, locks_max: int) -> Iterator[tuple[int, int]]:
+    yield self.runs[-1].last + 1 if self.runs else self.start, self.start + locks_max
+
+
+def _all_unfinished(self: Deliveries, locks_max: int) -> Iterator[tuple[int, int]]:
+    yield self.start, self.start + locks_max
 
 
 def _patch(owner: Any, name: str, value: Any) -> Callable[[], list[Patch]]:
@@ -82,14 +81,14 @@ MUTANTS = (
         "members get records that are with other members",
         lambda: [
             (Deliveries, "_readable", _without_locks),
-            (Deliveries, "next_offset", lambda self, _: self.start),
+            (Deliveries, "available", _all_unfinished),
         ],
         SHARES,
     ),
     Mutant(
         "released records are skipped",
         "members get no records that others have released",
-        _patch(Deliveries, "next_offset", _first_new_one),
+        _patch(Deliveries, "available", _only_new_ones),
         SHARES,
     ),
     Mutant(

@@ -9,7 +9,8 @@ import pytest
 
 from broker.replica.partition import Partition
 from broker.shares.deliveries import Acknowledgement, Acquired, Answer, Limits, Run, State, Wanted
-from broker.shares.share_partition import Readable, Services, SharePartition, Stored
+from broker.shares.selection import Room
+from broker.shares.share_partition import Services, SharePartition, Stored
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import Offset
 from tests.deadline import DEADLINE_MS, wait_until
@@ -91,10 +92,10 @@ async def accept(shared: SharePartition, member: str, first: int, last: int) -> 
 
 def take(shared: SharePartition, member: str, records_max: int) -> list[Acquired] | None:
     """Acquire up to so many records. None: there are none."""
-    readable = shared.read(1_000, is_committed_only=False)
-    if readable is None:
+    selection = shared.read(Room(records_max, 1_000, 100), is_committed_only=False)
+    if selection is None:
         return None
-    return shared.acquire(member, readable, Wanted(records_max, 100, is_exact=True))[1]
+    return shared.acquire(member, selection, Wanted(records_max, 100, is_exact=True))
 
 
 @pytest.fixture
@@ -185,17 +186,6 @@ async def test_the_next_leader_knows_which_dead_letters_were_rejected(
     await leader.begin()
     await wait_until(lambda: leader.coordinator.stored.start == 3)
     assert leader.rejected == [2]
-
-
-async def test_members_look_after_a_gap(leader: PartitionLeader) -> None:
-    """There may be records after those of an aborted transaction."""
-    shared = await leader.begin()
-    woken: list[bool] = []
-    shared.waiting[lambda: woken.append(True)] = None
-    gap = Readable(memoryview(b""), (0, 3), [])
-    assert shared.acquire("a", gap, Wanted(10, 10))[1] == []
-    await wait_until(lambda: woken)
-    assert take(shared, "a", 1) == [Acquired(4, 4, 1)]
 
 
 async def test_the_coordinator_learns_that_records_were_deleted(leader: PartitionLeader) -> None:

@@ -8,11 +8,12 @@ from uuid import UUID
 
 import pytest
 
+from broker.api import shares
 from broker.shares.stored_state import StoredState
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import Epoch, Offset
 from klamm.common.log.record_batch import build_batch, iter_batches, read_records
-from klamm.common.log.records import NewRecord
+from klamm.common.log.records import ControlType, NewRecord, control_key
 from klamm.common.metadata.records import ConfigRecord, ResourceType
 from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.describe_share_group_offsets import (
@@ -352,3 +353,50 @@ async def test_rows_that_mean_no_leader_do_not_name_broker_0(
     for response in (fetched, refused):
         leader = response.responses[0].partitions[0].current_leader
         assert (leader.leader_id, leader.leader_epoch) == (-1, -1)
+
+
+async def test_each_partition_of_a_backlog_gets_its_turn(one: OneBroker, member: Member) -> None:
+    """The member acknowledges between its fetches, so all of these have even session epochs."""
+    request = pb.MorePartitions(name="t", num_partitions=4)
+    await one.controllers.create_partitions(pb.CreatePartitionsRequest(topics=[request]))
+    await member.join()
+    rows = [FetchPartition(partition_index=index) for index in range(4)]
+    topics = [FetchTopic(topic_id=member.topic_id, partitions=rows)]
+    await member.fetch(0, topics=topics, max_wait_ms=0)
+    await wait_until(
+        lambda: [state.start_offset for state in one.groups.deliveries("g").values()] == [0] * 4
+    )
+    for number in range(20):
+        append(one, "a", index=number % 4)
+    served = []
+    for epoch in range(1, 17, 2):
+        await member.acknowledge(epoch)
+        response = await member.fetch(epoch + 1, max_records=1)
+        served += [row.partition_index for row in response.responses[0].partitions]
+    assert sorted(served) == [0, 0, 1, 1, 2, 2, 3, 3]
+
+
+async def test_a_fetch_that_has_its_records_does_not_wait_for_more_bytes(
+    one: OneBroker, member: Member
+) -> None:
+    append(one, "a")
+    async with asyncio.timeout(DEADLINE_S):
+        response = await member.fetch(0, max_records=1, min_bytes=10_000, max_wait_ms=60_000)
+    assert acquired(response) == [(0, 0, 1)]
+
+
+async def test_a_fetch_goes_on_after_batches_without_records(
+    one: OneBroker, member: Member, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """There are more of them than a fetch examines at a time."""
+    monkeypatch.setattr(shares, "BATCHES_MAX", 2)
+    partition = one.replicas.partition("t", 0)
+    assert partition is not None
+    marker = NewRecord(bytes(6), control_key(ControlType.ABORT))
+    batch = build_batch(
+        [marker], base_offset=Offset(0), leader_epoch=Epoch(0), timestamp_ms=1, control=True
+    )
+    for _ in range(9):
+        partition.append_own(memoryview(bytearray(batch)))
+    append(one, "a")
+    assert acquired(await member.fetch(0)) == [(9, 9, 1)]

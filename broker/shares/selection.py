@@ -1,0 +1,154 @@
+"""Selects the batches of one partition that a ShareFetch can acquire. Pure.
+
+    log         [ released ][ acquired ][ marker ][ new ][ aborted ][ new ][ new ] ...
+    selected    [ released ]                      [ new ]           [ new ] enough
+
+The log is read in pieces, which double in size until enough records are found. So a fetch costs
+about what it returns, however long the backlog is.
+"""
+
+from collections.abc import Callable, Iterator, Sequence
+from typing import NamedTuple
+
+from broker.shares.deliveries import Acquired, Batch
+from klamm.common.ids import Offset
+from klamm.common.log.record_batch import BatchHeader, iter_batches
+from klamm.common.log.records import CorruptBatchError
+from klamm.common.log.verify import find_damage
+
+RECORD_BYTES_GUESS = 128
+"""The first piece has this many bytes for each record that is wanted."""
+
+
+class Room(NamedTuple):
+    """What a fetch may still take."""
+
+    records: int
+    size_bytes: int
+    batches: int
+    """Like `size_bytes`, this also counts the batches that are examined and left out."""
+
+    @property
+    def is_used_up(self) -> bool:
+        return min(self) <= 0
+
+    def after(self, selection: "Selection") -> "Room":
+        """What is left for other partitions."""
+        return Room(
+            self.records - selection.records,
+            self.size_bytes - selection.examined_bytes,
+            self.batches - selection.examined_batches,
+        )
+
+
+class Piece(NamedTuple):
+    """The result of one read of the log."""
+
+    records: bytes
+    is_aborted: Callable[[BatchHeader], bool]
+    high_watermark: int
+    may_have_gaps: bool
+    """Whether compaction has removed batches."""
+
+
+class Selection:
+    """The batches that have been selected so far."""
+
+    def __init__(self, available: Iterator[tuple[int, int]], room: Room) -> None:
+        """`available` comes from `Deliveries.available`, and must not be empty."""
+        self._available = available
+        self._room = room
+        self.next_offset, self._last_available = next(available)
+        """The next piece has to begin at this offset."""
+        self.first = self.next_offset
+        self.last = self.first - 1
+        """From `first` to `last`, all available records are in `batches`."""
+        self.batches: dict[Batch, memoryview] = {}
+        self.records = 0
+        self.examined_bytes = 0
+        self.examined_batches = 0
+        self.is_out_of_locks = False
+        """Whether the group may not acquire any later record yet."""
+        self._is_full = False
+
+    @property
+    def is_complete(self) -> bool:
+        return self._is_full or self.is_out_of_locks
+
+    @property
+    def next_bytes(self) -> int:
+        """The size of the next piece."""
+        size_bytes = max(self._room.records * RECORD_BYTES_GUESS, self.examined_bytes)
+        return max(1, min(size_bytes, self._room.size_bytes - self.examined_bytes))
+
+    def add(self, piece: Piece) -> None:
+        """Select from the piece that was read at `next_offset`.
+
+        Raises:
+            CorruptBatchError: A bit on the disk has flipped since the log verified a batch, and
+                could make the group skip records. The batches before that one remain selected.
+        """
+        room = self._room
+        expected = began_at = self.next_offset
+        for header, batch in iter_batches(piece.records):
+            is_after_gap = header.base_offset > expected and not piece.may_have_gaps
+            if is_after_gap or not expected < header.next_offset <= piece.high_watermark:
+                raise CorruptBatchError(f"the batch at offset {expected} has an invalid offset")
+            expected = header.next_offset
+            if self.examined_batches and self.examined_bytes + len(batch) > room.size_bytes:
+                self._is_full = True
+                return
+            is_hidden = header.is_control or piece.is_aborted(header)
+            has_records = header.records_count > 0 and not is_hidden
+            if not has_records:
+                _verify(header, batch)
+            self._examine(header.base_offset, expected - 1, batch, has_records=has_records)
+            self._is_full = self.records >= room.records or self.examined_batches >= room.batches
+            if self.is_complete:
+                return
+        if expected == began_at:
+            raise CorruptBatchError(f"the batch at offset {expected} has an invalid length")
+
+    def _examine(self, first: int, last: int, batch: memoryview, *, has_records: bool) -> None:
+        self.examined_batches += 1
+        self.examined_bytes += len(batch)
+        self._advance_to(first)
+        if self.is_out_of_locks:
+            return
+        available = self._advance_to(last + 1)
+        if available and has_records:
+            self.batches[first, last] = batch
+            self.records += available
+
+    def _advance_to(self, end: int) -> int:
+        """Pass all offsets before `end`. Returns how many of them are available."""
+        self.last = max(self.last, end - 1)
+        count = 0
+        while self._last_available < end:
+            count += self._last_available - self.next_offset + 1
+            following = next(self._available, None)
+            if following is None:
+                self.is_out_of_locks = True
+                return count
+            self.next_offset, self._last_available = following
+        if self.next_offset < end:
+            count += end - self.next_offset
+            self.next_offset = end
+        return count
+
+    def records_of(self, acquired: Sequence[Acquired]) -> memoryview:
+        """The batches that contain the offsets that were acquired from this selection."""
+        last = acquired[-1].last
+        batches = [batch for (first, _), batch in self.batches.items() if first <= last]
+        return memoryview(b"".join(batches))
+
+
+def _verify(header: BatchHeader, batch: memoryview) -> None:
+    """Verify a batch that is left out, because no member can do that.
+
+    Raises:
+        CorruptBatchError: The batch is damaged.
+    """
+    damage = find_damage(bytes(batch), Offset(header.base_offset), epochs_checksummed=False)
+    if damage is not None:
+        raise CorruptBatchError(f"the batch at offset {header.base_offset}: {damage[1]}")
