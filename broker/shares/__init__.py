@@ -3,7 +3,7 @@
     deliveries         which records of a partition are available, locked or finished. Pure
     selection          which batches of a log a fetch can acquire. Pure
     sessions           which partitions a member reads from this broker. Pure
-    reading            reads a partition's log for a group
+    reading            reads a partition's log: batches for fetches, records for dead letters
     share_partition    one partition for one group, on its leader: deliveries, waiting fetches
     partition_manager  all share partitions that this broker leads
     stored_state       stores the state of deliveries on the group's coordinator

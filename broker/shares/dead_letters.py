@@ -4,25 +4,28 @@
     errors.deadletterqueue.copy.record.enable  of the group: with the record's key and value
     headers __dlq.errors.*                     where the record comes from, and why it is here
 
+Each share partition has at most one task for this, which writes its dead letters in batches. Only
+WRITERS_MAX of these tasks have records in memory at a time.
+
 Source: Kafka's ShareGroupDLQStateManager.
 """
 
 import asyncio
-from collections.abc import Callable, Iterator, Mapping
-from functools import partial
+from collections.abc import Callable, Mapping, Sequence
+from itertools import islice
 
-from broker import records_thread
 from broker.peers import Peers
 from broker.replica.manager import ReplicaManager
 from broker.replica.partition import Partition
 from broker.shares.configs import ShareConfigs
 from broker.shares.deliveries import Run
+from broker.shares.reading import Originals
 from klamm.common.clock import Clock
 from klamm.common.config.broker import BrokerConfig
 from klamm.common.errors import ApiError, ErrorCode, StorageError
 from klamm.common.ids import NO_EPOCH, Offset
-from klamm.common.log.record_batch import HEADER_BYTES, build_batch, iter_batches, read_records
-from klamm.common.log.records import CorruptBatchError, NewRecord, Record
+from klamm.common.log.record_batch import HEADER_BYTES, build_batch
+from klamm.common.log.records import CorruptBatchError, Header, NewRecord
 from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.create_topics import (
     CreatableTopic,
@@ -48,14 +51,20 @@ TIMEOUT_MS = 30_000
 PRODUCE_VERSION = 12
 CREATE_TOPICS_VERSION = 7
 
-READ_BYTES = 1024 * 1024
-"""Limit for the original records that are copied at a time."""
+WRITERS_MAX = 4
+"""Limit for the batches of dead letters that a broker prepares or sends at a time."""
+
+LETTERS_MAX = 500
+BATCH_BYTES_MAX = 1024 * 1024
+"""Limits for a batch. Its last record can exceed the second one."""
 
 ENABLED = "errors.deadletterqueue.group.enable"
 """The config of a topic that allows groups to write dead letters to it."""
 
 REJECTED = "Offset rejected by client."
 TOO_OFTEN = "Offset delivery count exceeded the threshold."
+
+_NO_COPY = NewRecord(None)
 
 
 class _ImpossibleError(Exception):
@@ -78,61 +87,70 @@ class DeadLetters:
         self._clock = clock
         self._peers = peers
         self._configs = configs
+        self._writers = asyncio.Semaphore(WRITERS_MAX)
 
-    async def write(self, group_id: str, partition: Partition, run: Run) -> None:
+    async def write(self, group_id: str, partition: Partition, runs: Sequence[Run]) -> None:
         """Write records to the topic for dead letters. If that is not possible, log why: the group
         goes on, as in Kafka. After a failure, they may be there twice."""
-        next_offset = run.first
-        pause_s = TRY_AGAIN_S
+        next_offset = runs[0].first
         attempts = 0
-        while next_offset <= run.last:
+        while next_offset <= runs[-1].last:
             try:
-                next_offset = await self._write_some(group_id, partition, run, next_offset)
-                pause_s = TRY_AGAIN_S
+                next_offset = await self._write_some(group_id, partition, runs, next_offset)
                 attempts = 0
                 continue
-            except _ImpossibleError as error:
-                reason: object = error
-                attempts = ATTEMPTS_MAX
-            except (OSError, ApiError) as error:
-                reason = error
-                attempts = attempts + 1
-            if attempts == ATTEMPTS_MAX:
-                name = partition.name
-                offsets = f"{next_offset} to {run.last}"
-                _log.error(
-                    "failed to write dead letters",
-                    group=group_id,
-                    partition=name,
-                    offsets=offsets,
-                    error=reason,
-                )
-                return
-            await asyncio.sleep(pause_s)
-            pause_s *= 2
+            except (_ImpossibleError, OSError, ApiError) as error:
+                attempts += 1
+                offsets = f"{next_offset} to {runs[-1].last}"
+                where = {"group": group_id, "partition": partition.name, "offsets": offsets}
+                if attempts == ATTEMPTS_MAX or isinstance(error, _ImpossibleError):
+                    _log.error("failed to write dead letters", **where, error=error)
+                    return
+                if attempts == 1:
+                    _log.info("dead letters not written yet", **where, error=error)
+            await asyncio.sleep(TRY_AGAIN_S * 2 ** (attempts - 1))
 
-    async def _write_some(self, group_id: str, partition: Partition, run: Run, first: int) -> int:
-        """Write as much as fits into a batch. Returns the next offset."""
+    async def _write_some(
+        self, group_id: str, partition: Partition, runs: Sequence[Run], first: int
+    ) -> int:
+        """Write as much as fits into a batch, from the offset `first`. Returns the next offset."""
         configs = self._configs(group_id)
         name = await self._topic(configs.dead_letters_topic)
-        image = self._replicas.image
-        topic = image.topics.named(name)
+        async with self._writers:
+            remaining = (
+                (offset, run)
+                for run in runs
+                for offset in range(max(first, run.first), run.last + 1)
+            )
+            run_of = dict(islice(remaining, LETTERS_MAX))
+            size_max = self._replicas.topic_config(name).max_message_bytes - HEADER_BYTES
+            originals: Mapping[int, NewRecord] = dict.fromkeys(run_of, _NO_COPY)
+            if configs.copies_dead_letters:
+                originals = await _originals(partition, run_of, min(size_max, BATCH_BYTES_MAX))
+            letters: dict[int, NewRecord] = {}
+            size_bytes = 0
+            for offset, original in originals.items():
+                headers = _headers(group_id, partition, offset, run_of[offset])
+                letter = NewRecord(original.value, original.key, headers)
+                if _size_bytes(letter) > size_max:  # Its headers tell where the record is.
+                    letter = NewRecord(None, None, headers)
+                size_bytes += _size_bytes(letter)
+                if letters and size_bytes > size_max:
+                    break
+                letters[offset] = letter
+            await self._produce(name, partition, list(letters.values()))
+        return max(letters) + 1
+
+    async def _produce(self, name: str, source: Partition, letters: Sequence[NewRecord]) -> None:
+        """Send a batch to the topic `name` as a client does, so that ACLs apply.
+
+        Raises:
+            ApiError, OSError: The batch may be written all the same.
+        """
+        topic = self._replicas.image.topics.named(name)
         if topic is None:
             raise ApiError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"{name} is being created")
-        index = partition.name.partition % len(topic.partitions)
-        originals: dict[int, Record] = {}
-        if configs.copies_dead_letters:
-            originals = await self._originals(partition, first, run.last)
-        size_max = self._replicas.topic_config(name).max_message_bytes - HEADER_BYTES
-        letters: list[NewRecord] = []
-        size_bytes = 0
-        for letter in self._letters(group_id, partition, run, first, originals):
-            if _size_bytes(letter) > size_max:  # Its headers tell where the record is.
-                letter = letter._replace(key=None, value=None)
-            size_bytes += _size_bytes(letter)
-            if letters and size_bytes > size_max:
-                break
-            letters.append(letter)
+        index = source.name.partition % len(topic.partitions)
         batch = build_batch(
             letters,
             base_offset=Offset(0),
@@ -149,8 +167,7 @@ class DeadLetters:
         response = await self._peers.ask(leader, ApiKey.PRODUCE, PRODUCE_VERSION, request)
         result = response.responses[0].partition_responses[0]
         if result.error_code:
-            raise ApiError(ErrorCode(result.error_code), result.error_message or name)
-        return first + len(letters)
+            raise _refusal(result.error_code, result.error_message, name, "WRITE")
 
     async def _topic(self, name: str) -> str:
         """The topic's name, after creating it if it does not exist.
@@ -184,63 +201,47 @@ class DeadLetters:
         )
         result = response.topics[0]
         if result.error_code not in (ErrorCode.NONE, ErrorCode.TOPIC_ALREADY_EXISTS):
-            raise ApiError(ErrorCode(result.error_code), result.error_message or name)
+            raise _refusal(result.error_code, result.error_message, name, "CREATE")
         return name
 
-    @staticmethod
-    async def _originals(partition: Partition, first: int, last: int) -> dict[int, Record]:
-        """The original records, as far as they fit into READ_BYTES. Empty if they are gone."""
-        start = max(Offset(first), partition.log_start_offset)
-        if start > last:
-            return {}
-        try:
-            data = await partition.old_data.read(partial(partition.log.read, start, READ_BYTES))
-            return await records_thread.run(_records_between, data, first, last)
-        except (ApiError, OSError, CorruptBatchError, StorageError) as error:
-            _log.warning(
-                "writing dead letters without the original records",
-                partition=partition.name,
-                error=error,
-            )
-            return {}
 
-    def _letters(
-        self,
-        group_id: str,
-        partition: Partition,
-        run: Run,
-        first: int,
-        originals: Mapping[int, Record],
-    ) -> Iterator[NewRecord]:
-        """One record for each offset."""
-        last = max(originals, default=run.last)
-        for offset in range(first, last + 1):
-            origin = {
-                "topic": partition.name.topic,
-                "partition": partition.name.partition,
-                "offset": offset,
-                "group": group_id,
-                "delivery.count": run.deliveries,
-                "message": REJECTED if run.is_rejected else TOO_OFTEN,
-            }
-            headers = tuple(
-                (f"__dlq.errors.{name}", str(value).encode()) for name, value in origin.items()
-            )
-            original = originals.get(offset)
-            yield NewRecord(
-                key=original and original.key, value=original and original.value, headers=headers
-            )
+def _refusal(code: int, message: str | None, topic: str, operation: str) -> ApiError:
+    if code == ErrorCode.TOPIC_AUTHORIZATION_FAILED:
+        message = f"add an ACL that allows {operation} on topic {topic} to the brokers' principal"
+    return ApiError(ErrorCode(code), message or topic)
 
 
-def _records_between(data: bytes, first: int, last: int) -> dict[int, Record]:
-    """The records of these batches from offset `first` to `last`, by their offsets."""
-    return {
-        record.offset: record
-        for header, batch in iter_batches(data)
-        if not header.is_control
-        for record in read_records(batch)
-        if first <= record.offset <= last
+async def _originals(
+    partition: Partition, run_of: Mapping[int, Run], bytes_max: int
+) -> dict[int, NewRecord]:
+    """The keys and values for the first of these offsets, and for as many more as have about
+    `bytes_max`. A record that is gone or unreadable has neither."""
+    offsets = list(run_of)
+    originals = Originals(offsets, max(1, bytes_max))
+    try:
+        await originals.read(partition)
+        end = originals.end
+    except (ApiError, OSError, CorruptBatchError, StorageError) as error:
+        _log.warning(
+            "writing dead letters without the original records",
+            partition=partition.name,
+            error=error,
+        )
+        # The records of later runs may be readable.
+        end = next(run.last + 1 for run in run_of.values() if run.last >= originals.end)
+    return {offset: originals.found.get(offset, _NO_COPY) for offset in offsets if offset < end}
+
+
+def _headers(group_id: str, partition: Partition, offset: int, run: Run) -> tuple[Header, ...]:
+    origin = {
+        "topic": partition.name.topic,
+        "partition": partition.name.partition,
+        "offset": offset,
+        "group": group_id,
+        "delivery.count": run.deliveries,
+        "message": REJECTED if run.is_rejected else TOO_OFTEN,
     }
+    return tuple((f"__dlq.errors.{name}", str(value).encode()) for name, value in origin.items())
 
 
 def _size_bytes(letter: NewRecord) -> int:

@@ -299,15 +299,21 @@ class Deliveries:
             self.runs = list(self._spans(offset, self.runs[-1].last)) if self.runs else []
             self._finish()
 
-    @property
-    def dead_letters(self) -> list[Run]:
-        """The records to write to the topic for dead letters."""
-        return [run for run in self.runs if run.state is State.ARCHIVING]
+    def dead_letters(self, stored: Iterable[Run]) -> list[Run]:
+        """The records to write to the topic for dead letters: those that are also archiving in
+        `stored`, so that no later leader delivers them again."""
+        return [
+            span
+            for run in stored
+            if run.state is State.ARCHIVING
+            for span in self._spans(run.first, run.last)
+            if span.state is State.ARCHIVING
+        ]
 
-    def archive(self, run: Run) -> None:
+    def archive(self, written: Iterable[Run]) -> None:
         """These dead letters were written."""
-        spans = self._spans(max(run.first, self.start), run.last)
-        self._put([span._replace(state=State.ARCHIVED, is_rejected=False) for span in spans])
+        for run in self.dead_letters(written):
+            self._put([Run(run.first, run.last, State.ARCHIVED, run.deliveries)])
         self._finish()
 
     # What the next leader has to know.

@@ -1,14 +1,23 @@
-"""Reads a partition's log for a share group."""
+"""Reads a partition's log for a share group: batches for fetches, and records for dead letters."""
 
 import sys
+from bisect import bisect_left
+from collections.abc import Iterator, Sequence
+from functools import partial
 
+from broker import records_thread
 from broker.replica.context import FetchRow
 from broker.replica.partition import Partition
 from broker.replica.producer_state_manager import among_aborted
 from broker.shares.selection import Piece, Selection
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import Offset
-from klamm.common.log.records import CorruptBatchError
+from klamm.common.log.record_batch import iter_batches, walk_records
+from klamm.common.log.records import CorruptBatchError, NewRecord, Record
+from klamm.common.log.timestamp_lookup import LOOKUP_BYTES_MAX, PIECE_RECORDS
+
+READ_BYTES_MAX = 1024 * 1024
+"""Limit for one read of original records; one batch can be larger."""
 
 
 def fill(partition: Partition, selection: Selection, *, is_committed_only: bool) -> None:
@@ -35,3 +44,73 @@ def fill(partition: Partition, selection: Selection, *, is_committed_only: bool)
             selection.add(Piece(records, is_aborted, fetched.high_watermark, may_have_gaps))
         except CorruptBatchError as error:
             raise ApiError(ErrorCode.KAFKA_STORAGE_ERROR, f"{partition.name}: {error}") from error
+
+
+class Originals:
+    """The keys and values of the records at some offsets, up to a limit of bytes."""
+
+    def __init__(self, offsets: Sequence[int], bytes_max: int) -> None:
+        """`offsets` are in ascending order."""
+        self.found: dict[int, NewRecord] = {}
+        self.end = offsets[0]
+        """An offset before this one is in `found`, unless the log no longer has its record."""
+        self._offsets = offsets
+        self._bytes_left = bytes_max
+
+    async def read(self, partition: Partition) -> None:
+        """Read the records, and wait for the disk if necessary.
+
+        Raises:
+            ApiError, OSError, CorruptBatchError, StorageError: The next record cannot be read.
+                `found` and `end` remain valid.
+        """
+        while not self._is_complete:
+            start, data = await partition.old_data.read(partial(self._next_batches, partition))
+            self.end = start if data else self._offsets[-1] + 1
+            steps = self._decode(data)
+            while await records_thread.run(next, steps, False):
+                pass
+
+    @property
+    def _is_complete(self) -> bool:
+        return self.end > self._offsets[-1] or self._bytes_left <= 0
+
+    def _wanted_from(self, offset: int) -> int:
+        return self._offsets[bisect_left(self._offsets, offset)]
+
+    def _next_batches(self, partition: Partition) -> tuple[int, bytes]:
+        """An offset, and the batches from there on; none if all remaining offsets were deleted."""
+        start = Offset(max(self._wanted_from(self.end), partition.log_start_offset))
+        end = Offset(self._offsets[-1] + 1)
+        if start >= end:
+            return start, b""
+        read = partition.log.read_verified
+        # The first read leaves out a batch that goes on after the last offset.
+        return start, read(start, READ_BYTES_MAX, end) or read(start, 1)
+
+    def _decode(self, data: bytes) -> Iterator[bool]:
+        """Keep the wanted records of these batches. Yields True whenever others should get the
+        thread."""
+        decoded = 0
+        for header, batch in iter_batches(data):
+            wanted = self._wanted_from(self.end)
+            if wanted >= header.next_offset:
+                continue
+            for record in walk_records(batch, LOOKUP_BYTES_MAX):
+                decoded += 1
+                if decoded % PIECE_RECORDS == 0:
+                    yield True
+                if wanted <= record.offset < header.next_offset:
+                    self._keep(record)
+                    if self._is_complete:
+                        return
+                    wanted = self._wanted_from(self.end)
+            self.end = header.next_offset
+            if self._is_complete:
+                return
+
+    def _keep(self, record: Record) -> None:
+        self.end = record.offset + 1
+        if record.offset == self._wanted_from(min(record.offset, self._offsets[-1])):
+            self.found[record.offset] = NewRecord(record.value, record.key)
+            self._bytes_left -= len(record.key or b"") + len(record.value or b"")

@@ -91,7 +91,7 @@ class Services:
     """The configs of a group."""
     first_offset: Callable[[str, Partition], Awaitable[Offset]]
     """Where a group begins to read. It may raise `ApiError`."""
-    write_dead_letters: Callable[[str, Partition, Run], Awaitable[None]]
+    write_dead_letters: Callable[[str, Partition, Sequence[Run]], Awaitable[None]]
     """Returns when they are written, or cannot be."""
     is_read: Callable[[str, Partition], bool]
     """Whether a member of the group reads the partition."""
@@ -124,8 +124,8 @@ class SharePartition:
         self._stored: tuple[int, list[Run]] | None = None
         self._unconfirmed: deque[tuple[int, asyncio.Future[ApiError | None]]] = deque()
         """Who waits until a change is stored."""
-        self._dead: set[Run] = set()
-        """The dead letters that are being written."""
+        self._is_archiving = False
+        """Whether the task that writes dead letters is running."""
         self._timer: asyncio.TimerHandle | None = None
         self._tasks: dict[asyncio.Task[None], None] = {}
         self._writer: asyncio.Task[None] | None = None
@@ -182,7 +182,7 @@ class SharePartition:
     def end_if_idle(self) -> None:
         """End if no member reads the partition, or can still acknowledge something, and everything
         is stored."""
-        is_busy = self._change != self._stored_change or self._dead or self._has_locks
+        is_busy = self._change != self._stored_change or self._is_archiving or self._has_locks
         if not is_busy and not self._services.is_read(self.group_id, self.partition):
             why = "no member of the group is consuming the partition"
             self.end(ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, why))
@@ -410,17 +410,22 @@ class SharePartition:
         return True
 
     def _write_dead_letters(self) -> None:
-        """It is stored that these records are given up."""
-        assert self._deliveries is not None, "it is loaded"
-        for run in self._deliveries.dead_letters:
-            if not any(other.first <= run.last and run.first <= other.last for other in self._dead):
-                self._dead.add(run)
-                self._run(self._write_dead_letter(run))
+        """Begin to write the dead letters that are stored, unless that is under way."""
+        if not self._is_archiving and self._dead_letters():
+            self._is_archiving = True
+            self._run(self._archive())
 
-    async def _write_dead_letter(self, run: Run) -> None:
-        await self._services.write_dead_letters(self.group_id, self.partition, run)
-        self._dead.discard(run)
+    def _dead_letters(self) -> list[Run]:
         assert self._deliveries is not None, "it is loaded"
-        self._deliveries.archive(run)
-        self._on_change()
-        self._wake()
+        assert self._stored is not None, "it is loaded"
+        return self._deliveries.dead_letters(self._stored[1])
+
+    async def _archive(self) -> None:
+        while runs := self._dead_letters():
+            await self._services.write_dead_letters(self.group_id, self.partition, runs)
+            assert self._deliveries is not None, "it is loaded"
+            self._deliveries.archive(runs)
+            self._on_change()
+            self._wake()
+        self._is_archiving = False
+        self.end_if_idle()

@@ -108,9 +108,9 @@ def test_a_record_is_given_up_after_the_last_delivery(has_dead_letters: bool) ->
         take(deliveries, 9, limits=limits)
         answer(deliveries, 0, 9, RELEASE, limits=limits)
     if has_dead_letters:
-        (dead,) = deliveries.dead_letters
+        (dead,) = deliveries.dead_letters(deliveries.stored())
         assert (dead.first, dead.last, dead.deliveries) == (0, 9, 2)
-        deliveries.archive(dead)
+        deliveries.archive([dead])
     assert deliveries.start == 10
 
 
@@ -240,8 +240,7 @@ def test_any_order_of_events(seed: int) -> None:
             deliveries.expire(now_ms, limits)
         else:
             deliveries.release(rng.choice("abc"), limits)
-        for dead in deliveries.dead_letters[:1]:
-            deliveries.archive(dead)
+        deliveries.archive(deliveries.dead_letters(deliveries.stored())[:1])
         finished.update(range(deliveries.start))
         for run in deliveries.runs:
             if run.state in FINISHED:

@@ -2,6 +2,7 @@
 what the group's coordinator gets to store."""
 
 import asyncio
+from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
@@ -67,9 +68,9 @@ class PartitionLeader:
         async def first_offset(*_: object) -> Offset:
             return Offset(0)
 
-        async def write_dead_letters(_: str, __: Partition, run: Run) -> None:
-            self.dead.append((run.first, run.last))
-            self.rejected += [run.first] if run.is_rejected else []
+        async def write_dead_letters(_: str, __: Partition, runs: Sequence[Run]) -> None:
+            self.dead += [(run.first, run.last) for run in runs]
+            self.rejected += [run.first for run in runs if run.is_rejected]
 
         services = Services(
             storage=self.coordinator,

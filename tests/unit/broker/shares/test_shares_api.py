@@ -9,6 +9,7 @@ from uuid import UUID
 import pytest
 
 from broker.api import shares
+from broker.replica.partition import Partition
 from broker.shares.stored_state import StoredState
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import Epoch, Offset
@@ -321,21 +322,39 @@ async def test_a_response_has_at_most_one_batch_beyond_its_limit(
         assert read == expected
 
 
-async def test_a_copy_that_is_too_large_does_not_stop_the_dead_letters(
-    one: OneBroker, member: Member
-) -> None:
-    """Its headers still tell where the record is."""
-    configs = {"errors.deadletterqueue.group.enable": "true", "max.message.bytes": "1000"}
+async def copy_dead_letters(one: OneBroker, bytes_max: int) -> Partition:
+    """Give the group a topic for dead letters, and return its partition."""
+    configs = {"errors.deadletterqueue.group.enable": "true", "max.message.bytes": str(bytes_max)}
     topic = pb.NewTopic(name="dlq.t", num_partitions=1, replication_factor=1, configs=configs)
     await one.controllers.create_topics(pb.CreateTopicsRequest(topics=[topic]))
     for key, value in (("topic.name", "dlq.t"), ("copy.record.enable", "true")):
         name = f"errors.deadletterqueue.{key}"
         one.metadata.write(ConfigRecord(ResourceType.GROUP, "g", name, value))
+    dead = one.replicas.partition("dlq.t", 0)
+    assert dead is not None
+    return dead
+
+
+async def test_scattered_dead_letters_are_written_together(one: OneBroker, member: Member) -> None:
+    dead = await copy_dead_letters(one, 100_000)
+    for number in range(0, 40, 2):
+        append(one, str(number), str(number + 1))
+    assert acquired(await member.fetch(0)) == [(0, 39, 1)]
+    rejected = range(0, 40, 4)
+    await member.acknowledge(1, *((offset, offset, REJECT) for offset in rejected))
+    await wait_until(lambda: dead.high_watermark >= len(rejected))
+    ((_, batch),) = iter_batches(dead.log.read(Offset(0), 1_000_000))
+    assert [int(record.value or b"") for record in read_records(batch)] == list(rejected)
+
+
+async def test_a_copy_that_is_too_large_does_not_stop_the_dead_letters(
+    one: OneBroker, member: Member
+) -> None:
+    """Its headers still tell where the record is."""
+    dead = await copy_dead_letters(one, 1_000)
     append(one, "first", "x" * 1_000, "last")
     assert acquired(await member.fetch(0)) == [(0, 2, 1)]
     await member.acknowledge(1, (0, 2, REJECT))
-    dead = one.replicas.partition("dlq.t", 0)
-    assert dead is not None
     await wait_until(lambda: dead.high_watermark >= 3)
     batches = iter_batches(dead.log.read(Offset(0), 1_000_000))
     letters = [record.value for _, batch in batches for record in read_records(batch)]
