@@ -110,10 +110,8 @@ async def _session(
         if any(given.values()):
             why = "A request that begins a share session cannot acknowledge records."
             raise ApiError(ErrorCode.INVALID_REQUEST, why)
-        shares.end_session(member)
-        sessions_max = services.config.group_share_max_share_sessions
         try:
-            session = shares.sessions.begin(member, context.client_id or "", given, sessions_max)
+            session = shares.begin_session(member, context.client_id or "", given)
         except ApiError:  # Otherwise, the client would try again at once.
             await asyncio.sleep(min(request.max_wait_ms, WAIT_MS_MAX) / 1_000)
             raise

@@ -106,6 +106,22 @@ class SharePartitions:
         made = self._of[group_id, place] = SharePartition(group_id, partition, self._services)
         return made
 
+    def begin_session(
+        self, member: Member, client_id: str, places: Iterable[Place]
+    ) -> ShareSession:
+        """Begin a session. The member keeps what it has acquired in a session that is still open.
+
+        Raises:
+            ApiError: As `ShareSessions.begin`.
+        """
+        before = self.sessions.partitions_of(member)
+        sessions_max = self._config.group_share_max_share_sessions
+        session = self.sessions.begin(member, client_id, places, sessions_max)
+        for place in before:
+            if place not in session.partitions:
+                self.forget(session, place)
+        return session
+
     def end_session(self, member: Member, session: ShareSession | None = None) -> None:
         """The member reads nothing from this broker any more: others get what it has acquired. With
         `session`, only if it has not begun another one."""

@@ -1,6 +1,6 @@
 """Share sessions: a member does not list its partitions in every request (KIP-932). Pure.
 
-    ShareFetch, epoch 0                    ─▶ a session with the requested partitions
+    ShareFetch, epoch 0                    ─▶ a session with the requested partitions; locks stay
     ShareFetch or ShareAcknowledge, n      ─▶ the next request of the session, in order
     either, epoch -1; or the client leaves ─▶ the session ends: what it has acquired is released
 
@@ -47,12 +47,12 @@ class ShareSessions:
     def begin(
         self, member: Member, client_id: str, partitions: Iterable[Partition], sessions_max: int
     ) -> ShareSession:
-        """Begin a session.
+        """Begin a session, which replaces the member's previous one.
 
         Raises:
             ApiError: SHARE_SESSION_LIMIT_REACHED.
         """
-        if len(self._of) >= sessions_max:
+        if member not in self._of and len(self._of) >= sessions_max:
             why = f"too many share sessions: group.share.max.share.sessions is {sessions_max}"
             raise ApiError(ErrorCode.SHARE_SESSION_LIMIT_REACHED, why)
         session = ShareSession(member, client_id)
@@ -99,6 +99,11 @@ class ShareSessions:
         if session is not None and self._of.get(member) is not session:
             return None
         return self._of.pop(member, None)
+
+    def partitions_of(self, member: Member) -> Iterable[Partition]:
+        """Empty if the member has no session."""
+        session = self._of.get(member)
+        return () if session is None else session.partitions
 
     def is_open(self, session: ShareSession) -> bool:
         """Whether the session has not ended."""

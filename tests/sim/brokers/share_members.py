@@ -174,8 +174,6 @@ class ShareMember(Transactional):
     async def _fetch(self, broker: NodeId, session: Session, partitions: frozenset[int]) -> None:
         rng = self.world.rng
         answers = self._take_answers(session)
-        if session.epoch == 0:  # The broker releases what the member has from the last session.
-            session.release(self.world.loop.time())
         new = partitions - session.partitions
         request = share_fetch.ShareFetchRequest(
             max_wait_ms=rng.choice((20, 200)),

@@ -222,13 +222,13 @@ async def test_others_get_the_records_of_a_closed_connection(
     assert acquired(await waiting) == [(0, 0, 2)]
 
 
-async def test_a_session_outlives_the_connection_that_it_has_left(
+async def test_a_member_keeps_its_locks_in_a_new_session_on_another_connection(
     one: OneBroker, member: Member
 ) -> None:
     append(one, "a")
     await member.fetch(0)
     again = await another(one, "m")
-    assert acquired(await again.fetch(0)) == [(0, 0, 2)]
+    assert acquired(await again.fetch(0, max_wait_ms=0)) == []
     await member.client.close()
     assert codes(await again.acknowledge(1, (0, 0, ACCEPT))) == [0, 0]
 
