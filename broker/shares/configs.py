@@ -33,7 +33,7 @@ class ShareConfigs(NamedTuple):
     def first_timestamp(self, now_ms: int) -> int:
         """The timestamp for a ListOffsets request that returns where the group begins."""
         if isinstance(self.offset_reset, int):
-            return now_ms - self.offset_reset
+            return max(0, now_ms - self.offset_reset)  # Negative timestamps have other meanings.
         return EARLIEST if self.offset_reset == "earliest" else LATEST
 
 

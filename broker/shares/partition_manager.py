@@ -1,7 +1,6 @@
 """The partitions that share groups read from this broker, and the share sessions of members."""
 
-from collections.abc import Iterable, Iterator, Mapping
-from typing import Any
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 
 from broker.groups.coordinator import GroupCoordinator
 from broker.peers import Connect, Peers, tcp_connector
@@ -18,17 +17,12 @@ from klamm.common.clock import Clock
 from klamm.common.config.broker import BrokerConfig
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.faults.recorded import SharedRecords
-from klamm.common.ids import NO_NODE, Offset, TopicId, TopicPartition
+from klamm.common.ids import Offset, TopicId, TopicPartition
 from klamm.common.metadata.records import ResourceType
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.list_offsets import (
-    ListOffsetsPartition,
-    ListOffsetsRequest,
-    ListOffsetsTopic,
-)
 from klamm.common.turns import Turns
 
-LIST_OFFSETS_VERSION = 9
+FindOffset = Callable[[Partition, int, bool], Awaitable[Offset | None]]
+"""Looks up a timestamp in a log of this broker; see `list_offsets.offset_for_consumer`."""
 
 CONFIGS_MAX = 10_000
 """Limit for the groups whose configs are remembered."""
@@ -43,6 +37,7 @@ class SharePartitions:
         replicas: ReplicaManager,
         groups: GroupCoordinator,
         clock: Clock,
+        find_offset: FindOffset,
         connect: Connect | None = None,
     ) -> None:
         """`connect` opens connections to brokers; by default over TCP."""
@@ -51,6 +46,7 @@ class SharePartitions:
         self._replicas = replicas
         self._groups = groups
         self._clock = clock
+        self._find_offset = find_offset
         # A peer answers one request at a time, and dead letters can take long.
         self._peers, self._letter_peers = peers, letter_peers = [
             Peers(config, lambda: replicas.image, connect or tcp_connector(config, purpose))
@@ -190,27 +186,12 @@ class SharePartitions:
     async def _first_offset(self, group_id: str, partition: Partition) -> Offset:
         """Where the group begins to read: see `share.auto.offset.reset`."""
         configs = self.configs(group_id)
-        name = partition.name
-        row = ListOffsetsPartition(
-            partition_index=name.partition,
-            timestamp=configs.first_timestamp(self._clock.wall_ms()),
-        )
-        request = ListOffsetsRequest(
-            replica_id=NO_NODE,
-            isolation_level=configs.is_committed_only,
-            topics=[ListOffsetsTopic(name=name.topic, partitions=[row])],
-        )
-        try:
-            response: Any = await self._peers.ask(
-                self._config.node_id, ApiKey.LIST_OFFSETS, LIST_OFFSETS_VERSION, request
-            )
-        except OSError as error:
-            raise ApiError(ErrorCode.LEADER_NOT_AVAILABLE, str(error)) from error
-        result = response.topics[0].partitions[0]
-        if result.error_code:
-            raise ApiError(ErrorCode(result.error_code), "the start offset is not known")
-        # -1: all records are older.
-        return Offset(result.offset if result.offset >= 0 else partition.high_watermark)
+        timestamp = configs.first_timestamp(self._clock.wall_ms())
+        is_committed_only = configs.is_committed_only
+        # From before the lookup, which may miss the records that are committed while it runs.
+        end = partition.last_stable_offset if is_committed_only else partition.high_watermark
+        found = await self._find_offset(partition, timestamp, is_committed_only)
+        return end if found is None else found
 
     def close(self) -> None:
         for partition in list(self._of.values()):

@@ -43,6 +43,12 @@ _log = logger(__name__)
 TRY_AGAIN_S = 0.1
 """Seconds before the coordinator is asked again."""
 
+READ_AGAIN_S = 1.0
+"""Seconds before the start offset is looked up again in a log that could not be read."""
+
+_UNREADABLE = ErrorCode.CORRUPT_MESSAGE, ErrorCode.KAFKA_STORAGE_ERROR
+"""The errors of that lookup that members get, as consumers would."""
+
 _FINAL = {
     ErrorCode.GROUP_ID_NOT_FOUND: ErrorCode.UNKNOWN_SERVER_ERROR,
     ErrorCode.UNKNOWN_TOPIC_OR_PARTITION: ErrorCode.UNKNOWN_TOPIC_OR_PARTITION,
@@ -119,6 +125,7 @@ class SharePartition:
         """Fetches begin with the partitions whose last turn is longest ago, so none starves."""
         self._services = services
         self._deliveries: Deliveries | None = None
+        self._lookup_error: ApiError | None = None
         self._state_epoch = 0
         self._change = self._stored_change = 0
         self._stored: tuple[int, list[Run]] | None = None
@@ -192,18 +199,10 @@ class SharePartition:
         return self._deliveries is not None and self._deliveries.next_deadline_ms < NEVER_MS
 
     async def _load(self) -> None:
-        while True:
-            stored = await self._read()
-            if stored is None:
-                return
-            start = stored.start
-            try:
-                if start < 0:
-                    start = await self._services.first_offset(self.group_id, self.partition)
-                break
-            except ApiError as error:
-                _log.warning("the start offset is not known yet", group=self.group_id, error=error)
-            await asyncio.sleep(TRY_AGAIN_S)
+        stored = await self._read()
+        if stored is None:
+            return
+        start = stored.start if stored.start >= 0 else await self._first_offset()
         self._state_epoch = stored.state_epoch
         self._deliveries = Deliveries(start, with_reasons(stored.runs, self.limits))
         self._stored = (stored.start, list(stored.runs))
@@ -212,14 +211,32 @@ class SharePartition:
         self._wake()
         self.end_if_idle()
 
+    async def _first_offset(self) -> Offset:
+        """Where a new group begins. Tries until it is known, or the share partition ends."""
+        while True:
+            try:
+                return await self._services.first_offset(self.group_id, self.partition)
+            except ApiError as error:
+                if self._lookup_error is None or self._lookup_error.code is not error.code:
+                    _log.warning(
+                        "the start offset is not known yet", group=self.group_id, error=error
+                    )
+                self._lookup_error = error
+            is_lasting = self._lookup_error.code in _UNREADABLE
+            await asyncio.sleep(READ_AGAIN_S if is_lasting else TRY_AGAIN_S)
+
     async def _read(self) -> Stored | None:
         """What the coordinator keeps. None: it refuses this leader, which ends."""
+        is_late = False
         while True:
             try:
                 return await self._services.storage.read(self.group_id, self.partition)
             except ApiError as error:
                 if self._is_refused(error):
                     return None
+                if not is_late:
+                    _log.info("delivery state not loaded yet", group=self.group_id, error=error)
+                is_late = True
             await asyncio.sleep(TRY_AGAIN_S)
 
     def _is_refused(self, error: ApiError) -> bool:
@@ -247,6 +264,8 @@ class SharePartition:
             raise self.error
         deliveries = self._deliveries
         if deliveries is None:
+            if self._lookup_error is not None and self._lookup_error.code in _UNREADABLE:
+                raise ApiError(self._lookup_error.code, self._lookup_error.message)
             return None
         if deliveries.start < self.partition.log_start_offset:
             deliveries.log_begins_at(self.partition.log_start_offset)

@@ -90,11 +90,18 @@ def _create(admin: AdminClient, name: str) -> None:
     """A topic and a share group of this name, and a topic for dead letters."""
     allowed = {"errors.deadletterqueue.group.enable": "true"}
     topics = [NewTopic(name, 1), NewTopic(f"dlq.{name}", 1, config=allowed)]
+    configure(admin, name, lock_ms=1_000)
+    for future in admin.create_topics(topics).values():
+        future.result()
+
+
+def configure(admin: AdminClient, name: str, lock_ms: int) -> None:
+    """Configure the share group of this name."""
     configs = {
         "share.auto.offset.reset": "earliest",
         "share.isolation.level": "read_committed",
         "share.delivery.count.limit": "2",
-        "share.record.lock.duration.ms": "1000",
+        "share.record.lock.duration.ms": str(lock_ms),
         "errors.deadletterqueue.topic.name": f"dlq.{name}",
         "errors.deadletterqueue.copy.record.enable": "true",
     }
@@ -103,8 +110,6 @@ def _create(admin: AdminClient, name: str) -> None:
         for key, value in configs.items()
     ]
     group = ConfigResource(ResourceType.GROUP, name, incremental_configs=changes)
-    for future in admin.create_topics(topics).values():
-        future.result()
     admin.incremental_alter_configs([group])[group].result()
 
 

@@ -4,6 +4,7 @@ test_clients.py              common clients with their default settings
 test_java.py                 Kafka's Java clients, and Kafka Streams
 test_groups.py               consumer groups, while their coordinators are killed
 test_share_groups.py         share groups, and their dead letter queue
+test_share_rights.py         the same, with brokers that are not super users
 test_transactions.py         exactly once, while nodes and applications are killed
 test_compacted.py            topics of which compaction has left few records
 test_read_from_followers.py  consumers that read in their own rack

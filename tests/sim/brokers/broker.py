@@ -7,6 +7,7 @@ from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from dataclasses import dataclass
 from enum import Enum, auto
+from functools import partial
 from pathlib import Path
 from random import Random
 from typing import TYPE_CHECKING, Any
@@ -14,12 +15,14 @@ from uuid import UUID
 
 from broker.advanced_clock import AdvancedClock
 from broker.api.context import BrokerServices
+from broker.api.list_offsets import offset_for_consumer
 from broker.api.served import APIS
 from broker.app import HEARTBEATS_A_SESSION, UNREACHABLE_MS_MAX
 from broker.control.directory_guard import DirectoryGuard
 from broker.control.session import NOT_REGISTERED, Registration, SessionTimes
 from broker.groups.coordinator import GroupCoordinator
 from broker.listener.dispatch import Client, ConnectionFault, Dispatcher
+from broker.long_work import LongWork
 from broker.replica.disk_watch import DiskWatch
 from broker.replica.fetch_sessions import FetchSessions
 from broker.replica.isr import IsrAnswer, IsrChange
@@ -327,7 +330,10 @@ class SimBroker:
         clock = AdvancedClock(self.running_clock)
         groups = self.groups = GroupCoordinator(config, replicas, clock)
         transactions = Transactions(config, replicas, groups, world, clock, connect=self._connect)
-        shares = self._shares = SharePartitions(config, replicas, groups, clock, self._connect)
+        find_offset = partial(offset_for_consumer, LongWork())
+        shares = self._shares = SharePartitions(
+            config, replicas, groups, clock, find_offset, self._connect
+        )
         self._serve(config, replicas, groups, shares, transactions)
         client: Any = SimClient(world, self)
         client.loses_requests = self.obstacle is Obstacle.NO_CONTROLLER

@@ -18,11 +18,13 @@ from uuid import UUID, uuid4
 
 from broker.advanced_clock import AdvancedClock
 from broker.api.context import BrokerServices
+from broker.api.list_offsets import offset_for_consumer
 from broker.api.served import apis
 from broker.control.dynamic_config import DynamicConfigPublisher
 from broker.groups.coordinator import GroupCoordinator
 from broker.listener.dispatch import Dispatcher
 from broker.listener.listeners import Listeners
+from broker.long_work import LongWork
 from broker.replica.isr import IsrChange
 from broker.replica.manager import ReplicaManager
 from broker.shares.partition_manager import SharePartitions
@@ -231,7 +233,10 @@ class OneBroker:
         )
         self.clock = AdvancedClock(SystemClock())
         self.groups = GroupCoordinator(self.config, self.replicas, self.clock)
-        self.shares = SharePartitions(self.config, self.replicas, self.groups, self.clock)
+        find_offset = partial(offset_for_consumer, LongWork())
+        self.shares = SharePartitions(
+            self.config, self.replicas, self.groups, self.clock, find_offset
+        )
         self.transactions = Transactions(self.config, self.replicas, self.groups, admin, self.clock)
         self.metadata.publishers += (
             DynamicConfigPublisher(self.config),

@@ -4,14 +4,15 @@ import asyncio
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock
 from uuid import UUID
 
 import pytest
 
-from broker.api import shares
+from broker.api import list_offsets, shares
 from broker.replica.partition import Partition
 from broker.shares.stored_state import StoredState
-from klamm.common.errors import ErrorCode
+from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import Epoch, Offset
 from klamm.common.log.record_batch import build_batch, iter_batches, read_records
 from klamm.common.log.records import ControlType, NewRecord, control_key
@@ -419,3 +420,22 @@ async def test_a_fetch_goes_on_after_batches_without_records(
         partition.append_own(memoryview(bytearray(batch)))
     append(one, "a")
     assert acquired(await member.fetch(0)) == [(9, 9, 1)]
+
+
+async def test_a_duration_that_reaches_back_before_1970_begins_at_the_first_record(
+    one: OneBroker, member: Member
+) -> None:
+    reset = ConfigRecord(ResourceType.GROUP, "g", "share.auto.offset.reset", "by_duration:P99999D")
+    one.metadata.write(reset)
+    append(one, "a")
+    assert acquired(await member.fetch(0)) == [(0, 0, 1)]
+
+
+async def test_a_member_learns_that_the_start_offset_cannot_be_read(
+    member: Member, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    find = AsyncMock(side_effect=ApiError(ErrorCode.CORRUPT_MESSAGE, "invalid records"))
+    monkeypatch.setattr(list_offsets, "_find", find)
+    await member.fetch(0, max_wait_ms=0)
+    await wait_until(lambda: find.called)
+    assert codes(await member.fetch(1)) == [ErrorCode.CORRUPT_MESSAGE, 0]
