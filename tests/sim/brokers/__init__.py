@@ -26,6 +26,7 @@ producers,
 applications,
 members,
 share_members  the clients of these scenarios
+share_writers  writes every kind of batch for a share group
 share_history  what members of a share group have seen, and what must hold for it
 fault_profiles the faults that happen meanwhile
 flips          flips one bit on one disk, in every place of a small partition

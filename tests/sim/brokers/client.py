@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from broker.replica.producer_state import NO_PRODUCER_ID, ProducerEpoch
 from klamm.common.errors import ErrorCode, KlammError
 from klamm.common.ids import NO_EPOCH, NO_NODE, Epoch, NodeId, Offset, TopicId
+from klamm.common.log.compression import Compression
 from klamm.common.log.record_batch import (
     HEADER_BYTES,
     NO_PRODUCER_EPOCH,
@@ -124,6 +125,7 @@ class Client:
     """Base of all clients. In the network, all of them are at the same place."""
 
     passing = PASSING
+    compression = Compression.NONE
 
     def __init__(self, world: "BrokersWorld") -> None:
         self.world = world
@@ -282,6 +284,7 @@ class Client:
             producer_id=producer.producer_id,
             producer_epoch=producer.epoch,
             base_sequence=sequence,
+            compression=self.compression,
         )
         rows = [PartitionProduceData(index=index, records=memoryview(batch))]
         return ProduceRequest(

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from broker.groups.share_records import DeliveriesValue
-from broker.shares.deliveries import FINISHED
+from broker.shares.deliveries import FINISHED, State
 from klamm.common.ids import NodeId
 from tests.sim.brokers.applications import IN
 
@@ -57,29 +57,36 @@ class History:
     def __init__(self, world: "BrokersWorld", index: int) -> None:
         self.accepting: set[int] = set()
         """The offsets that a member has accepted, whatever the response was."""
+        self.rejecting: set[int] = set()
+        """The same for those that a member has rejected."""
+        self.rejected_s: dict[int, float] = {}
+        """For each rejection that was confirmed, a time before it was sent."""
+        self.values: dict[int, bytes] = {}
+        """The records that were delivered."""
         self.given_up: set[int] = set()
         """Those that were delivered for the last time."""
         self._accepted_s: dict[int, float] = {}
-        """When it was first confirmed that an offset is accepted."""
+        """When it was first confirmed that an offset is accepted or rejected."""
         self._world = world
         self._index = index
         self._deliveries: dict[int, list[Delivery]] = {}
 
     def delivered(self, offset: int, value: bytes | None, now: Delivery) -> None:
-        """`value`: None if it was damaged.
+        """`value`: None if it was damaged, or compaction has removed it from its batch.
 
         Raises:
             AssertionError: It must not have been delivered.
         """
         name = f"record {offset} of partition {self._index}"
-        assert value in (None, b"%d" % offset), f"{name} is {value!r}"
+        if value is not None:
+            assert self.values.setdefault(offset, value) == value, f"{name} is now {value!r}"
         assert 1 <= now.count <= DELIVERIES_MAX, f"{name} was delivered {now.count} times"
         if now.count == DELIVERIES_MAX:
             self.given_up.add(offset)
         before = self._deliveries.setdefault(offset, [])
         if now.term is not None:
             accepted_s = self._accepted_s.get(offset, now.asked_s)
-            assert accepted_s >= now.asked_s, f"{name} was accepted, and came again"
+            assert accepted_s >= now.asked_s, f"{name} was acknowledged, and came again"
             for last in before:
                 if last.term == now.term and last.answered_s < now.asked_s:
                     assert last.count < now.count, (
@@ -97,6 +104,11 @@ class History:
         """It was confirmed that the offset is accepted."""
         self._accepted_s.setdefault(offset, self._world.loop.time())
 
+    def rejected(self, offset: int) -> None:
+        """It was confirmed that the offset is rejected."""
+        self.accepted(offset)
+        self.rejected_s[offset] = self._deliveries[offset][0].asked_s
+
     def check(self, stored: DeliveriesValue) -> None:
         """Compare the stored state with the records that were accepted.
 
@@ -106,7 +118,7 @@ class History:
         finished = {
             offset
             for batch in stored.state_batches
-            if batch.delivery_state in FINISHED
+            if batch.delivery_state in (*FINISHED, State.ARCHIVING)
             for offset in range(batch.first_offset, batch.last_offset + 1)
         }
         accepted = {offset for offset in self._accepted_s if offset >= stored.start_offset}

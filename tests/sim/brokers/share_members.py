@@ -16,7 +16,6 @@ from broker.shares.deliveries import Answer
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import NodeId, Offset
 from klamm.common.log.record_batch import iter_batches, read_records
-from klamm.common.log.records import CorruptBatchError
 from klamm.common.log.verify import find_damage
 from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages import share_acknowledge, share_fetch
@@ -37,7 +36,7 @@ STAYS = 0.97
 """Probability that a member stays in the group at a heartbeat. Otherwise it leaves and joins
 again."""
 
-ANSWERS = *(Answer.ACCEPT,) * 6, Answer.RELEASE, Answer.RELEASE, Answer.RENEW, None
+ANSWERS = *(Answer.ACCEPT,) * 6, Answer.RELEASE, Answer.RELEASE, Answer.REJECT, Answer.RENEW, None
 """What members say about records. None: nothing, until the lock expires."""
 
 WORK_S = 0.01, 0.05, 0.4
@@ -177,7 +176,8 @@ class ShareMember(Transactional):
         new = partitions - session.partitions
         request = share_fetch.ShareFetchRequest(
             max_wait_ms=rng.choice((20, 200)),
-            min_bytes=1,
+            min_bytes=rng.choice((1, 1, 500)),
+            max_bytes=rng.choice((1, 500, 1 << 20)),
             max_records=rng.choice((1, 3, 100)),
             batch_size=rng.choice((1, 100)),
             share_acquire_mode=rng.randrange(2),
@@ -188,6 +188,7 @@ class ShareMember(Transactional):
             request.forgotten_topics_data = [topic]
         terms = {index: self._histories[index].term(broker) for index in partitions}
         asked_s = self.world.loop.time()
+        was_damaged = self.world.brokers[broker].is_damaged
         rows = await self._ask(broker, session, ApiKey.SHARE_FETCH, request)
         if rows is None:
             return
@@ -200,7 +201,7 @@ class ShareMember(Transactional):
             if row.error_code:
                 assert row.error_code in FROM_LEADERS, ErrorCode(row.error_code)
                 self._read_from.pop(index, None)
-            values = _values(row)
+            values = _values(row, is_damaged=was_damaged or self.world.brokers[broker].is_damaged)
             term = terms.get(index)
             if term != self._histories[index].term(broker):
                 term = None
@@ -216,7 +217,8 @@ class ShareMember(Transactional):
                     )
                     self._histories[index].delivered(offset, values.get(offset), delivery)
                     session.deliveries[index, offset] = delivery
-                    if offset in values and (answer := rng.choice(ANSWERS)) is not None:
+                    answer = Answer.GAP if values.get(offset) is None else rng.choice(ANSWERS)
+                    if offset in values and answer is not None:
                         session.answers.setdefault(index, {})[offset] = answer
 
     async def _acknowledge(
@@ -255,6 +257,8 @@ class ShareMember(Transactional):
                         delivery.locked_until_s = min(delivery.locked_until_s, now_s)
                     if answer is Answer.ACCEPT:
                         self._histories[index].accepting.add(offset)
+                    if answer is Answer.REJECT:
+                        self._histories[index].rejecting.add(offset)
         session.answers = {index: answers for index, answers in session.answers.items() if answers}
         return taken
 
@@ -263,6 +267,8 @@ class ShareMember(Transactional):
         for offset, answer in answers.items():
             if answer is Answer.ACCEPT and not code:
                 self._histories[index].accepted(offset)
+            if answer is Answer.REJECT and not code:
+                self._histories[index].rejected(offset)
 
     async def _ask(
         self, broker: NodeId, session: Session, key: ApiKey, request: Any
@@ -309,17 +315,25 @@ class ShareMember(Transactional):
         return [topic_type(topic_id=self._topic_id, partitions=rows)] if rows else []
 
 
-def _values(row: Any) -> Mapping[int, bytes]:
-    """The values of records by offset. Empty if a bit has flipped: brokers find that later."""
-    try:
-        batches = list(iter_batches(row.records or b""))
-    except CorruptBatchError:
-        return {}
-    for header, batch in batches:
+def _values(row: Any, *, is_damaged: bool) -> Mapping[int, bytes | None]:
+    """The values of records by offset; None for the holes that compaction has left in a batch.
+    Empty if a bit has flipped: brokers find that later.
+
+    Raises:
+        AssertionError: An acquired offset is not in a batch with a producer's records.
+    """
+    values: dict[int, bytes | None] = {}
+    for header, batch in iter_batches(row.records or b""):
         if find_damage(bytes(batch), Offset(header.base_offset), epochs_checksummed=False):
+            assert is_damaged, "a broker with an intact disk has sent damaged records"
             return {}
-    records = [record for _, batch in batches for record in read_records(batch)]
-    return {record.offset: record.value or b"" for record in records}
+        if header.records_count and not header.is_control:
+            values |= dict.fromkeys(range(header.base_offset, header.next_offset))
+            values |= {record.offset: record.value or b"" for record in read_records(batch)}
+    for part in row.acquired_records:
+        for offset in range(part.first_offset, part.last_offset + 1):
+            assert offset in values, f"offset {offset} was acquired, and is not a record"
+    return values
 
 
 def _batches(messages: ModuleType, answers: Mapping[int, Answer]) -> list[Any]:

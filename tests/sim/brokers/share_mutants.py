@@ -9,14 +9,23 @@ from broker.coordination.decision import Decision
 from broker.groups.assignors import Partition
 from broker.groups.share import ShareGroup
 from broker.groups.share_records import DELIVERIES, DeliveriesValue, key_of
+from broker.replica.partition import Partition as Replica
+from broker.shares import reading, share_partition
 from broker.shares.deliveries import Deliveries, Run, State
+from broker.shares.partition_manager import SharePartitions
+from broker.shares.selection import Selection
 from broker.shares.share_partition import SharePartition, Stored
 from broker.shares.stored_state import StoredState
+from klamm.common.log.record_batch import BatchHeader, peek_header
 from tests.sim.planting import Mutant, Patch
 
 _acknowledge = SharePartition.acknowledge
 _read = StoredState.read
 _readable = Deliveries._readable
+_examine = Selection._examine
+_acquire = SharePartition.acquire
+_begin_session = SharePartitions.begin_session
+_fill = reading.fill
 
 
 def _before_it_is_stored(self: SharePartition, *given: Any) -> Coroutine[object, object, None]:
@@ -45,6 +54,30 @@ def _only_new_ones(self: Deliveries, locks_max: int) -> Iterator[tuple[int, int]
 
 def _all_unfinished(self: Deliveries, locks_max: int) -> Iterator[tuple[int, int]]:
     yield self.start, self.start + locks_max
+
+
+def _also_selecting(is_selected: Callable[[BatchHeader], bool]) -> Callable[[], list[Patch]]:
+    def examine(self: Selection, first: int, last: int, batch: Any, *, has_records: bool) -> None:
+        has_records |= is_selected(peek_header(batch))
+        _examine(self, first, last, batch, has_records=has_records)
+
+    return _patch(Selection, "_examine", examine)
+
+
+def _only_with_records(self: SharePartition, member: str, selection: Selection, wanted: Any) -> Any:
+    return _acquire(self, member, selection, wanted) if selection.batches else []
+
+
+def _nothing_is_a_gap(partition: Replica, selection: Selection, **isolation: bool) -> None:
+    _fill(partition, selection, **isolation)
+    if not selection.is_complete and selection.next_offset < partition.last_stable_offset:
+        selection.last = selection.next_offset
+        selection.examined_batches += 1
+
+
+def _after_releasing(self: SharePartitions, member: Any, *session: Any) -> Any:
+    self.end_session(member)
+    return _begin_session(self, member, *session)
 
 
 def _patch(owner: Any, name: str, value: Any) -> Callable[[], list[Patch]]:
@@ -95,6 +128,42 @@ MUTANTS = (
         "locks never expire",
         "records of members that were killed are locked for ever",
         _patch(SharePartition, "expire", lambda self: None),
+        SHARES,
+    ),
+    Mutant(
+        "markers are acquired",
+        "members get the offsets of transaction markers",
+        _also_selecting(lambda header: header.is_control),
+        SHARES,
+    ),
+    Mutant(
+        "empty batches are acquired",
+        "members get the offsets of batches that compaction has emptied",
+        _also_selecting(lambda header: not header.records_count),
+        SHARES,
+    ),
+    Mutant(
+        "aborted records are acquired",
+        "a group with read_committed gets the records of aborted transactions",
+        _patch(reading, "among_aborted", lambda _: lambda header: False),
+        SHARES,
+    ),
+    Mutant(
+        "share group stalls at a gap",
+        "offsets without records are only archived together with a record",
+        _patch(SharePartition, "acquire", _only_with_records),
+        SHARES,
+    ),
+    Mutant(
+        "cold records are archived",
+        "a read that returns nothing, because it needs the disk, is taken for a gap",
+        _patch(share_partition, "fill", _nothing_is_a_gap),
+        "cold shares",
+    ),
+    Mutant(
+        "new session loses locks",
+        "a member that begins a new share session loses what it has acquired",
+        _patch(SharePartitions, "begin_session", _after_releasing),
         SHARES,
     ),
 )
