@@ -59,3 +59,10 @@ def test_replays_are_measured_on_a_slow_disk() -> None:
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr
     assert "missing" not in done.stdout
+
+
+def test_a_queue_is_worked_off() -> None:
+    command = [sys.executable, "-m", "benchmarks.queues", "--only=klamm", "--backlog=100", "--cold"]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stderr
+    assert "missing" not in done.stdout

@@ -1,0 +1,207 @@
+"""A queue with a backlog, rejections and several workers; Klamm and Apache Kafka.
+
+    python -m benchmarks.queues                 about two minutes
+
+Three controllers and three brokers (`nodes.py`), one system at a time. Jobs of 10 bytes wait in 12
+partitions with three replicas. Each job is a batch, as if they were sent one at a time. Four
+workers of a share group, with librdkafka's defaults, accept 19 of 20 jobs. They reject the others,
+which are copied to a dead-letter topic.
+
+In each round a new group works off the same backlog. A round is timed from its first job until all
+jobs are acknowledged and all dead letters are written. The rounds of the first half minute only
+warm up the cluster. Prints a table for docs/explanation/performance.md.
+"""
+
+import argparse
+import asyncio
+import statistics
+import sys
+import threading
+import time
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from uuid import uuid4
+
+from confluent_kafka import AcknowledgeType, Consumer, ShareConsumer, TopicPartition
+from confluent_kafka.admin import (
+    AdminClient,
+    AlterConfigOpType,
+    ConfigEntry,
+    ConfigResource,
+    ResourceType,
+)
+from confluent_kafka.cimpl import NewTopic
+
+from benchmarks import systems
+from benchmarks.nodes import BROKERS, NODES, Nodes, run_with_nodes
+from benchmarks.results import Results, Row, Unit, longest_steps, markdown
+from benchmarks.warm_up import warm_up
+from benchmarks.wire_client import Partition, is_in_sync
+
+JOBS = "jobs"
+DEAD = "dlq.jobs"
+PARTITIONS = 12
+WORKERS = 4
+WRITERS = 8
+REJECTS_EVERY = 20
+HEARTBEAT_MS = 200
+"""With the default of 5 s, a round would mostly measure how long workers wait for partitions."""
+POLL_S = 0.05
+TIMEOUT_S = 120.0
+
+GROUP_CONFIGS = {
+    "share.auto.offset.reset": "earliest",
+    "errors.deadletterqueue.topic.name": DEAD,
+    "errors.deadletterqueue.copy.record.enable": "true",
+}
+
+RATE = Row("jobs a second", Unit.COUNT)
+CPU = Row("CPU time of the brokers for 100,000 jobs")
+MEMORY = Row("memory of the largest broker afterwards", Unit.MEGABYTES)
+ROWS = RATE, CPU, MEMORY
+
+
+class Round:
+    """A new share group, and what its workers have done."""
+
+    def __init__(self, where: str) -> None:
+        self.has_begun = threading.Event()
+        self.is_over = threading.Event()
+        self.done: set[tuple[int | None, int | None]] = set()
+        """The partitions and offsets of the jobs whose acknowledgements are confirmed."""
+        name = f"workers-{uuid4().hex}"
+        self._settings = {"bootstrap.servers": where, "group.id": name, "log_level": "0"}
+        changes = [
+            ConfigEntry(key, value, incremental_operation=AlterConfigOpType.SET)
+            for key, value in GROUP_CONFIGS.items()
+        ]
+        group = ConfigResource(ResourceType.GROUP, name, incremental_configs=changes)
+        admin = AdminClient({"bootstrap.servers": where})
+        admin.incremental_alter_configs([group])[group].result(TIMEOUT_S)
+
+    def work(self) -> None:
+        """Run one worker until the round is over."""
+        with ShareConsumer({**self._settings, "share.acknowledgement.mode": "explicit"}) as worker:
+            worker.subscribe([JOBS])
+            while not self.is_over.is_set():
+                jobs = list(worker.poll(POLL_S))
+                if not jobs:
+                    continue
+                self.has_begun.set()
+                for job in jobs:
+                    is_bad = (job.offset() or 0) % REJECTS_EVERY == 0
+                    answer = AcknowledgeType.REJECT if is_bad else AcknowledgeType.ACCEPT
+                    worker.acknowledge(job, answer)
+                outcomes = worker.commit_sync(TIMEOUT_S)
+                failed = {place.partition for place, error in outcomes.items() if error}
+                self.done.update(
+                    [
+                        (job.partition(), job.offset())
+                        for job in jobs
+                        if job.partition() not in failed
+                    ]
+                )
+
+
+def create_topics(where: str) -> None:
+    admin = AdminClient({"bootstrap.servers": where})
+    allowed = {"errors.deadletterqueue.group.enable": "true"}
+    topics = [NewTopic(JOBS, PARTITIONS, 3), NewTopic(DEAD, 1, 3, config=allowed)]
+    for created in admin.create_topics(topics).values():
+        created.result(TIMEOUT_S)
+
+
+async def write_jobs(nodes: Nodes, count: int) -> None:
+    """Write this many jobs into each partition."""
+    with nodes.client() as client:
+        await client.wait_until([JOBS, DEAD], is_in_sync)
+        for _ in range(count):
+            await client.write(Partition(JOBS, number) for number in range(PARTITIONS))
+
+
+def wait_for(condition: Callable[[], bool], what: str) -> None:
+    deadline_s = time.monotonic() + TIMEOUT_S
+    while not condition():
+        if time.monotonic() > deadline_s:
+            raise TimeoutError(f"waited {TIMEOUT_S:g} s for {what}")
+        time.sleep(0.01)
+
+
+def one_round(nodes: Nodes, backlog: int) -> dict[Row, float]:
+    where = nodes.address(BROKERS[0])
+    reader = Consumer({"bootstrap.servers": where, "group.id": "reader"})
+
+    def dead_letters() -> int:
+        return reader.get_watermark_offsets(TopicPartition(DEAD, 0), TIMEOUT_S)[1]
+
+    jobs = PARTITIONS * backlog
+    expected = dead_letters() + PARTITIONS * len(range(0, backlog, REJECTS_EVERY))
+    group = Round(where)
+    with ThreadPoolExecutor(WORKERS) as threads:
+        workers = [threads.submit(group.work) for _ in range(WORKERS)]
+        try:
+            wait_for(group.has_begun.is_set, "the first job")
+            began_s = time.monotonic()
+            cpu_before_s = nodes.cpu_s(BROKERS)
+            wait_for(lambda: len(group.done) >= jobs, "all jobs")
+            wait_for(lambda: dead_letters() >= expected, "all dead letters")
+            return {
+                RATE: jobs / (time.monotonic() - began_s),
+                CPU: (nodes.cpu_s(BROKERS) - cpu_before_s) * 100_000 / jobs,
+                MEMORY: max(nodes.memory_mb(BROKERS)),
+            }
+        finally:
+            group.is_over.set()
+            reader.close()
+            for worker in workers:
+                worker.result()
+
+
+async def measure(options: argparse.Namespace, results: Results, nodes: Nodes) -> None:
+    nodes.configure("group.share.min.heartbeat.interval.ms", str(HEARTBEAT_MS))
+    nodes.configure("group.share.heartbeat.interval.ms", str(HEARTBEAT_MS))
+    nodes.configure("group.share.assignment.interval.ms", "0")
+    nodes.start(*NODES)
+    with nodes.client() as client:
+        await client.wait_for_brokers()
+    results.say("writing the jobs")
+    await asyncio.to_thread(create_topics, nodes.address(BROKERS[0]))
+    counts = (len(range(first, options.backlog, WRITERS)) for first in range(WRITERS))
+    await asyncio.gather(*(write_jobs(nodes, count) for count in counts))
+    run = partial(one_round, nodes, options.backlog)
+    if not options.cold:
+        await asyncio.to_thread(warm_up, results.system, run)
+    results.say("measuring")
+    rounds = [await asyncio.to_thread(run) for _ in range(options.rounds)]
+    for row in ROWS:
+        results.note(row, statistics.median(figures[row] for figures in rounds))
+    if nodes.system is systems.KLAMM:
+        step_s = max(systems.longest_step_s(nodes.log(broker)) for broker in BROKERS)
+        results.remarks.append(longest_steps({"broker": step_s}))
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    parser.add_argument("--only", choices=("klamm", "kafka"), help="default: both")
+    parser.add_argument(
+        "--backlog", type=int, default=5_000, help="jobs in each partition (default %(default)s)"
+    )
+    parser.add_argument("--rounds", type=int, default=3, help="default: %(default)s")
+    parser.add_argument("--cold", action="store_true", help="skip the warm-up, for a quick trial")
+    options = parser.parse_args()
+    systems.prepare(parser, with_kafka=options.only != "klamm")
+    columns = []
+    for system in systems.chosen(options.only, systems.DEFAULT_KAFKA_HEAP_GB):
+        results = Results(systems.title(system))
+        columns.append(results)
+        with results.part("a queue"):
+            asyncio.run(run_with_nodes(system, partial(measure, options, results)))
+    print(markdown(f"a backlog of {PARTITIONS * options.backlog:,} jobs", ROWS, columns))
+    return int(any(column.errors for column in columns))
+
+
+if __name__ == "__main__":
+    sys.exit(main())
