@@ -64,7 +64,7 @@ async def ask(
         version = key.max_version
     body = b"".join(codec.encode_request(key, version, request))
     context = context_of(key, version, listener)
-    read = codec.decode_request(key, version, memoryview(body))
+    read = codec.decode_request(key, version, memoryview(bytearray(body)))
     try:
         answer: Any = APIS[key].handle(broker.services, context, read)
         if inspect.isawaitable(answer):

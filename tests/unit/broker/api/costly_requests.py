@@ -10,7 +10,7 @@ All other fields name what `prepare` has created, so that handlers have somethin
 """
 
 import asyncio
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from typing import Any
 
@@ -102,7 +102,10 @@ def has_ids(layout: StructLayout) -> bool:
 class Requests:
     """Makes the requests of one API and version."""
 
-    def __init__(self, broker: OneBroker, key: ApiKey, version: int) -> None:
+    def __init__(
+        self, broker: OneBroker, key: ApiKey, version: int, values: Mapping[str, Any] | None = None
+    ) -> None:
+        """`values` replace the usual ones of fields with these names, at any depth."""
         self.layout = message_layout(key, version, REQUEST)
         self._topic_id = broker.metadata.image.topics.by_name.get(TOPIC, ZERO_UUID)
         group = "share" if "SHARE" in key.name else "consumer"
@@ -111,6 +114,7 @@ class Requests:
             **dict.fromkeys(_GROUP_NAMES, group),
             **_USUAL,
             **_OF_API.get(key, {}),
+            **(values or {}),
         }
 
     def make(self, path: Path, kind: str, count: int) -> Any:
@@ -154,7 +158,7 @@ class Requests:
         if field.kind is Kind.RECORDS:
             return batch(b"x")
         if field.name in _NUMBERS:
-            return number
+            return self._usual.get(field.name, number)
         if field.name in self._usual:
             return self._usual[field.name]
         if field.is_array or field.default == "":

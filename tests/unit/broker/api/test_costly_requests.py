@@ -1,5 +1,5 @@
 """A small request cannot cost much: its work, its response and what stays of it are in proportion
-to its size and to the data that it may read, counted once."""
+to its size and to the data that it may read, counted once. What else is stored adds nothing."""
 
 import asyncio
 import threading
@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 
 from broker.api import opening, transaction_admin
+from broker.api.declaration import Role
 from broker.api.served import APIS
 from broker.groups import topic_patterns
 from broker.replica import admission
@@ -23,6 +24,7 @@ from klamm.common.protocol.codec import REQUEST, message_layout
 from tests.costs import quick_collections
 from tests.deadline import DEADLINE_S
 from tests.unit.broker.api.asking import message
+from tests.unit.broker.api.backlogs import calls_with_backlog
 from tests.unit.broker.api.costly_requests import (
     COUNTS,
     PARTITIONS,
@@ -41,6 +43,8 @@ from tests.unit.broker.api.worlds import batch, partition_image
 CALLS_FOR_AN_ELEMENT = 400
 RESULT_BYTES = 320
 """For an element, besides what it repeats of the request: a result with an error message."""
+CALLS_OF_TIMERS = 200
+"""What the broker may do by itself while a request waits."""
 KEPT_BYTES = 100_000
 
 STORES_THE_REQUEST = {
@@ -114,6 +118,26 @@ async def test_a_small_request_costs_a_broker_little(tmp_path: Path, key: ApiKey
 @pytest.mark.parametrize("key", KEYS, ids=lambda key: key.title)
 async def test_a_small_request_costs_little_in_every_version(tmp_path: Path, key: ApiKey) -> None:
     await check_costs(tmp_path, key, versions_with_arrays(key))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("records", [1_000, pytest.param(10_000, marks=pytest.mark.long)])
+async def test_a_small_request_costs_no_more_with_a_backlog(
+    tmp_path_factory: pytest.TempPathFactory, records: int
+) -> None:
+    """For each API of replicas and coordinators. ListGroups and ListTransactions are not among
+    them, because they ask about everything that is stored."""
+    await calls_with_backlog(tmp_path_factory.mktemp("first"), 50)  # It generates the codecs.
+    small = await calls_with_backlog(tmp_path_factory.mktemp("small"), 50)
+    large = await calls_with_backlog(tmp_path_factory.mktemp("large"), records)
+    reading = {key for key, api in APIS.items() if api.role is not Role.ANY}
+    assert reading <= {key for key, _ in large}
+    grown = {
+        case: (small[case], calls)
+        for case, calls in large.items()
+        if calls > 2 * small[case] + CALLS_OF_TIMERS
+    }
+    assert not grown
 
 
 # Records.
