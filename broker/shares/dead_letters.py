@@ -37,7 +37,7 @@ from klamm.common.protocol.messages.produce import (
     ProduceRequest,
     TopicProduceData,
 )
-from klamm.common.telemetry.logs import logger
+from klamm.common.telemetry.logs import RetryLog, logger
 
 _log = logger(__name__)
 
@@ -94,20 +94,23 @@ class DeadLetters:
         goes on, as in Kafka. After a failure, they may be there twice."""
         next_offset = runs[0].first
         attempts = 0
+        where = {"group": group_id, "partition": partition.name}
+        retries = RetryLog(_log, "send dead letters", **where)
         while next_offset <= runs[-1].last:
             try:
                 next_offset = await self._write_some(group_id, partition, runs, next_offset)
                 attempts = 0
+                retries.succeeded()
                 continue
             except (_ImpossibleError, OSError, ApiError) as error:
                 attempts += 1
-                offsets = f"{next_offset} to {runs[-1].last}"
-                where = {"group": group_id, "partition": partition.name, "offsets": offsets}
                 if attempts == ATTEMPTS_MAX or isinstance(error, _ImpossibleError):
-                    _log.error("failed to write dead letters", **where, error=error)
+                    offsets = f"{next_offset} to {runs[-1].last}"
+                    _log.error(
+                        "failed to write dead letters", **where, offsets=offsets, error=error
+                    )
                     return
-                if attempts == 1:
-                    _log.info("dead letters not written yet", **where, error=error)
+                retries.failed(error)
             await asyncio.sleep(TRY_AGAIN_S * 2 ** (attempts - 1))
 
     async def _write_some(

@@ -36,7 +36,7 @@ from broker.shares.selection import Room, Selection
 from klamm.common.clock import Clock
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import NO_NODE, Offset
-from klamm.common.telemetry.logs import logger
+from klamm.common.telemetry.logs import RetryLog, logger
 
 _log = logger(__name__)
 
@@ -213,31 +213,36 @@ class SharePartition:
 
     async def _first_offset(self) -> Offset:
         """Where a new group begins. Tries until it is known, or the share partition ends."""
+        retries = self._retry_log("find the start offset of a share group")
         while True:
             try:
-                return await self._services.first_offset(self.group_id, self.partition)
+                offset = await self._services.first_offset(self.group_id, self.partition)
             except ApiError as error:
-                if self._lookup_error is None or self._lookup_error.code is not error.code:
-                    _log.warning(
-                        "the start offset is not known yet", group=self.group_id, error=error
-                    )
+                retries.failed(error)
                 self._lookup_error = error
+            else:
+                retries.succeeded()
+                return offset
             is_lasting = self._lookup_error.code in _UNREADABLE
             await asyncio.sleep(READ_AGAIN_S if is_lasting else TRY_AGAIN_S)
 
     async def _read(self) -> Stored | None:
         """What the coordinator keeps. None: it refuses this leader, which ends."""
-        is_late = False
+        retries = self._retry_log("load the delivery state")
         while True:
             try:
-                return await self._services.storage.read(self.group_id, self.partition)
+                stored = await self._services.storage.read(self.group_id, self.partition)
             except ApiError as error:
                 if self._is_refused(error):
                     return None
-                if not is_late:
-                    _log.info("delivery state not loaded yet", group=self.group_id, error=error)
-                is_late = True
+                retries.failed(error)
+            else:
+                retries.succeeded()
+                return stored
             await asyncio.sleep(TRY_AGAIN_S)
+
+    def _retry_log(self, work: str) -> RetryLog:
+        return RetryLog(_log, work, group=self.group_id, partition=self.partition.name)
 
     def _is_refused(self, error: ApiError) -> bool:
         if error.code in _FINAL:
@@ -388,7 +393,7 @@ class SharePartition:
         return self._deliveries.start, self._deliveries.stored()
 
     async def _write(self) -> None:
-        is_late = False
+        retries = self._retry_log("store the delivery state")
         while self._stored_change < self._change:
             change = self._change
             (start, runs) = self._snapshot()
@@ -398,13 +403,12 @@ class SharePartition:
             except ApiError as error:
                 if self._is_refused(error):
                     return
-                if not is_late:  # Once, however long it takes.
-                    _log.warning("delivery state not stored yet", group=self.group_id, error=error)
-                is_late = True
+                retries.failed(error)
                 await asyncio.sleep(TRY_AGAIN_S)
                 if not await self._reads_the_same(stored):
                     return
                 continue
+            retries.succeeded()
             self._stored_change = change
             self._stored = (start, runs)
             while self._unconfirmed and self._unconfirmed[0][0] <= change:
