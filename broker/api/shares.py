@@ -53,6 +53,10 @@ They are in memory until they are sent."""
 BATCHES_MAX = 2_000
 """Limit for the batches that a fetch examines in one step of the event loop."""
 
+LOADS_MAX = 4
+"""Limit for the partitions that a fetch loads from the disk at a time. Each may fill the response.
+The others keep their turn."""
+
 Errors = dict[Partition, ApiError | None]
 """What became of acknowledgements; None: they are stored."""
 
@@ -403,20 +407,23 @@ class _Fetch:
             return {}  # Nobody would acknowledge the records, or release them.
         rows: dict[Partition, fetching.PartitionData] = {}
         reads: list[_Read] = []
-        room = Room(self._request.max_records, self._bytes_max, BATCHES_MAX)
+        records_max = self._request.max_records
+        room = Room(records_max, self._bytes_max, BATCHES_MAX, min(records_max, LOADS_MAX))
         bytes_max = min(self._bytes_max // len(self._places), PARTITION_BYTES_MAX)
         for place, partition in sorted(partitions.items(), key=lambda item: item[1].last_turn):
-            own_room = Room(room.records, bytes_max, room.batches)
+            own_room = room._replace(size_bytes=bytes_max)
             try:
                 selection = partition.read(own_room, is_committed_only=self._is_committed_only)
             except ApiError as error:
                 rows[place] = _row(place, error)
                 continue
-            if selection is not None:
+            if selection is None:
+                continue
+            if selection.examined_batches:
                 reads.append(_Read(place, partition, selection))
-                room = room.after(selection)
-                if room.is_used_up:
-                    break
+            room = room.after(selection)
+            if room.is_used_up:
+                break
         is_enough = (
             room.is_used_up
             or self._bytes_max - room.size_bytes >= self._request.min_bytes

@@ -22,7 +22,7 @@ from broker.shares.deliveries import Run
 from broker.shares.reading import Originals
 from klamm.common.clock import Clock
 from klamm.common.config.broker import BrokerConfig
-from klamm.common.errors import ApiError, ErrorCode, StorageError
+from klamm.common.errors import ApiError, ErrorCode, NoRoomError, StorageError
 from klamm.common.ids import NO_EPOCH, Offset
 from klamm.common.log.record_batch import HEADER_BYTES, build_batch
 from klamm.common.log.records import CorruptBatchError, Header, NewRecord
@@ -102,7 +102,7 @@ class DeadLetters:
                 attempts = 0
                 retries.succeeded()
                 continue
-            except (_ImpossibleError, OSError, ApiError) as error:
+            except (_ImpossibleError, OSError, ApiError, NoRoomError) as error:
                 attempts += 1
                 if attempts == ATTEMPTS_MAX or isinstance(error, _ImpossibleError):
                     offsets = f"{next_offset} to {runs[-1].last}"
@@ -218,12 +218,18 @@ async def _originals(
     partition: Partition, run_of: Mapping[int, Run], bytes_max: int
 ) -> dict[int, NewRecord]:
     """The keys and values for the first of these offsets, and for as many more as have about
-    `bytes_max`. A record that is gone or unreadable has neither."""
+    `bytes_max`. A record that is gone or unreadable has neither.
+
+    Raises:
+        NoRoomError: The log cannot be read at the moment.
+    """
     offsets = list(run_of)
     originals = Originals(offsets, max(1, bytes_max))
     try:
         await originals.read(partition)
         end = originals.end
+    except NoRoomError:
+        raise
     except (ApiError, OSError, CorruptBatchError, StorageError) as error:
         _log.warning(
             "writing dead letters without the original records",

@@ -22,7 +22,8 @@ READ_BYTES_MAX = 1024 * 1024
 
 def fill(partition: Partition, selection: Selection, *, is_committed_only: bool) -> None:
     """Add batches to a selection until it is complete, or no more can be read now. A batch that is
-    not in the page cache is loaded in the background, and the partition then wakes its watchers.
+    not in the page cache is loaded in the background if the selection allows that, and the
+    partition then wakes its watchers.
 
     Raises:
         ApiError: The next batch cannot be read.
@@ -33,9 +34,11 @@ def fill(partition: Partition, selection: Selection, *, is_committed_only: bool)
             max_bytes=selection.next_bytes,
             is_committed_only=is_committed_only,
             slice_bytes_min=sys.maxsize,
+            may_load=selection.may_load,
         )
         fetched = partition.read(row, at_least_one_batch=True)
         if not fetched.records:
+            selection.is_loading = fetched.is_loading
             return
         may_have_gaps = partition.log.reader_at(row.fetch_offset).segment.may_have_fillers
         records = bytes(fetched.records)

@@ -27,10 +27,12 @@ class Room(NamedTuple):
     size_bytes: int
     batches: int
     """Like `size_bytes`, this also counts the batches that are examined and left out."""
+    loads: int = 1
+    """The partitions whose records may be loaded from the disk. Cached records need no load."""
 
     @property
     def is_used_up(self) -> bool:
-        return min(self) <= 0
+        return min(self.records, self.size_bytes, self.batches) <= 0
 
     def after(self, selection: "Selection") -> "Room":
         """What is left for other partitions."""
@@ -38,6 +40,7 @@ class Room(NamedTuple):
             self.records - selection.records,
             self.size_bytes - selection.examined_bytes,
             self.batches - selection.examined_batches,
+            self.loads - selection.is_loading,
         )
 
 
@@ -69,6 +72,9 @@ class Selection:
         self.examined_batches = 0
         self.is_out_of_locks = False
         """Whether the group may not acquire any later record yet."""
+        self.may_load = room.loads > 0
+        self.is_loading = False
+        """Whether the next piece is not in the page cache."""
         self._is_full = False
 
     @property

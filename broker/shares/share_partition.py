@@ -259,8 +259,8 @@ class SharePartition:
         return self._services.limits(self.group_id)
 
     def read(self, room: Room, *, is_committed_only: bool) -> Selection | None:
-        """Records that can be acquired now. None: there are none, too many are in use, or they are
-        being loaded from the disk. `waiting` is called when that changes.
+        """Records that can be acquired now. None: there are none, or too many are in use. While
+        they are loaded from the disk, the selection is empty, and `waiting` is called afterwards.
 
         Raises:
             ApiError: The partition cannot be read.
@@ -289,7 +289,7 @@ class SharePartition:
         except ApiError:
             if not selection.examined_batches:  # Otherwise a later fetch gets the error.
                 raise
-        return selection if selection.examined_batches else None
+        return selection if selection.examined_batches or selection.is_loading else None
 
     def acquire(self, member: str, selection: Selection, wanted: Wanted) -> list[Acquired]:
         """Lock records for a member, and return their offsets. Offsets without a record for the

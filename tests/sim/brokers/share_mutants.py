@@ -70,7 +70,7 @@ def _only_with_records(self: SharePartition, member: str, selection: Selection, 
 
 def _nothing_is_a_gap(partition: Replica, selection: Selection, **isolation: bool) -> None:
     _fill(partition, selection, **isolation)
-    if not selection.is_complete and selection.next_offset < partition.last_stable_offset:
+    if selection.is_loading:
         selection.last = selection.next_offset
         selection.examined_batches += 1
 

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncIterator
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 from unittest.mock import AsyncMock
@@ -11,8 +12,9 @@ import pytest
 
 from broker.api import list_offsets, shares
 from broker.replica.partition import Partition
+from broker.shares.reading import Originals
 from broker.shares.stored_state import StoredState
-from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.errors import ApiError, ErrorCode, NoSpaceError
 from klamm.common.ids import Epoch, Offset
 from klamm.common.log.record_batch import build_batch, iter_batches, read_records
 from klamm.common.log.records import ControlType, NewRecord, control_key
@@ -375,8 +377,8 @@ async def test_rows_that_mean_no_leader_do_not_name_broker_0(
         assert (leader.leader_id, leader.leader_epoch) == (-1, -1)
 
 
-async def test_each_partition_of_a_backlog_gets_its_turn(one: OneBroker, member: Member) -> None:
-    """The member acknowledges between its fetches, so all of these have even session epochs."""
+async def begin_backlog(one: OneBroker, member: Member) -> None:
+    """Begin a session with four partitions, and then write five records into each."""
     request = pb.MorePartitions(name="t", num_partitions=4)
     await one.controllers.create_partitions(pb.CreatePartitionsRequest(topics=[request]))
     await member.join()
@@ -388,6 +390,33 @@ async def test_each_partition_of_a_backlog_gets_its_turn(one: OneBroker, member:
     )
     for number in range(20):
         append(one, "a", index=number % 4)
+
+
+async def test_a_fetch_of_one_record_loads_one_partition_and_waits_for_it(
+    one: OneBroker, member: Member, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await begin_backlog(one, member)
+    loading: set[Partition] = set()
+    read = Partition.read
+
+    def read_cold(partition: Partition, row: Any, at_least_one_batch: bool) -> Any:
+        if row.may_load:
+            loading.add(partition)
+        return replace(read(partition, row, at_least_one_batch), records=b"", is_loading=True)
+
+    with monkeypatch.context() as cold:
+        cold.setattr(Partition, "read", read_cold)
+        waiting = asyncio.create_task(member.fetch(1, max_records=1))
+        await wait_until(lambda: loading)
+    (loaded,) = loading
+    for watcher in loaded.watchers:
+        watcher.wake(loaded)
+    assert acquired(await waiting) == [(0, 0, 1)]
+
+
+async def test_each_partition_of_a_backlog_gets_its_turn(one: OneBroker, member: Member) -> None:
+    """The member acknowledges between its fetches, so all of these have even session epochs."""
+    await begin_backlog(one, member)
     served = []
     for epoch in range(1, 17, 2):
         await member.acknowledge(epoch)
@@ -439,3 +468,20 @@ async def test_a_member_learns_that_the_start_offset_cannot_be_read(
     await member.fetch(0, max_wait_ms=0)
     await wait_until(lambda: find.called)
     assert codes(await member.fetch(1)) == [ErrorCode.CORRUPT_MESSAGE, 0]
+
+
+async def test_a_dead_letter_waits_for_a_log_that_refuses_reads_for_a_moment(
+    one: OneBroker, member: Member, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    dead = await copy_dead_letters(one, 1_000)
+    append(one, "original")
+    await member.fetch(0)
+
+    def refuse_once(*_: object) -> bytes:
+        monkeypatch.undo()
+        raise NoSpaceError("the disk is full")
+
+    monkeypatch.setattr(Originals, "_next_batches", refuse_once)
+    await member.acknowledge(1, (0, 0, REJECT))
+    await wait_until(lambda: dead.high_watermark)
+    assert b"original" in dead.log.read(Offset(0), 1_000)
