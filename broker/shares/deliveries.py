@@ -171,7 +171,9 @@ class Deliveries:
         after: list[Run] = []
         left = wanted.records_max
         suspect_from = max(2, -(-limits.deliveries_max // 2))
-        for run in self._readable(read, batches):
+        first_new = self.runs[-1].last + 1 if self.runs else self.start
+        end = min(read[0] + wanted.records_max, self.start + limits.locks_max)
+        for run in self._readable(read, _joined(batches, range(first_new, end))):
             after.append(run)
             if run.state is not State.AVAILABLE or left <= 0:
                 continue
@@ -412,6 +414,18 @@ def _merged(runs: Iterable[Run]) -> list[Run]:
         else:
             merged.append(run)
     return merged
+
+
+def _joined(batches: Iterable[Batch], new: range) -> list[Batch]:
+    """Join adjacent batches that begin in `new`, where all records are acquired alike. That is much
+    faster if each record is a batch."""
+    joined: list[Batch] = []
+    for first, last in batches:
+        if joined and joined[-1][1] + 1 == first and joined[-1][0] in new and first in new:
+            joined[-1] = joined[-1][0], last
+        else:
+            joined.append((first, last))
+    return joined
 
 
 def _divided(run: Run, batches: Sequence[Batch], wanted: Wanted) -> Iterator[Acquired]:
