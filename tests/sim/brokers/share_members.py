@@ -45,6 +45,9 @@ WORK_S = 0.01, 0.05, 0.4
 REFRESHES = 0.1
 """Probability that a member looks who leads a partition although there was no error."""
 
+BEGINS_AGAIN = 0.1
+"""Probability that a member with records begins a new session although there was no error."""
+
 SESSION_IS_OVER = frozenset(
     {ErrorCode.SHARE_SESSION_NOT_FOUND, ErrorCode.INVALID_SHARE_SESSION_EPOCH}
 )
@@ -172,7 +175,10 @@ class ShareMember(Transactional):
 
     async def _fetch(self, broker: NodeId, session: Session, partitions: frozenset[int]) -> None:
         rng = self.world.rng
-        answers = self._take_answers(session)
+        if session.answers and rng.random() < BEGINS_AGAIN:
+            session.epoch = 0
+            session.partitions = frozenset()
+        answers = self._take_answers(session) if session.epoch else {}
         new = partitions - session.partitions
         request = share_fetch.ShareFetchRequest(
             max_wait_ms=rng.choice((20, 200)),

@@ -148,7 +148,7 @@ class Shares(GroupScenario):
     async def _read(self, topic: str, index: int, offsets: range) -> dict[int, bytes]:
         """The values of the committed records at these offsets."""
         consumer = Transactional(self.world)
-        values = {}
+        values: dict[int, bytes] = {}
         position = offsets.start
         while position < offsets.stop:
             records, position = await consumer.read(topic, index, position)
