@@ -27,7 +27,7 @@ class Flushing:
 
     def __init__(self, data: Log) -> None:
         self._log = data
-        self._records = 0
+        self._records = 0 if data.is_flushed else data.rewritten_records
         self._since_ms = 0
 
     def on_appended(self, records: int, now_ms: int, config: TopicConfig) -> UnflushedError | None:

@@ -62,7 +62,7 @@ from klamm.common.ids import (
 from klamm.common.log import checkpoint
 from klamm.common.log.checksummed_text import decode_lines, encode_lines
 from klamm.common.log.disk_errors import Operation, classify, lacks_room
-from klamm.common.log.files import Files, unless_disk_is_full
+from klamm.common.log.files import Files, rewrite_whole, unless_disk_is_full
 from klamm.common.log.log import Log, LogConfig, Truncation
 from klamm.common.log.recovery import Cut
 from klamm.common.telemetry import metrics
@@ -302,7 +302,9 @@ class LogDirectory:
         stored = self._open(name, topic_id, config)
         try:
             self._accept_end(name, stored)
-        except OSError:
+            if self.last_use.clean_shutdown_epoch < 0:
+                self._rewrite_unflushed(name, stored, config)
+        except (OSError, StorageError):
             stored.log.abandon()
             raise
         marks = self._marks.of(name, topic_id)
@@ -312,6 +314,19 @@ class LogDirectory:
                 self._marks.add(name, topic_id, loss)
         stored.marks = frozenset(marks)
         return stored
+
+    def _rewrite_unflushed(self, name: TopicPartition, stored: Stored, config: TopicConfig) -> None:
+        """Write again what the last process is not known to have flushed. If its fsync has failed,
+        the page cache has that data, but no later fsync would write it.
+
+        Raises:
+            OSError, StorageError.
+        """
+        if Mark.YOUNGER in self._marks.of(name, stored.topic_id):
+            rewrite_whole(self._files_in(name), self._path(name) / PARTITION_METADATA)
+        stored.log.rewrite_end(self.checkpoint_files.recovery_point(name))
+        if stored.log.rewritten_records >= config.flush_messages:
+            stored.log.flush()  # Before a leader commits them, and not on the event loop.
 
     def _accept_end(self, name: TopicPartition, stored: Stored) -> None:
         """Lower the saved offsets that are beyond the end of a log that was just opened. Otherwise
@@ -581,7 +596,7 @@ class LogDirectory:
         data = stored.log
         try:
             data.undo_failed_append()
-            if data.end_offset > data.log_start_offset:
+            if data.end_offset > data.log_start_offset or data.has_failed:
                 data.flush()  # First, because the disk may be too full for the other files.
             if data.saved_version == data.version:
                 data.abandon()

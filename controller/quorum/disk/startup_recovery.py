@@ -280,7 +280,8 @@ class _StartupRecovery:
         return SavedState(epoch=epoch)
 
     def _make_durable(self, log: Log, saved: SavedState) -> None:
-        log.rewrite_end(self._file.bounds.end_offset)
+        # Earlier segments were synced before the active one began.
+        log.rewrite_end(max(self._file.bounds.end_offset, log.active_segment.base_offset))
         end: Offset = log.flush()
         write_atomically(self._files, self._directory / QUORUM_STATE, format_state(saved))
         bounds = replace(self._file.bounds, end_offset=end, epoch=saved.epoch)

@@ -30,7 +30,7 @@ from klamm.common.log.checkpoint import (
     read_whole,
     write_atomically,
 )
-from klamm.common.log.files import Files, read_last_byte
+from klamm.common.log.files import Files, read_last_byte, rewrite_whole
 from klamm.common.log.record_batch import BatchHeader
 
 LEADER_EPOCH_CHECKPOINT = "leader-epoch-checkpoint"
@@ -119,6 +119,11 @@ class EpochCheckpoint:
         """Write the file anew, durably."""
         write_atomically(self._files, self._path, encode(log_start_offset, starts))
         self.log_start_offset = log_start_offset
+
+    def rewrite(self) -> None:
+        """Write all lines again, so that `sync` includes those that a failed sync has dropped."""
+        rewrite_whole(self._files, self._path)
+        self.is_synced = False
 
     def note_epochs(self, headers: Iterable[BatchHeader]) -> None:
         """Write the epochs of batches that are about to be appended, unless the file has them."""

@@ -159,6 +159,13 @@ def read_last_byte(files: Files, path: Path) -> None:
             file.read_at(max(0, file.size - 1), 1)
 
 
+def rewrite_whole(files: Files, path: Path) -> None:
+    """Write a file's content again, if the file exists; see `File.rewrite`."""
+    if (file := files.open_existing(path)) is not None:
+        with closing(file):
+            file.rewrite(0, file.size)
+
+
 class Descriptor:
     """An open file descriptor. It is closed when this object is deleted."""
 

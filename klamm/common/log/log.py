@@ -111,6 +111,8 @@ class Log:
         """Lets the owner durably withdraw what its files say about the records that are about to be
         deleted. If it raises, the log is not truncated."""
         self.generation = Generation()
+        self.rewritten_records = 0
+        """How many records an earlier process may have left unflushed; see `rewrite_end`."""
 
     @classmethod
     def open(
@@ -522,20 +524,25 @@ class Log:
             pass
 
     def rewrite_end(self, durable_end: Offset) -> None:
-        """Write the end of the active segment again, from `durable_end` on, after `open`.
+        """Write the batches from `durable_end` on again, and their epochs, after `open`.
 
         If an fsync has failed in an earlier process, data may be only in the page cache, marked as
-        written. After this, the next `flush` really makes it durable.
+        written. After this, the next `flush` really makes it durable. The index entries of these
+        batches need nothing, because recovery replaces them.
 
         Raises:
+            NoSpaceError: The disk is full, or too many files are open.
             StorageError: The disk failed.
         """
         self._check()
-        active = self._segments.active
-        start = max(durable_end, active.base_offset)
-        with self._failure.writing("write again"):
-            if start < active.end_offset:
-                active.rewrite(active.position_of(start))
+        start = max(durable_end, self.log_start_offset)
+        self.rewritten_records = max(0, self.end_offset - start)
+        with self._failure.attempting("write again", Operation.WRITE):
+            if self._checkpoint is not None:
+                self._checkpoint.rewrite()
+            for segment in self._segments:
+                if start < segment.end_offset:
+                    segment.rewrite_from(start)
 
     def write_indexes(self) -> None:
         """Write the new index entries of the active segment, so that recovery does not have to

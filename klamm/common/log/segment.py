@@ -580,9 +580,17 @@ class Segment:
             self.open_segments.use(self)
         return self._file
 
-    def rewrite(self, position: int) -> None:
-        """Write all bytes from `position` on again. Durable after the next `sync`."""
-        self._file.rewrite(position, self._file.size - position)
+    def rewrite_from(self, offset: Offset) -> None:
+        """Write the batches from `offset` on again. Durable after the next `sync`."""
+        position = 0
+        if offset > self.base_offset:
+            with suppress(CorruptLogError):
+                position = self.position_of(offset)
+        modified_ms = self.modified_ms
+        self._in_use().rewrite(position, self.size_bytes - position)
+        if self.modified_ms != modified_ms:  # It is the age of records without timestamps.
+            with suppress(PermissionError):  # Only the file's owner may set it.
+                self.set_modified(modified_ms)
 
     def has_room(self, headers: list[BatchHeader], size_bytes: int, config: LogConfig) -> bool:
         """Whether these batches, of `size_bytes` together, belong in this segment, and not in a new

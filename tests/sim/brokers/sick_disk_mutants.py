@@ -113,4 +113,10 @@ MUTANTS = (
         _patch(Log, "between_flushes", lambda self: nullcontext()),
         "cold records",
     ),
+    Mutant(
+        "a broker forgets a failed fsync",
+        "a start trusts the records that it finds in the page cache to reach the disk",
+        _patch(Log, "rewrite_end", lambda self, durable_end: None),
+        SICK,
+    ),
 )

@@ -186,8 +186,13 @@ class SickDisks(Outages):
             assert broker.id not in self._rows()[index][1], "it has rejoined the ISR"
         self._check_writes(FAILOVER_S)
         assert broker.is_up, "one bad log has ended the broker"
-        broker.end(power_lost=True)
+        broker.end(power_lost=self.world.rng.random() < 0.5)
         broker.files.heal()
+        broker.start()
+        await self._until(lambda: broker.id in self._rows()[index][1])
+        assert not broker.files.has_dropped_records, (
+            "it is in sync with records that no sync writes"
+        )
 
     async def _disk_fails(self) -> None:
         broker = self._any_broker()

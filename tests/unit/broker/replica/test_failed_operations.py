@@ -12,6 +12,7 @@ from copy import deepcopy
 from itertools import count
 from random import Random
 from typing import NamedTuple
+from unittest.mock import ANY
 
 import pytest
 
@@ -456,3 +457,62 @@ async def test_a_damaged_follower_that_cannot_cut_its_log_stays_reported(
         if not has_failed:
             assert (partition.log.end_offset, partition.log.damaged_from) == (4, None)
             break
+
+
+@pytest.mark.parametrize("is_killed", [False, True])
+@pytest.mark.parametrize(
+    "name", [f"{0:020}.log", f"{12:020}.log", "leader-epoch", ".index", PARTITION_METADATA]
+)
+async def test_what_a_failed_fsync_has_dropped_is_written_after_a_restart(
+    name: str, is_killed: bool
+) -> None:
+    """The kernel keeps those pages in its cache, and takes them for written."""
+    broker = Broker()
+    await broker.fill()
+    broker.files.fail("sync", path=name, once=False)
+    await maintenance.flush(broker.partition)
+    with suppress(OSError):
+        broker.replicas.manager._log_directory.sync_new()
+    if is_killed:
+        broker.files.kill()
+    else:
+        await broker.replicas.manager.stop()
+    assert broker.files.has_dropped_pages
+    broker.image = partition_image(replicas=(ME,), leader_epoch=2)
+    broker.files.heal()
+    await broker.start()
+    await broker.replicas.manager.stop()
+    assert not broker.files.has_dropped_pages
+    await broker.lose_power()
+    assert broker.committed() == COMMITTED
+
+
+async def test_a_start_writes_again_only_what_follows_the_recovery_point() -> None:
+    broker = Broker()
+    await broker.fill()
+    checkpoint_files = broker.replicas.manager._log_directory.checkpoint_files
+    checkpoint_files.note_recovery_point(broker.partition.name, broker.partition.log.checkpoint())
+    checkpoint_files.write_recovery_points()
+    await broker.restart()
+    broker.replicas.publish(LEADS, configs={})
+    broker.partition.append_as_leader(unflushed := batch(b"value"), False)
+    broker.files.write_back()
+    broker.files.kill()
+    await broker.start()
+    segments = [inode for path, inode in broker.files._names.items() if path.suffix == ".log"]
+    assert [change for inode in segments for change in inode.changes] == [(ANY, bytes(unflushed))]
+
+
+@pytest.mark.parametrize("is_default", [False, True])
+async def test_flush_messages_applies_to_the_records_of_a_killed_process(is_default: bool) -> None:
+    broker = Broker()
+    await broker.fill()
+    broker.files.kill()
+    keys = {"log_flush_interval_messages": "1"} if is_default else {}
+    replicas = Replicas(DATA, "boot-0", broker.files, **keys)
+    await replicas.manager.load()
+    replicas.publish(partition_image(leader=TWO, leader_epoch=2), configs={"flush.messages": "1"})
+    assert replicas.partition().log.end_offset == 2 * len(TRANSACTIONS)
+    assert replicas.partition().log.is_flushed == is_default
+    replicas.partition().flush_fetched()
+    assert replicas.partition().log.is_flushed
