@@ -79,7 +79,7 @@ class ColdReads:
         self._clock = clock
         self._free_threads = {lane: asyncio.Semaphore(THREADS) for lane in Lane}
         self._background: dict[Hashable, asyncio.Task[bool]] = {}
-        self._turned_away: dict[Hashable, Callable[[bool], None]] = {}
+        self._turned_away: dict[Callable[[bool], None], None] = {}
         """The readers that are to try again; see BACKGROUND_MAX."""
         self._running = 0
         self._progress_ms = 0
@@ -156,7 +156,7 @@ class ColdReads:
         if lane is Lane.REPLAYS and len(self._background) >= BACKGROUND_MAX:
             if not self._turned_away:
                 asyncio.get_running_loop().call_later(AGAIN_S, self._wake_turned_away)
-            self._turned_away[key] = on_ended
+            self._turned_away[on_ended] = None
             return
         task = self._background[key, lane] = asyncio.create_task(self.load(rehearse, lane))
         task.add_done_callback(partial(self._on_ended, (key, lane), on_ended))
@@ -172,7 +172,7 @@ class ColdReads:
     def _wake_turned_away(self) -> None:
         readers = self._turned_away
         self._turned_away = {}
-        for on_ended in readers.values():
+        for on_ended in readers:
             on_ended(True)
 
     def _on_ended(

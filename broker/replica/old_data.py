@@ -33,6 +33,8 @@ class OldData:
         self._cold_reads = cold_reads
         self.deferred: Hashable | None = None
         """The key of the last read that has missed the page cache, and has had no load since."""
+        self._wake: Callable[[], None] | None = None
+        """Set only by a load, so that other partitions are in no reference cycle."""
         self._is_offline = False
         self._has_load_failed = False
         """Whether data could not be loaded in a thread, so that the next read that misses the page
@@ -78,22 +80,24 @@ class OldData:
         return self._is_readable and miss_of(rehearse) is not None
 
     def begin_preload(
-        self, key: Hashable, rehearse: Rehearsal, lane: Lane, on_ended: Callable[[], None]
+        self, key: Hashable, rehearse: Rehearsal, lane: Lane, wake: Callable[[], None]
     ) -> bool:
         """Load what `rehearse` reads in the background, unless that is under way for this key, and
-        then call `on_ended`. Returns False if the caller has to wait for the disk instead."""
+        then call `wake`, which wakes all readers of the log. Returns False if the caller has to
+        wait for the disk instead."""
         if key == self.deferred:
             self.deferred = None
         if self._has_load_failed:
             self._has_load_failed = False
             return False
-
-        def on_loaded(is_cached: bool) -> None:
-            self._has_load_failed |= not is_cached
-            on_ended()
-
-        self._cold_reads.begin((self, key), self._while_readable(rehearse), lane, on_loaded)
+        self._wake = wake
+        self._cold_reads.begin((self, key), self._while_readable(rehearse), lane, self._on_loaded)
         return True
+
+    def _on_loaded(self, is_cached: bool) -> None:
+        assert self._wake is not None, "`begin_preload` has set it"
+        self._has_load_failed |= not is_cached
+        self._wake()
 
     def is_loading(self, key: Hashable) -> bool:
         """Whether `begin_preload` has a load for this key under way in the lane of replays."""
