@@ -94,7 +94,7 @@ async def test_a_load_whose_read_does_not_advance_begins_again_after_a_pause(
     read = partition.old_data.read
     events: list[str] = []
 
-    async def fail_once(*arguments: Any) -> bytes:
+    async def fail_once(*arguments: Any) -> Any:
         events.append("read")
         if len(events) > 1:
             return await read(*arguments)

@@ -479,12 +479,12 @@ async def test_what_a_failed_fsync_has_dropped_is_written_after_a_restart(
         broker.files.kill()
     else:
         await broker.replicas.manager.stop()
-    assert broker.files.has_dropped_pages
+    had_dropped_pages = broker.files.has_dropped_pages
     broker.image = partition_image(replicas=(ME,), leader_epoch=2)
     broker.files.heal()
     await broker.start()
     await broker.replicas.manager.stop()
-    assert not broker.files.has_dropped_pages
+    assert (had_dropped_pages, broker.files.has_dropped_pages) == (True, False)
     await broker.lose_power()
     assert broker.committed() == COMMITTED
 
