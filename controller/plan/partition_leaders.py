@@ -238,7 +238,7 @@ def _elect_incomplete(partition: PartitionImage, may_lead: MayLead, brokers: Bro
     if is_supported and unclean_recovery.waits_for_ends(partition, brokers, may_lead):
         return _Election(NO_NODE)
     if is_supported and unclean_recovery.is_under_way(partition):
-        leader = unclean_recovery.elect(partition, brokers, may_lead)
+        leader = next(filter(may_lead, unclean_recovery.longest_logs(partition)), NO_NODE)
         if leader == NO_NODE:
             return _Election(NO_NODE)
         return _Election(leader, unclean_recovery.loses_records(recovery, leader), is_recovery=True)

@@ -11,7 +11,7 @@ from outside the ISR counts only at the partition's next change.
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from controller.plan import partition_leaders
+from controller.plan import partition_leaders, unclean_recovery
 from controller.plan.assignment import Assignment, excluding
 from controller.plan.decision import Decision
 from controller.plan.topics import check_replicas
@@ -99,6 +99,9 @@ def _assignment_before(
     if unclean and active & set(home):
         return Assignment(home)
     awaited = excluding(partition.recovery.awaited, home)
+    longest = unclean_recovery.longest_logs(partition)
+    if not awaited and set(longest).isdisjoint(home):
+        awaited = longest
     if awaited and not complete:
         raise ApiError(
             ErrorCode.INVALID_REPLICA_ASSIGNMENT,

@@ -105,18 +105,23 @@ def silent(recovery: UncleanRecovery) -> tuple[NodeId, ...]:
     return excluding(recovery.awaited, [end.replica for end in recovery.ends])
 
 
-def lengths(partition: PartitionImage, brokers: Brokers) -> dict[NodeId, Length]:
-    """The lengths of the logs whose ends count: their brokers have not registered since.
+def with_current_ends(recovery: UncleanRecovery, brokers: Brokers) -> UncleanRecovery:
+    """Leave out the ends whose brokers have registered again: these logs may be shorter now."""
+    ends = (
+        end
+        for end in recovery.ends
+        if end.replica in brokers and brokers[end.replica].broker_epoch == end.broker_epoch
+    )
+    return recovery._replace(ends=tuple(ends))
+
+
+def lengths(recovery: UncleanRecovery) -> dict[NodeId, Length]:
+    """The length of each log whose end was reported.
 
     A log whose records have all expired has no epoch. If it is awaited, it has followed the last
     leader, so it is compared by its end offset alone.
     """
-    recovery = partition.recovery
-    ends = [
-        end
-        for end in recovery.ends
-        if end.replica in brokers and brokers[end.replica].broker_epoch == end.broker_epoch
-    ]
+    ends = recovery.ends
     newest = max((end.last_epoch for end in ends), default=NO_EPOCH)
     found: dict[NodeId, Length] = {}
     for end in ends:
@@ -133,24 +138,25 @@ def waits_for_ends(
     awaited = partition.recovery.awaited
     if not awaited:
         return False
-    reported = lengths(partition, brokers)
+    reported = lengths(with_current_ends(partition.recovery, brokers))
     needed = (*awaited, *filter(is_active, partition.replicas))
     return any(replica not in reported for replica in needed)
 
 
-def elect(
-    partition: PartitionImage, brokers: Brokers, is_active: Callable[[NodeId], bool]
-) -> NodeId:
-    """The first active replica with the longest log, once all ends are reported; NO_NODE while no
-    such replica is active."""
-    reported = lengths(partition, brokers)
-    damaged = {end.replica for end in partition.recovery.ends if end.is_damaged}
-    intact = {replica: length for replica, length in reported.items() if replica not in damaged}
+def longest_logs(partition: PartitionImage) -> tuple[NodeId, ...]:
+    """The replicas that the recovery may elect, in the partition's order. Empty unless the recovery
+    is under way, and each awaited replica has reported an end.
+
+    A log keeps its rank while its broker restarts, until the broker reports a new end. Otherwise a
+    shorter log would be elected in that moment.
+    """
+    recovery = partition.recovery
+    if not is_under_way(partition) or silent(recovery):
+        return ()
+    reported = lengths(recovery)
+    intact = {end.replica: reported[end.replica] for end in recovery.ends if not end.is_damaged}
     longest = _longest(partition, intact)
-    for replica in partition.replicas:
-        if intact.get(replica) == longest and is_active(replica):
-            return replica
-    return NO_NODE
+    return tuple(replica for replica in partition.replicas if intact.get(replica) == longest)
 
 
 def _longest(partition: PartitionImage, intact: dict[NodeId, Length]) -> Length:
@@ -191,7 +197,7 @@ def best_of(partition: PartitionImage, brokers: Brokers, replicas: Collection[No
     another one has committed records at all its offsets: its later epoch is then that of a leader
     which had lost records, or of records that were never committed.
     """
-    reported = lengths(partition, brokers)
+    reported = lengths(with_current_ends(partition.recovery, brokers))
     # Records from before such an election may have been given up, and their offsets used again.
     given_up_before = max(partition.unclean_epoch, partition.recovery_epoch)
     committed = {

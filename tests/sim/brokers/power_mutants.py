@@ -10,9 +10,9 @@ from broker.replica.flushing import FlushQueue
 from broker.replica.manager import ReplicaManager
 from controller.plan import brokers, losses, unclean_recovery
 from controller.plan.losses import LostReplica
-from controller.plan.unclean_recovery import Brokers, Length
+from controller.plan.unclean_recovery import Length
 from klamm.common.ids import NO_EPOCH, NodeId
-from klamm.common.metadata.image import PartitionImage
+from klamm.common.metadata.records import UncleanRecovery
 from tests.sim.planting import Mutant, Patch
 
 PROFILE = "power failures"
@@ -24,12 +24,12 @@ _on_leaders_loss = losses._on_leaders_loss
 _load = LastUse.load
 
 
-def _all_alike(partition: PartitionImage, brokers: Brokers) -> dict[NodeId, Length]:
-    return dict.fromkeys(_lengths(partition, brokers), unclean_recovery.UNKNOWN_LENGTH)
+def _all_alike(recovery: UncleanRecovery) -> dict[NodeId, Length]:
+    return dict.fromkeys(_lengths(recovery), unclean_recovery.UNKNOWN_LENGTH)
 
 
-def _by_offset(partition: PartitionImage, brokers: Brokers) -> dict[NodeId, Length]:
-    lengths = _lengths(partition, brokers)
+def _by_offset(recovery: UncleanRecovery) -> dict[NodeId, Length]:
+    lengths = _lengths(recovery)
     return {replica: (NO_EPOCH, offset) for replica, (_, offset) in lengths.items()}
 
 

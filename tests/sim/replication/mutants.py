@@ -46,7 +46,8 @@ def _keeping_high_watermark(process: Process, disk: Disk, offset: Offset) -> Non
 
 def _electing_by(rank: Callable[[unclean_recovery.Length, bool], Any]) -> Callable[..., NodeId]:
     def best_of(partition: PartitionImage, known: Brokers, replicas: Collection[NodeId]) -> NodeId:
-        lengths = unclean_recovery.lengths(partition, known)
+        recovery = unclean_recovery.with_current_ends(partition.recovery, known)
+        lengths = unclean_recovery.lengths(recovery)
         ranks = {
             replica: rank(lengths.get(replica, UNKNOWN_LENGTH), replica in partition.lost)
             for replica in replicas

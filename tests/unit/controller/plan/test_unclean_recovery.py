@@ -4,7 +4,7 @@ from uuid import UUID
 
 import pytest
 
-from controller.plan import brokers, leaders, losses, reassignment
+from controller.plan import brokers, failover, leaders, losses, reassignment
 from controller.plan.brokers import Registration
 from controller.plan.leaders import ElectionType
 from controller.plan.losses import LostReplica, ReportedEnd
@@ -71,6 +71,7 @@ class Cluster:
             previous_broker_epoch=Offset(previous_epoch) or self.epoch_of(broker),
         )
         self.write(brokers.register(self.view, asked, end, session_alive=False).records)
+        self.write(failover.next_part(self.view, failover.Progress()).records)
 
     def epoch_of(self, broker: int) -> Offset:
         return self.view.image.brokers[NodeId(broker)].broker_epoch
@@ -191,6 +192,47 @@ def test_an_end_counts_only_for_its_broker_epoch_but_its_high_watermark_stays() 
     assert world.leader == NO_NODE
     world.report(1, ends=(world.end(1, (0, 10)),))
     assert (world.leader, world.is_unclean) == (2, True)
+
+
+def with_longest_log_down() -> Cluster:
+    """Broker 1 was down at the power failure. It has reported 100 records, and is down again."""
+    world = blackout()
+    world.boot(1, (0, 100), ran=(1,))
+    world.fence(1)
+    return world
+
+
+@pytest.mark.parametrize(("offset", "leader"), [(100, 1), (4, 3)])
+@pytest.mark.parametrize("has_waited", [True, False])
+def test_the_recovery_waits_for_the_longest_log_while_its_broker_starts(
+    has_waited: bool, offset: int, leader: int
+) -> None:
+    world = with_longest_log_down()
+    if not has_waited:
+        world.register(1)
+    world.boot(3, (0, 5), ran=(3,))
+    world.register(1)
+    world.unfence(1)
+    assert world.leader == NO_NODE
+    world.report(1, ends=(world.end(1, (0, offset)),))
+    assert world.leader == leader
+
+
+def test_unregistering_a_broker_does_not_give_up_the_longest_log() -> None:
+    world = with_longest_log_down()
+    world.write(brokers.unregister(world.view, NodeId(1)).records)
+    world.boot(3, (0, 5), ran=(3,))
+    assert world.leader == NO_NODE
+
+
+def test_cancelling_a_move_does_not_give_up_the_longest_log() -> None:
+    world = with_longest_log_down()
+    moving = PartitionChange(0, adding=nodes(1, 2), removing=nodes(3))
+    world.write((PartitionChangeRecord(topic_id=TOPIC, changes=(moving,)),))
+    world.boot(3, (0, 5), ran=(3,))
+    decision = reassignment.alter(world.view, [Reassignment("orders", 0, None)])
+    assert "the new replicas [1] may have the only copies" in decision.results[0].message
+    assert not decision.records
 
 
 def test_an_end_of_an_earlier_leader_epoch_is_ignored() -> None:
