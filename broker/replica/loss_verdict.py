@@ -73,7 +73,8 @@ reports them all: it exits, and what was not flushed is gone when the disk is mo
     16                   another replica leads; or it     otherwise it may be the last copy, and a
                          leads, and another could lead    report could take the partition offline
 
-The controllers' side is in `controller/plan/losses.py`. See
+The controllers handle the reports in `controller/plan/losses.py`. The table in
+`controller/plan/election.py` has the exact conditions under which a replica leads. See
 docs/decisions/033-eligible-leader-replicas.md.
 """
 

@@ -6,11 +6,13 @@ Pure.
     view             the committed metadata, and the pending metadata on which decisions are based
     brokers          registers, fences, unfences and unregisters brokers; controlled shutdown
     failover         changes the partitions of brokers that fail or return, in parts
-    partition_leaders  the rules by which a partition's leader is elected
+    election         one table: which replica leads a partition, or what the partition waits for
+    offline_reasons  words that result for the operator
+    partition_leaders  turns a new ISR and an election into the change of a partition
     leaders          elections on request; balances leaders over brokers
     isr              AlterPartition
     losses           replicas that have lost committed records
-    unclean_recovery  elects the longest log after all complete replicas have lost power
+    unclean_recovery  finds the longest log after all complete replicas have lost power
     reassignment     moves partitions to other brokers
     assignment       the replicas of a partition that is being moved
     topics           creates and deletes topics

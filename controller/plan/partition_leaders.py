@@ -1,37 +1,27 @@
-"""Elects partition leaders, and changes ISRs when brokers fail, return or lose data (KIP-966).
+"""Changes the leaders and ISRs of partitions when brokers fail, return or lose data (KIP-966).
 
     in the ISR ──fenced, stopped, slow──▶ eligible, while the ISR is below min.insync.replicas
        ▲                                     │
        └──elected, if the ISR is empty───────┘     lost records ──▶ neither, until it has caught up
 
-The leader stays if it may lead. Otherwise the new one is the first active replica, in the order of
-the partition's replicas, from the first of these groups that has one:
-
-    1. The ISR.
-    2. Eligible leader replicas. While the ISR is smaller than min.insync.replicas, the high
-       watermark does not advance: a replica that leaves the ISR then has all committed records.
-    3. If power failures have emptied both: the replicas with the longest log (`unclean_recovery`).
-    4. If something else has: the last known leader, unless it is known to have lost records.
-    5. Only with unclean.leader.election.enable, or on request: any replica, at once. The longest
-       log that was reported comes first.
-
-In case 5, and in case 3 if records are known to be lost, the record of the change says `unclean`.
-Then other replicas delete what the leader lacks. Otherwise they do not: one that has more committed
+`election` chooses the leader. If the election is unclean, the record of the change says so. Then
+other replicas delete what the leader lacks. Otherwise they do not: one that has more committed
 records reports that (`losses`).
 
 If the only replica of a partition gets another log directory, there is nothing to decide: it leads
-with whatever it has, by case 4, and that counts as unclean (`Changes.accept_loss`).
+with whatever it has, and that counts as unclean (`Changes.accept_loss`).
 
 The leader epoch is raised when the leader changes or a replica is removed, but not when the ISR
 shrinks (as in Kafka since metadata.version 3.6-IV0). It is also raised when a replica has lost
 records or its log has failed, so that the leader forgets what that one has acknowledged.
 """
 
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Collection, Mapping
 from typing import NamedTuple
 
 from controller.plan import unclean_recovery
 from controller.plan.assignment import Assignment, excluding
+from controller.plan.election import Election, MayLead, Outcome, elect
 from controller.plan.unclean_recovery import Brokers
 from controller.plan.view import View
 from klamm.common.config.dynamic_keys import MIN_INSYNC, UNCLEAN_ELECTION
@@ -48,8 +38,6 @@ from klamm.common.metadata.records import (
 
 CONFIGS = frozenset({MIN_INSYNC, UNCLEAN_ELECTION})
 """Topic configs that affect elections."""
-
-MayLead = Callable[[NodeId], bool]
 
 
 class Rules(NamedTuple):
@@ -97,20 +85,13 @@ class Update(NamedTuple):
     incomplete: Collection[NodeId] = ()
     """Replicas that lack, or may lack, committed records, and so are no longer eligible."""
     lost: tuple[NodeId, ...] = ()
-    """Those of `incomplete` that certainly lack some."""
+    """The replicas in `incomplete` that certainly lack committed records."""
     assignment: Assignment | None = None
     """A new assignment of replicas; None: unchanged."""
     recovery: UncleanRecovery | None = None
     """What is known of the logs now; None: unchanged."""
     raises_epoch: bool = False
     """Whether the leader has to forget what its followers have acknowledged, as after `lost`."""
-
-
-class _Election(NamedTuple):
-    leader: NodeId
-    is_unclean: bool = False
-    """Committed records may be lost, and that is accepted."""
-    is_recovery: bool = False
 
 
 def change_to(
@@ -146,7 +127,8 @@ def _any_change(
     partition: PartitionImage, update: Update, may_lead: MayLead, rules: Rules, brokers: Brokers
 ) -> PartitionChange | None:
     updated = _update_replicas(partition, update)
-    after, election = _elect(updated, may_lead, rules, brokers)
+    election = elect(updated, brokers, may_lead, allows_unclean=rules.unclean)
+    after = _with_leader(updated, election, rules)
     removed = excluding(partition.replicas, after.replicas)
     forgets_followers = (update.lost or update.raises_epoch) and after.leader != NO_NODE
     keeps_epoch = not removed and not forgets_followers
@@ -162,7 +144,7 @@ def _any_change(
         adding=None if after.adding == partition.adding else after.adding,
         removing=None if after.removing == partition.removing else after.removing,
         recovery=None if keeps_a_leader or after.recovery == partition.recovery else after.recovery,
-        recovered=election.is_recovery,
+        recovered=election.outcome is Outcome.LONGEST_LOG,
     )
     return None if change == PartitionChange(partition=partition.partition) else change
 
@@ -192,69 +174,23 @@ def _update_replicas(partition: PartitionImage, update: Update) -> PartitionImag
     )
 
 
-def _elect(
-    partition: PartitionImage, may_lead: MayLead, rules: Rules, brokers: Brokers
-) -> tuple[PartitionImage, _Election]:
-    """Elect a leader. Returns the partition, and how the leader was found.
+def _with_leader(partition: PartitionImage, election: Election, rules: Rules) -> PartitionImage:
+    """The partition after an election.
 
     No replica is eligible beside an ISR of `min.insync.replicas`, which may commit records alone,
     or beside a leader that may lack records.
     """
-    election = _Election(_elect_complete(partition, may_lead))
-    may_lack = election.leader == NO_NODE
-    if may_lack and rules.unclean:
-        election = _elect_any(partition, may_lead, brokers)
-    elif may_lack:
-        election = _elect_incomplete(partition, may_lead, brokers)
+    may_lack = election.outcome not in (Outcome.IN_SYNC, Outcome.ELIGIBLE)
     leader = election.leader
     is_elected = leader != NO_NODE
     isr = (leader,) if is_elected and leader not in partition.isr else partition.isr
     is_full = len(isr) >= min(rules.min_insync, len(partition.replicas))
-    after = partition._replace(
+    return partition._replace(
         leader=leader,
         isr=isr,
         elr=() if is_full or (may_lack and is_elected) else excluding(partition.elr, isr),
         lost=excluding(partition.lost, isr),
     )
-    return after, election
-
-
-def _elect_complete(partition: PartitionImage, may_lead: MayLead) -> NodeId:
-    """Elect a leader that has all committed records: from the ISR, or an eligible replica."""
-    if partition.leader in partition.isr and may_lead(partition.leader):
-        return partition.leader
-    for complete in (partition.isr, partition.elr):
-        for replica in partition.replicas:
-            if replica in complete and may_lead(replica):
-                return replica
-    return NO_NODE
-
-
-def _elect_incomplete(partition: PartitionImage, may_lead: MayLead, brokers: Brokers) -> _Election:
-    """Elect a leader that may lack committed records, if no replica with all of them is left, not
-    even on a broker that is down."""
-    recovery = partition.recovery
-    is_supported = unclean_recovery.is_supported(partition, brokers)
-    if is_supported and unclean_recovery.waits_for_ends(partition, brokers, may_lead):
-        return _Election(NO_NODE)
-    if is_supported and unclean_recovery.is_under_way(partition):
-        leader = next(filter(may_lead, unclean_recovery.longest_logs(partition)), NO_NODE)
-        if leader == NO_NODE:
-            return _Election(NO_NODE)
-        return _Election(leader, unclean_recovery.loses_records(recovery, leader), is_recovery=True)
-    last = partition.last_known_leader
-    is_alone = not partition.isr and not partition.elr
-    if is_alone and may_lead(last) and unclean_recovery.may_last_leader_return(partition):
-        return _Election(last, is_unclean=partition.awaits_unclean_election)
-    return _Election(NO_NODE)
-
-
-def _elect_any(partition: PartitionImage, may_lead: MayLead, brokers: Brokers) -> _Election:
-    """Elect the best of the replicas that may lead now, whatever it lacks."""
-    leader = unclean_recovery.best_of(
-        partition, brokers, list(filter(may_lead, partition.replicas))
-    )
-    return _Election(leader, is_unclean=leader != NO_NODE)
 
 
 def after_config(
@@ -286,7 +222,7 @@ class Changes:
         self._by_topic: dict[TopicId, dict[int, PartitionChange]] = {}
         self._rules: dict[TopicId, Rules] = {}
         self._default_rules: Rules | None = None
-        """Those of all topics without configs."""
+        """The rules of all topics without configs."""
 
     def of(self, topic_id: TopicId) -> Collection[int]:
         """The numbers of the topic's partitions that have a change."""

@@ -1,4 +1,4 @@
-"""Chooses the leader of a partition whose complete replicas have all lost power (KIP-966).
+"""Compares the logs of a partition whose complete replicas have all lost power (KIP-966).
 
     a complete replica reports a power failure ──▶ the recovery begins: it awaits that replica, and
                                                    all whose brokers ran when it lost power
@@ -12,8 +12,8 @@ broker that was down does not win by its epoch alone, and `best_of` ranks logs f
 election counts as unclean if the longest log lacks records that are known to have been committed.
 
 The recovery does not apply if a replica is damaged or has another disk, since that one may have had
-more than all others; nor beside brokers that are too old to report. Then `partition_leaders`
-decides without it.
+more than all others; nor beside brokers that are too old to report. `election` has the table that
+says which rule decides.
 
 All its state is in the metadata (`PartitionImage.recovery`), so it needs no timer, and a new active
 controller goes on with it. See docs/decisions/033-eligible-leader-replicas.md.
@@ -34,7 +34,7 @@ Length = tuple[Epoch, Offset]
 """What logs are compared by."""
 
 UNKNOWN_LENGTH: Length = NO_EPOCH, LOG_START
-"""That of a log whose end was not reported: it counts as empty."""
+"""The length of a log whose end was not reported: it counts as empty."""
 
 
 # Changes of a recovery.
@@ -131,16 +131,15 @@ def lengths(recovery: UncleanRecovery) -> dict[NodeId, Length]:
     return found
 
 
-def waits_for_ends(
+def missing_ends(
     partition: PartitionImage, brokers: Brokers, is_active: Callable[[NodeId], bool]
-) -> bool:
-    """Whether the power has failed, and an awaited or active replica has yet to report its end."""
-    awaited = partition.recovery.awaited
-    if not awaited:
-        return False
-    reported = lengths(with_current_ends(partition.recovery, brokers))
-    needed = (*awaited, *filter(is_active, partition.replicas))
-    return any(replica not in reported for replica in needed)
+) -> tuple[NodeId, ...]:
+    """The awaited or active replicas that have yet to report their ends after a power failure."""
+    recovery = partition.recovery
+    if recovery.awaited and is_supported(partition, brokers):
+        active = filter(is_active, partition.replicas)
+        return silent(awaiting(with_current_ends(recovery, brokers), active))
+    return silent(recovery)
 
 
 def longest_logs(partition: PartitionImage) -> tuple[NodeId, ...]:
@@ -218,13 +217,11 @@ def best_of(partition: PartitionImage, brokers: Brokers, replicas: Collection[No
 
 def may_last_leader_return(partition: PartitionImage) -> bool:
     """Whether the last known leader may lead again where the recovery does not apply: nothing shows
-    that it has lost records, such as another replica's longer log after a power failure. So the
-    awaited replicas must have reported their ends."""
+    that it has lost records, such as another replica's longer log after a power failure. The
+    caller has checked that no ends are missing."""
     last = partition.last_known_leader
     recovery = partition.recovery
     if last not in partition.replicas or last in partition.lost or recovery.witness != NO_NODE:
-        return False
-    if silent(recovery):
         return False
     for own in (end for end in recovery.ends if end.replica == last):
         longest = max((end.last_epoch, end.offset) for end in recovery.ends)

@@ -19,6 +19,7 @@ from typing import NamedTuple
 from uuid import UUID
 
 from controller.active.decisions import DecisionLog
+from controller.plan.offline_reasons import lasting_offline_reason
 from controller.quorum.quorum import Quorum
 from controller.server import responses
 from controller.server.freshness import WAIT_MS_MAX, Freshness
@@ -262,10 +263,11 @@ def _parsed(record: Record) -> records_pb2.MetadataRecord:
 def _event(
     type_: pb.PartitionEventType.ValueType, topic: TopicImage, number: int, offset: Offset
 ) -> pb.PartitionEvent:
+    partition = topic.partitions[number]
     return pb.PartitionEvent(
         type=type_,
         topic=topic.name,
         topic_id=topic.topic_id.bytes,
-        partition=responses.partition(topic.name, topic.partitions[number]),
+        partition=responses.partition(partition, lasting_offline_reason(topic.name, partition)),
         offset=offset,
     )

@@ -10,7 +10,6 @@ from collections import Counter
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from controller.plan import unclean_recovery
 from klamm.common.config.topic import KAFKA_DEFAULTS, TopicConfig
 from klamm.common.config.topic_keys import TOPIC_KEYS
 from klamm.common.ids import NO_NODE, NodeId
@@ -161,7 +160,7 @@ def effective_configs(own: Mapping[str, str], defaults: TopicConfig) -> list[pb.
     return found
 
 
-def partition(topic_name: str, of: PartitionImage) -> pb.Partition:
+def partition(of: PartitionImage, offline_reason: str) -> pb.Partition:
     return pb.Partition(
         partition=of.partition,
         leader_id=of.leader,
@@ -170,41 +169,9 @@ def partition(topic_name: str, of: PartitionImage) -> pb.Partition:
         replicas=of.replicas,
         isr=of.isr,
         eligible_leader_replicas=of.elr,
-        offline_reason=offline_reason(topic_name, of),
+        offline_reason=offline_reason,
         adding_replicas=of.joining,
         removing_replicas=of.removing,
-    )
-
-
-def offline_reason(topic_name: str, of: PartitionImage) -> str:
-    """Explain why a partition has no leader, and what to do. Empty if it has one."""
-    if of.leader != NO_NODE:
-        return ""
-    if complete := (*of.isr, *of.elr):
-        names = " or ".join(str(node_id) for node_id in complete)
-        return f"only broker {names} has all committed records, and it is not active: start it"
-    way_out = (
-        "`kafka-leader-election --bootstrap-server … --election-type unclean "
-        f"--topic {topic_name} --partition {of.partition}` elects another replica; any records it "
-        "is missing will be lost"
-    )
-    silent = unclean_recovery.silent(of.recovery)
-    if unclean_recovery.is_under_way(of):
-        names = " and ".join(map(str, silent or of.recovery.awaited))
-        return (
-            "after a power failure, the replica with the longest log will lead. That needs "
-            f"broker {names} to be running. If a broker cannot come back, {way_out}"
-        )
-    if unclean_recovery.may_last_leader_return(of):
-        return f"broker {of.last_known_leader} was the last leader and is not active: start it"
-    if silent:
-        names = " and ".join(map(str, silent))
-        way_out = f"Start broker {names}, which may have the longest log. Otherwise {way_out}"
-    names = " and ".join(map(str, unclean_recovery.unfit(of) or of.lost))
-    who = f"broker {names}" if names else "each broker"
-    return (
-        f"no replica is known to have all committed records: {who} lost some, or had a "
-        f"disk that was replaced, older or damaged. {way_out}"
     )
 
 

@@ -8,7 +8,7 @@ from typing import Annotated
 import typer
 
 from klamm import documentation
-from klamm.admin_client import history
+from klamm.admin_client import changes, history
 from klamm.admin_client.controllers import Controllers
 from klamm.admin_client.history import Decision, Fact, History
 from klamm.admin_client.reasons import FAILOVER
@@ -16,6 +16,7 @@ from klamm.cli import output, target
 from klamm.cli.connection import Connection, pass_connection
 from klamm.cli.options import Output, OutputOption
 from klamm.common.errors import UnreachableError
+from klamm.common.ids import NO_NODE
 from klamm.local_cluster.processes import cluster_file
 
 DURATION = re.compile(r"([0-9]{1,5})([smhd])", re.ASCII)
@@ -97,6 +98,7 @@ def why(
 ) -> None:
     """Show when a topic got its current leaders, replicas and configs, and who or what caused each
     change. If a partition has been without a leader, it also shows where its replicas' logs ended.
+    If it has no leader now, a note says what the election waits for.
 
     \b
     klamm why orders
@@ -114,6 +116,9 @@ def why(
             at = _clock(notices[-1].at_ms, datetime.now().astimezone())
             warning = "" if past.is_current else " These are the last known values."
             output.note(f"{at}: {notices[-1].what}.{warning}")
+        if past.is_current:
+            facts = past.explain(topic, partition)
+            await _note_offline_reasons(controllers, topic, facts, connection.timeout_ms)
 
     connection.ask(question, at_most_s=target.FOREVER_S, needs_majority=False)
     facts = past.explain(topic, partition)
@@ -194,6 +199,23 @@ def _clock(at_ms: int, now: datetime) -> str:
 def _step(ms: int) -> str:
     """The time between two events: in milliseconds for the steps of a failover."""
     return f"{ms} ms" if ms < 10_000 else output.duration(ms)
+
+
+async def _note_offline_reasons(
+    controllers: Controllers, topic: str, facts: list[Fact], timeout_ms: int
+) -> None:
+    """Print the controllers' reason for each partition that has no leader according to `facts`."""
+    from klamm.v1 import metadata_pb2 as pb
+
+    no_leader = changes.LEADER, changes.node_text(NO_NODE)
+    offline = {fact.key.partition for fact in facts if (fact.field, fact.value) == no_leader}
+    if not offline:
+        return
+    request = pb.DescribeTopicsRequest(names=[topic])
+    for described in (await controllers.describe_topics(request, timeout_ms)).topics:
+        for partition in described.partitions:
+            if partition.partition in offline and partition.offline_reason:
+                output.note(f"{topic}-{partition.partition}: {partition.offline_reason}.")
 
 
 def _note_begin(past: History) -> None:

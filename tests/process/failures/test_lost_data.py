@@ -268,6 +268,9 @@ def test_an_operator_elects_a_leader_if_no_replica_has_all_records(cluster: Runn
     found = partition(cluster, "decided")
     assert (found.leader_id, list(found.isr)) == (-1, [])
     assert f"broker {leader} lost some" in found.offline_reason
+    _, _, notes = klamm("why", "decided", "--dir", str(cluster.directory))
+    assert f"broker {leader} lost some" in notes
+    assert any("partitions have no leader" in cluster.log(node) for node in cluster.controllers)
     status, _, told = klamm("topics", "describe", "decided", "--dir", str(cluster.directory))
     assert status == 0
     unclean = ("--election-type", "unclean", "--topic", "decided", "--partition", "0")

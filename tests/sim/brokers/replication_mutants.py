@@ -12,7 +12,7 @@ from broker.replica.leader import AdvanceHighWatermark, LeaderState, Step
 from broker.replica.manager import ReplicaManager
 from broker.replica.partition import Partition
 from broker.replica.partition_log import PartitionLog
-from controller.plan import losses, partition_leaders
+from controller.plan import election, losses, partition_leaders
 from controller.plan.decision import Decision
 from controller.plan.view import View
 from klamm.common.errors import ErrorCode
@@ -133,7 +133,7 @@ def _eligible_for_ever(*of: Any) -> partition_leaders.Rules:
     return _rules_of(*of)._replace(min_insync=4)
 
 
-def _anybody(partition: PartitionImage, may_lead: partition_leaders.MayLead) -> NodeId:
+def _anybody(partition: PartitionImage, may_lead: election.MayLead) -> NodeId:
     return next((replica for replica in partition.replicas if may_lead(replica)), NO_NODE)
 
 
@@ -184,7 +184,7 @@ MUTANTS = (
     Mutant(
         "replicas out of sync are elected",
         "the first active replica is elected, in sync or not",
-        _patch(partition_leaders, "_elect_complete", _anybody),
+        _patch(election, "_complete_leader", _anybody),
         RECORDS,
     ),
     Mutant(

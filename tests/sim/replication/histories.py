@@ -7,7 +7,7 @@ state that the single steps could not reach, but they let a short history go fur
 from collections.abc import Callable, Iterator, Sequence
 from typing import NamedTuple
 
-from controller.server.responses import offline_reason
+from controller.plan.offline_reasons import offline_reason
 from klamm.common.ids import NodeId
 from tests.sim.promise import BrokenPromiseError, Promise
 from tests.sim.replication import broker
@@ -208,7 +208,7 @@ def settle(world: World, is_known: Callable[[World], bool] = lambda _: False) ->
         if is_known(world):
             return
         if world.leader is None:
-            reason = offline_reason(NAME, world.partition)
+            reason = offline_reason(NAME, world.partition, world.metadata.view.image.brokers)
             if not world.has_replaced_disk or "start" in reason.lower() or "running" in reason:
                 raise BrokenPromiseError(Promise.SETTLING, reason)
             world.elect()

@@ -8,9 +8,9 @@ from controller.plan import brokers, failover, leaders, losses, reassignment
 from controller.plan.brokers import Registration
 from controller.plan.leaders import ElectionType
 from controller.plan.losses import LostReplica, ReportedEnd
+from controller.plan.offline_reasons import offline_reason
 from controller.plan.reassignment import Reassignment
 from controller.plan.view import View
-from controller.server.responses import offline_reason
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import NO_EPOCH, NO_NODE, DirectoryId, Epoch, NodeId, Offset
 from klamm.common.metadata import codec, features, snapshot
@@ -49,7 +49,7 @@ class Cluster:
 
     @property
     def reason(self) -> str:
-        return offline_reason("orders", partition(self.view))
+        return offline_reason("orders", partition(self.view), self.view.image.brokers)
 
     def write(self, records: tuple[MetadataRecord, ...]) -> None:
         """Apply records, and go on from a snapshot, as a new active controller might."""
@@ -211,6 +211,7 @@ def test_the_recovery_waits_for_the_longest_log_while_its_broker_starts(
     if not has_waited:
         world.register(1)
     world.boot(3, (0, 5), ran=(3,))
+    assert "Start broker 1." in world.reason
     world.register(1)
     world.unfence(1)
     assert world.leader == NO_NODE
@@ -264,7 +265,7 @@ def test_a_person_need_not_wait_and_gets_the_longest_reported_log() -> None:
     world = blackout()
     world.boot(3, (0, 5))
     world.boot(2, (0, 20))
-    assert "That needs broker 1 to be running" in world.reason
+    assert "Start broker 1." in world.reason
     world.elect()
     assert (world.leader, world.is_unclean) == (2, True)
 

@@ -1,0 +1,123 @@
+"""Which replica leads a partition, or what the partition waits for. Pure.
+
+    partition, brokers ──elect──▶ Election ──▶ partition_leaders   writes it to the metadata log
+                                           └─▶ offline_reasons     words it for the operator
+
+`elect` returns the outcome of the first row that applies. A replica is *active* if its broker is
+neither fenced nor shutting down. Among equal replicas the leader stays; otherwise the first one in
+the order of the partition's replicas is elected.
+
+     #  the partition                                                   outcome
+     1  a replica in the ISR is active                                  IN_SYNC
+     2  an eligible replica is active (E)                               ELIGIBLE
+     3  an unclean election is allowed (U), and any replica is active   UNCLEAN
+     4  a replica is in the ISR, or is eligible                         WAITS_FOR_COMPLETE_REPLICA
+     5  the power has failed, and an awaited or active replica has not  WAITS_FOR_ENDS
+        reported the end of its log since its broker registered (B)
+     6  the recovery applies (R), and the longest log is active         LONGEST_LOG
+     7  the recovery applies                                            WAITS_FOR_LONGEST_LOG
+     8  the last known leader may return (L), and is active             LAST_LEADER
+     9  the last known leader may return                                WAITS_FOR_LAST_LEADER
+    10  none of these                                                   WAITS_FOR_OPERATOR
+
+    (E) While the ISR is smaller than min.insync.replicas, the high watermark does not advance. So a
+        replica that leaves the ISR then has all committed records (KIP-966).
+    (U) By unclean.leader.election.enable, or on request. `unclean_recovery.best_of` chooses.
+    (R) A complete replica has lost power, and no complete or awaited replica is back with damage or
+        with an older or another disk. See `unclean_recovery`.
+    (L) Nothing shows that it has lost records: neither its own report, nor a follower's, nor an
+        older or another disk, nor another replica's longer log after a power failure.
+    (B) If a replica's broker is too old to report ends, the recovery does not apply, and only the
+        awaited replicas that have never reported an end count.
+
+An election is *unclean* in row 3; in row 6 if the log is known to lack committed records; and in
+row 8 if the partition's only replica has got another log directory.
+
+`broker/replica/loss_verdict.py` has the brokers' half: when a replica reports that it has lost
+records, and so stops being in the ISR or eligible.
+"""
+
+from collections.abc import Callable
+from enum import Enum, auto
+from typing import NamedTuple
+
+from controller.plan import unclean_recovery
+from controller.plan.unclean_recovery import Brokers
+from klamm.common.ids import NO_NODE, NodeId
+from klamm.common.metadata.image import PartitionImage
+
+MayLead = Callable[[NodeId], bool]
+
+
+class Outcome(Enum):
+    """Why a replica leads, or why none does; see the table above."""
+
+    IN_SYNC = auto()
+    ELIGIBLE = auto()
+    UNCLEAN = auto()
+    WAITS_FOR_COMPLETE_REPLICA = auto()
+    WAITS_FOR_ENDS = auto()
+    LONGEST_LOG = auto()
+    WAITS_FOR_LONGEST_LOG = auto()
+    LAST_LEADER = auto()
+    WAITS_FOR_LAST_LEADER = auto()
+    WAITS_FOR_OPERATOR = auto()
+
+
+class Election(NamedTuple):
+    """A leader, or the reason why there is none."""
+
+    outcome: Outcome
+    leader: NodeId = NO_NODE
+    is_unclean: bool = False
+    """Committed records may be lost, and that is accepted."""
+    waits_for: tuple[NodeId, ...] = ()
+    """The replicas that are needed: all of them for WAITS_FOR_ENDS, and otherwise any one."""
+    lost: tuple[NodeId, ...] = ()
+    """For WAITS_FOR_OPERATOR: the replicas whose losses have caused that, if they are known."""
+
+
+def elect(
+    partition: PartitionImage, brokers: Brokers, may_lead: MayLead, *, allows_unclean: bool = False
+) -> Election:
+    """Elect a leader by the table above, or say what the partition waits for.
+
+    Args:
+        may_lead: Whether a replica counts as active. A decision that fences or unfences a broker
+            knows that before `brokers` shows it.
+    """
+    leader = _complete_leader(partition, may_lead)
+    if leader != NO_NODE:
+        return Election(Outcome.IN_SYNC if leader in partition.isr else Outcome.ELIGIBLE, leader)
+    if allows_unclean and (active := list(filter(may_lead, partition.replicas))):
+        leader = unclean_recovery.best_of(partition, brokers, active)
+        return Election(Outcome.UNCLEAN, leader, is_unclean=True)
+    if complete := (*partition.isr, *partition.elr):
+        return Election(Outcome.WAITS_FOR_COMPLETE_REPLICA, waits_for=complete)
+    if missing := unclean_recovery.missing_ends(partition, brokers, may_lead):
+        return Election(Outcome.WAITS_FOR_ENDS, waits_for=missing)
+    longest = unclean_recovery.longest_logs(partition)
+    if longest and unclean_recovery.is_supported(partition, brokers):
+        leader = next(filter(may_lead, longest), NO_NODE)
+        if leader == NO_NODE:
+            return Election(Outcome.WAITS_FOR_LONGEST_LOG, waits_for=longest)
+        is_unclean = unclean_recovery.loses_records(partition.recovery, leader)
+        return Election(Outcome.LONGEST_LOG, leader, is_unclean)
+    if unclean_recovery.may_last_leader_return(partition):
+        leader = partition.last_known_leader
+        if not may_lead(leader):
+            return Election(Outcome.WAITS_FOR_LAST_LEADER, waits_for=(leader,))
+        return Election(Outcome.LAST_LEADER, leader, partition.awaits_unclean_election)
+    lost = unclean_recovery.unfit(partition) or partition.lost
+    return Election(Outcome.WAITS_FOR_OPERATOR, lost=lost)
+
+
+def _complete_leader(partition: PartitionImage, may_lead: MayLead) -> NodeId:
+    """The leader by rows 1 and 2; NO_NODE if neither applies."""
+    if partition.leader in partition.isr and may_lead(partition.leader):
+        return partition.leader
+    for complete in (partition.isr, partition.elr):
+        for replica in partition.replicas:
+            if replica in complete and may_lead(replica):
+                return replica
+    return NO_NODE

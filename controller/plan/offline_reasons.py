@@ -1,0 +1,82 @@
+"""Tells the operator why a partition has no leader, and what to do. Pure.
+
+This module only words the result of `election.elect`. `klamm topics describe`, `klamm why` and the
+active controller's log show these words.
+"""
+
+from collections.abc import Collection
+
+from controller.plan.assignment import excluding
+from controller.plan.election import Election, Outcome, elect
+from controller.plan.unclean_recovery import Brokers
+from klamm.common.ids import NO_NODE, NodeId
+from klamm.common.metadata.image import EMPTY, PartitionImage
+
+_NONE_IS_COMPLETE = "no replica is known to have all committed records"
+
+
+def offline_reason(topic: str, partition: PartitionImage, brokers: Brokers) -> str:
+    """Why a partition has no leader, and what to do; empty if it has a leader."""
+    if partition.leader != NO_NODE:
+        return ""
+    active = [node for node in partition.replicas if node in brokers and brokers[node].active]
+    return _words(elect(partition, brokers, active.__contains__), topic, partition, active)
+
+
+def lasting_offline_reason(topic: str, partition: PartitionImage) -> str:
+    """The part of `offline_reason` that holds until the partition changes. It is for watches, which
+    send no event when only the state of a broker changes."""
+    if partition.leader != NO_NODE:
+        return ""
+    election = elect(partition, EMPTY.brokers, lambda _: False)
+    if election.outcome is Outcome.WAITS_FOR_COMPLETE_REPLICA:
+        return _words(election, topic, partition, active=())
+    return f"{_NONE_IS_COMPLETE}. Describe the topic to see what the election waits for"
+
+
+def _words(
+    election: Election, topic: str, partition: PartitionImage, active: Collection[NodeId]
+) -> str:
+    start_any = f"Start {_any_of(election.waits_for)}"
+    unclean = (
+        "`kafka-leader-election --bootstrap-server … --election-type unclean "
+        f"--topic {topic} --partition {partition.partition}` elects an active replica; any records "
+        "it is missing will be lost"
+    )
+    way_out = f"If a broker cannot come back, {unclean}"
+    match election.outcome:
+        case Outcome.WAITS_FOR_COMPLETE_REPLICA:
+            return f"no active broker is known to have all committed records. {start_any}"
+        case Outcome.WAITS_FOR_ENDS:
+            advice = "A broker whose log has failed reports only after a restart"
+            if inactive := excluding(election.waits_for, active):
+                advice = f"Start {_all_of(inactive)}"
+            return (
+                "after a power failure or a failed disk, the election waits to hear from "
+                f"{_all_of(election.waits_for)} where the log ends. {advice}. {way_out}"
+            )
+        case Outcome.WAITS_FOR_LONGEST_LOG:
+            return (
+                "after a power failure or a failed disk, the longest log is on a broker that is "
+                f"not active. {start_any}. {way_out}"
+            )
+        case Outcome.WAITS_FOR_LAST_LEADER:
+            return f"the last leader is not active. {start_any}"
+        case Outcome.WAITS_FOR_OPERATOR:
+            if inactive := excluding(partition.replicas, active):
+                unclean = f"Start {_all_of(inactive)} if you can. Then {unclean}"
+            return (
+                f"{_NONE_IS_COMPLETE}: {_all_of(election.lost) if election.lost else 'a broker'} "
+                f"lost some, or had a disk that was replaced, older or damaged. {unclean}"
+            )
+        case _:  # A failover that is written in parts has not reached this partition yet.
+            return f"broker {election.leader} is about to be elected"
+
+
+def _any_of(brokers: Collection[NodeId]) -> str:
+    return f"broker {' or '.join(map(str, sorted(brokers)))}"
+
+
+def _all_of(brokers: Collection[NodeId]) -> str:
+    *others, last = map(str, sorted(brokers))
+    return f"brokers {', '.join(others)} and {last}" if others else f"broker {last}"
