@@ -1,13 +1,16 @@
 """What replication promises about one partition, as predicates that know none of its mechanisms.
 
-The sentences are in docs/explanation/guarantees.md, "What replication promises". The search of
-short histories (`tests.sim.replication`) and the simulator of brokers (`tests.sim.brokers`) both
-tell a `Ledger` what an observer can see, and it says which records a leader may not lack:
+The sentences are in docs/development/replication-promise.md. The search of short histories
+(`tests.sim.replication`) and the simulator of brokers (`tests.sim.brokers`) both tell a `Ledger`
+what an observer can see, and it says which records a leader may not lack:
 
     committed ──an in-sync replica flushes it──▶ flushed ──a flush interval passes──▶ old
     may be lost                                  owed, with two exceptions            owed
 
 With `log.flush.interval.messages=1` the flush interval is zero, so a record is old at once.
+
+The search sees every step, so it also knows which complete replicas the faults have `Spared`. While
+there is one, every committed record is owed, however young, and there is no exception.
 
 All values here are immutable, so that a search can compare them.
 """
@@ -28,11 +31,14 @@ class Promise(Enum):
 
     OLD_RECORDS = "a committed record is lost that was older than one flush interval"
     FLUSHED_RECORDS = "a committed record is lost that an in-sync replica had flushed"
+    SPARED_RECORDS = "a committed record is lost although a complete replica was spared"
+    JOINING = "a replica joins the ISR without a committed record"
     OLD_DISKS = "an older or emptied disk leads without a person, and lacks another's records"
     ELECTIONS = "a person's election passes over a running log that contains all others"
     AGREEMENT = "replicas that are in sync have different committed records"
     DELETIONS = "records that were deleted are back"
     SETTLING = "all brokers are back, but the partition does not settle"
+    ADVICE = "the reason that a partition has no leader is not true"
 
 
 class BrokenPromiseError(AssertionError):
@@ -52,7 +58,7 @@ class Debt(NamedTuple):
     is_old: bool = False
     """It was committed more than one flush interval ago."""
     is_excused: bool = False
-    """A fault has come at a moment that guarantees.md names as an exception."""
+    """A fault has come at a moment that the promise names as an exception."""
 
 
 class Ledger(NamedTuple):
@@ -175,6 +181,48 @@ class Ledger(NamedTuple):
             if debt.flushed_by:
                 raise BrokenPromiseError(Promise.FLUSHED_RECORDS, details)
         return self._replace(debts=tuple(debts), replaced=self.replaced - {leader}, lost=lost)
+
+
+class Spared(NamedTuple):
+    """Which complete replicas no fault has harmed. A power failure, a failed log, and a failed or
+    replaced disk harm a replica; kills, stops and fencing do not.
+
+    It does not read the controllers' list of eligible replicas, which is among the things to check.
+    """
+
+    replicas: frozenset[NodeId] = frozenset()
+    """The unharmed replicas that have been in the ISR since it last could commit records."""
+    harmed: frozenset[NodeId] = frozenset()
+    """The brokers that have not started and sent their reports since they were harmed."""
+
+    def on_harmed(self, broker: NodeId) -> Self:
+        return self._replace(replicas=self.replicas - {broker}, harmed=self.harmed | {broker})
+
+    def on_back(self, broker: NodeId) -> Self:
+        """A broker has started, and has reported what it has lost."""
+        return self._replace(harmed=self.harmed - {broker})
+
+    def on_isr(self, isr: Collection[NodeId], assigned: Collection[NodeId], minimum: int) -> Self:
+        """These replicas are in sync, among the assigned ones, with this `min.insync.replicas`."""
+        can_commit = len(isr) >= min(minimum, len(assigned))
+        former = () if can_commit else self.replicas.intersection(assigned)
+        return self._replace(replicas=frozenset((*former, *isr)) - self.harmed)
+
+    def on_log_given_up(self) -> Self:
+        """A person has elected a leader, or a follower is back with committed records that were
+        lost. So the replicas that were in sync no longer count as complete."""
+        return self._replace(replicas=frozenset())
+
+
+def check_complete(broker: NodeId, log: Records, ledger: Ledger, promise: Promise) -> None:
+    """Check a log that must have every committed record.
+
+    Raises:
+        BrokenPromiseError: It lacks one, which breaks `promise`.
+    """
+    for debt in ledger.debts:
+        if debt.record not in log:
+            raise BrokenPromiseError(promise, f"broker {broker} lacks {debt.record}")
 
 
 def check_election(chosen: NodeId, running: Mapping[NodeId, Sequence[Record]]) -> None:

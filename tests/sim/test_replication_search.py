@@ -85,8 +85,10 @@ def test_no_long_history_breaks_the_promise() -> None:
 
 @pytest.mark.parametrize("bug", PLANTED, ids=lambda bug: bug.mutant.name.replace(" ", "-"))
 def test_the_search_finds_a_planted_bug(bug: Planted) -> None:
+    start = histories.parse(f"{PREPARED[bug.start]}, {bug.first_events}")
+    result = search.Result()
     with planted(bug.mutant):
-        ((_, _, result),) = search.search_all(bug.depth, [bug.start], [bug.settings])
+        search.exhaust(bug.settings, start, bug.depth, result)
     assert bug.promise in result.findings
 
 
@@ -137,6 +139,18 @@ TWO_LEADERS_DIE = (
         ),
         pytest.param(
             DEFAULTS,
+            "commit, flush 1, power 1, fence 1, blackout, serve 2, serve 3, report 2, commit",
+            "commit, flush 1, blackout, fence 1, serve 2, serve 3",
+            id="a broker that lost power a few seconds before the others",
+        ),
+        pytest.param(
+            DEFAULTS._replace(min_insync=2),
+            f"{TWO_LEADERS_DIE}, wait, commit, serve 2, blackout",
+            f"{TWO_LEADERS_DIE}, wait, commit, flush 1, serve 2, blackout",
+            id="a deposed leader beside new records that are not flushed",
+        ),
+        pytest.param(
+            DEFAULTS,
             "commit, stop 2, stop 3, kill 1, serve 2, blackout, fence 2, serve 1, commit",
             "commit, stop 2, stop 3, serve 2, kill 1, blackout, fence 2, serve 1",
             id="a broker that was down when the leader was killed",
@@ -164,7 +178,7 @@ TWO_LEADERS_DIE = (
 def test_each_exception_of_the_promise_is_needed(
     settings: Settings, exception: str, without_it: str
 ) -> None:
-    """These are the histories of docs/explanation/guarantees.md."""
+    """These are the histories of docs/development/replication-promise.md."""
     assert loses_records(settings, exception)
     assert not loses_records(settings, without_it)
 
@@ -215,7 +229,7 @@ SNAPSHOT = "stop 2, stop 3, snapshot 1, serve 2, catch-up 2, commit, wait, stop 
 def test_a_disk_that_lacks_records_leads_only_by_an_exception(
     replicas: int, history: str, leader: NodeId
 ) -> None:
-    """These are the histories of docs/explanation/guarantees.md. Broker 1 comes back first."""
+    """The histories are in docs/development/replication-promise.md. Broker 1 comes back first."""
     world = World(DEFAULTS._replace(replicas=DEFAULTS.replicas[:replicas]))
     committed = set()
     for event in histories.parse(history):

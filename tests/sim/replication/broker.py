@@ -74,7 +74,10 @@ class Process:
     following: FollowerState | None = None
     leader_high_watermark: Offset | None = None
     reports: tuple[LostReplica | ReportedEnd, ...] = ()
-    """Those that are on their way to the controllers."""
+    """The reports that are on their way to the controllers."""
+    has_log_failed: bool = False
+    """A disk error has taken the replica offline: it neither leads nor follows."""
+    has_failed_in_this_epoch: bool = False
 
     def send(self, report: LostReplica | ReportedEnd) -> None:
         if report not in self.reports:
@@ -115,10 +118,47 @@ def start(me: NodeId, broker_epoch: Offset, disk: Disk, image: PartitionImage | 
     active = image.replicas if disk.active_brokers is None else disk.active_brokers
     active_before = tuple(replica for replica in image.replicas if replica in active)
     standing = Standing.of(image, me)._replace(active_before=active_before)
+    _report_loss(process, evidence, standing)
+    return process
+
+
+def _report_loss(process: Process, evidence: Evidence, standing: Standing) -> None:
     report = loss_verdict.report_for(evidence, standing)
     if report is not None:
         process.send(LostReplica(TOPIC, 0, None, report.perhaps, report.power_failure))
-    return process
+
+
+def fail_log(process: Process) -> None:
+    """As `Partition.take_offline`."""
+    process.has_log_failed = True
+    process.has_failed_in_this_epoch = True
+    process.leading = None
+    process.following = None
+    _report_failed_log(process)
+
+
+def _report_failed_log(process: Process) -> None:
+    assert process.image is not None, "it has a replica"
+    standing = Standing.of(process.image, process.me)
+    standing = standing._replace(may_join=process.has_failed_in_this_epoch)
+    _report_loss(process, _evidence(process), standing)
+
+
+def fail_disk(process: Process, active: Active) -> None:
+    """As `ReplicaManager.abandon`, long after the last broker was fenced."""
+    assert process.image is not None, "it has a replica"
+    ran = tuple(replica for replica in process.image.replicas if replica in active)
+    standing = Standing.of(process.image, process.me)._replace(active_before=ran)
+    _report_loss(process, _evidence(process)._replace(has_disk_failed=True), standing)
+
+
+def _evidence(process: Process) -> Evidence:
+    return Evidence(
+        State.IN_USE,
+        is_checked=True,
+        has_failed=process.has_log_failed,
+        was_damaged=process.was_damaged,
+    )
 
 
 def checkpoint(process: Process, disk: Disk) -> None:
@@ -146,6 +186,8 @@ def publish(
         _give_role(process, disk, image, active, min_insync)
     if process.leading is not None:  # The broker does that when other brokers are active.
         process.take(leader.on_time_passed(process.leading, NOW_MS, active))
+    if process.has_log_failed:  # The broker repeats that as time passes.
+        _report_failed_log(process)
     if image.leader == NO_NODE and (has_changed or has_become_active):
         _report_end(process, disk, image)
 
@@ -155,6 +197,8 @@ def _delete(process: Process, disk: Disk) -> None:
     disk.flushed = 0
     disk.saved_high_watermark = None
     process.image = None
+    process.has_log_failed = False
+    process.has_failed_in_this_epoch = False
     process.leading = None
     process.following = None
     process.high_watermark = LOG_START
@@ -179,6 +223,9 @@ def _give_role(
     process.leading = None
     process.following = None
     process.leader_high_watermark = None
+    process.has_failed_in_this_epoch = False
+    if process.has_log_failed:
+        return
     if image.leader != process.me:
         process.following = FollowerState(
             leader=image.leader,
@@ -217,13 +264,16 @@ def _report_end(process: Process, disk: Disk, image: PartitionImage) -> None:
     )
     if not is_needed or (process.me, process.broker_epoch) in reporters:
         return
-    evidence = Evidence(State.IN_USE, is_checked=True, was_damaged=process.was_damaged)
+    evidence = _evidence(process)
+    if loss_verdict.is_end_withheld(evidence, is_awaited=process.me in image.recovery.awaited):
+        return
+    highest = max(process.high_watermark, process.former_high_watermark)
     end = LogEnd(
         process.me,
         process.broker_epoch,
         epochs_of(disk.log or ()).last_epoch,
         disk.end_offset,
-        max(process.high_watermark, process.former_high_watermark),
+        LOG_START if process.has_log_failed else highest,
         loss_verdict.is_end_damaged(evidence),
     )
     process.send(ReportedEnd(TOPIC, 0, image.leader_epoch, end))

@@ -64,6 +64,8 @@ class _Describer:
         return (
             world.settings,
             world.has_replaced_disk,
+            world.has_had_failed_log,
+            world.spared,
             world.ledger.replaced,
             tuple(debts),
             frozenset(lost),
@@ -108,6 +110,7 @@ class _Describer:
         return (
             (process.has_lost_power, process.was_damaged, process.are_losses_reported),
             (process.high_watermark, process.former_high_watermark, process.leader_high_watermark),
+            (process.has_log_failed, process.has_failed_in_this_epoch),
             tuple(map(self._report, process.reports)),
             process.leading and self._leading(process.leading),
         )

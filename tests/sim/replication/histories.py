@@ -7,11 +7,11 @@ state that the single steps could not reach, but they let a short history go fur
 from collections.abc import Callable, Iterator, Sequence
 from typing import NamedTuple
 
-from controller.plan.offline_reasons import offline_reason
-from klamm.common.ids import NodeId
+from controller.plan.election import Outcome
+from klamm.common.ids import NO_NODE, NodeId
 from tests.sim.promise import BrokenPromiseError, Promise
-from tests.sim.replication import broker
-from tests.sim.replication.world import BROKERS, NAME, Settings, World
+from tests.sim.replication import advice, broker
+from tests.sim.replication.world import BROKERS, Settings, World
 
 ONE, TWO, THREE, FOUR = BROKERS
 TARGETS = ((FOUR,), (TWO,), (TWO, THREE, FOUR))
@@ -42,6 +42,8 @@ def parse(text: str) -> History:
 
 def apply(world: World, event: Event) -> None:
     KINDS[event.name].act(world, *event.nodes)
+    if world.partition.leader == NO_NODE:
+        advice.check(world)
 
 
 def is_possible(world: World, event: Event) -> bool:
@@ -80,7 +82,7 @@ def _catch_up(world: World, node: NodeId) -> None:
         world.change_isr()
 
 
-def _replicate(world: World) -> None:
+def replicate(world: World) -> None:
     followers = [node for node in world.partition.replicas if _follows(world, node)]
     for node in followers:
         _catch_up(world, node)
@@ -91,7 +93,7 @@ def _replicate(world: World) -> None:
 
 def _commit(world: World) -> None:
     world.append()
-    _replicate(world)
+    replicate(world)
 
 
 def _die(world: World, node: NodeId) -> None:
@@ -114,6 +116,10 @@ def _runs(world: World, node: NodeId) -> bool:
     return node in world.running
 
 
+def _has_started(world: World, node: NodeId) -> bool:
+    return _runs(world, node) and world.running[node].are_losses_reported
+
+
 def _may_replace(world: World, _: NodeId) -> bool:
     return not world.has_replaced_disk
 
@@ -128,6 +134,8 @@ class Kind(NamedTuple):
     words: str
     act: Callable[..., None]
     is_possible: Callable[..., object]
+    cost: int = 1
+    """How much of an exhaustive search's depth the event uses up."""
 
 
 KINDS = {
@@ -140,11 +148,7 @@ KINDS = {
         World.flush,
         lambda world, node: world.disks[node].flushed < world.disks[node].end_offset,
     ),
-    "checkpoint": Kind(
-        "broker {} saves its high watermark",
-        World.checkpoint,
-        lambda world, node: _runs(world, node) and world.running[node].are_losses_reported,
-    ),
+    "checkpoint": Kind("broker {} saves its high watermark", World.checkpoint, _has_started),
     "wait": Kind("a flush interval passes", World.wait, World.can_wait),
     "lag": Kind("replica.lag.time.max.ms passes without a fetch", World.lag, _leads),
     "isr": Kind("the leader's change of the ISR arrives", World.change_isr, World.proposal.__get__),
@@ -160,6 +164,13 @@ KINDS = {
     "blackout": Kind(
         "all brokers lose power", lambda world: world.lose_power(*BROKERS), lambda _: True
     ),
+    "fail-log": Kind(
+        "the log of broker {} fails",
+        World.fail_log,
+        lambda world, node: _has_started(world, node) and not world.running[node].has_log_failed,
+        cost=2,
+    ),
+    "fail-disk": Kind("the disk of broker {} fails", World.fail_disk, _has_started, cost=2),
     "start": Kind(
         "broker {} starts, and registers", World.start, lambda world, node: not _runs(world, node)
     ),
@@ -190,8 +201,9 @@ KINDS = {
 
 
 def settle(world: World, is_known: Callable[[World], bool] = lambda _: False) -> None:
-    """End a history: all brokers come back and catch up. If a replaced disk has left the partition
-    without a leader, a person elects one.
+    """End a history: all brokers come back and catch up, and those with a failed log are restarted.
+    If a replaced disk or a failed log has left the partition without a leader, and no complete
+    replica was spared, a person elects one.
 
     Args:
         is_known: Whether a state in which all brokers are back is known to settle.
@@ -199,6 +211,8 @@ def settle(world: World, is_known: Callable[[World], bool] = lambda _: False) ->
     Raises:
         BrokenPromiseError: Also if the partition does not settle, or its reason is not true.
     """
+    for node in [node for node, process in world.running.items() if process.has_log_failed]:
+        world.stop(node)
     for _ in range(ROUNDS_MAX):
         before = None
         while world.metadata is not before:
@@ -208,11 +222,13 @@ def settle(world: World, is_known: Callable[[World], bool] = lambda _: False) ->
         if is_known(world):
             return
         if world.leader is None:
-            reason = offline_reason(NAME, world.partition, world.metadata.view.image.brokers)
-            if not world.has_replaced_disk or "start" in reason.lower() or "running" in reason:
+            reason = world.metadata.offline_reason
+            if world.spared.replicas or not (world.has_replaced_disk or world.has_had_failed_log):
                 raise BrokenPromiseError(Promise.SETTLING, reason)
+            if world.metadata.election.outcome is not Outcome.WAITS_FOR_OPERATOR:
+                raise BrokenPromiseError(Promise.ADVICE, reason)
             world.elect()
-        _replicate(world)
+        replicate(world)
         replicas = world.partition.replicas
         logs = {world.disks[node].log for node in replicas}
         if set(world.partition.isr) == set(replicas) and len(logs) == 1:
@@ -240,6 +256,8 @@ PREPARED = {
     "recovering": f"{FOLLOWERS_AWAY}, serve 2, commit, checkpoint 3, blackout, fence 2, serve 3",
     "moving": "commit, wait, commit, move 4",
     "after a blackout": "commit, wait, commit, commit, stop 1, blackout, fence 3, serve 2",
+    "proposing": "commit, stop 3, serve 3, fetch 3, append, lag, fetch 2",
+    "longest log down": "stop 3, commit, stop 1, power 2, fence 2, serve 1, stop 1, serve 2",
     "diverged": (
         "commit, wait, stop 3, append, kill 2, die 1, fence 2, serve 2, append, flush 2, die 2, "
         "serve 1, serve 3, catch-up 3"

@@ -1,11 +1,22 @@
-"""Planted bugs in the rules of replication. Klamm has had each of them."""
+"""Planted bugs in the rules of replication. Klamm or Kafka has had most of them."""
 
 from collections.abc import Callable, Collection
+from dataclasses import replace
 from typing import Any, NamedTuple
 
-from broker.replica import follower, loss_verdict
-from controller.plan import brokers, losses, unclean_recovery
+from broker.replica import follower, leader, loss_verdict
+from controller.plan import (
+    brokers,
+    election,
+    isr,
+    losses,
+    offline_reasons,
+    partition_leaders,
+    unclean_recovery,
+)
+from controller.plan.partition_leaders import Update
 from controller.plan.unclean_recovery import UNKNOWN_LENGTH, Brokers
+from controller.plan.view import View
 from klamm.common.ids import NO_NODE, NodeId, Offset
 from klamm.common.metadata.image import PartitionImage
 from tests.sim.planting import Mutant
@@ -13,8 +24,11 @@ from tests.sim.promise import Promise
 from tests.sim.replication import broker
 from tests.sim.replication.broker import Disk, Process
 from tests.sim.replication.histories import ONE, THREE, TWO
-from tests.sim.replication.world import Settings
+from tests.sim.replication.world import BROKERS, Settings
 
+_advanced = leader._advanced
+_check_members = isr._check_members
+_elect = election.elect
 _truncate = broker.truncate
 _is_end_needed = loss_verdict.is_end_needed
 
@@ -28,6 +42,8 @@ class Planted(NamedTuple):
     start: str
     """A key of `histories.PREPARED`."""
     depth: int
+    first_events: str = ""
+    """Events after the prepared state that save the test some of the whole search's depth."""
 
 
 def _mutant(name: str, description: str, owner: Any, attribute: str, value: Any) -> Mutant:
@@ -42,6 +58,39 @@ def _keeping_high_watermark(process: Process, disk: Disk, offset: Offset) -> Non
     saved = disk.saved_high_watermark
     _truncate(process, disk, offset)
     disk.saved_high_watermark = saved
+
+
+def _without_proposed_members(state: leader.LeaderState, *more: Any) -> leader.Step:
+    committed = replace(state.epoch_state, maximal_isr=frozenset(state.epoch_state.isr))
+    after, effects = _advanced(replace(state, epoch_state=committed), *more)
+    return replace(after, epoch_state=state.epoch_state), effects
+
+
+def _without_epochs(view: View, row: PartitionImage, members: tuple[isr.IsrMember, ...]) -> None:
+    _check_members(view, row, tuple(isr.IsrMember(broker_id=one.broker_id) for one in members))
+
+
+def _for_all_replicas(*arguments: Any, **named: Any) -> Update:
+    update = Update(*arguments, **named)
+    return update._replace(incomplete=BROKERS) if update.incomplete else update
+
+
+def _by_current_ends(
+    partition: PartitionImage, known: Brokers, *more: Any, **named: Any
+) -> election.Election:
+    recovery = unclean_recovery.with_current_ends(partition.recovery, known)
+    return _elect(partition._replace(recovery=recovery), known, *more, **named)
+
+
+def _naming_the_awaited(partition: PartitionImage, *more: Any) -> election.Election:
+    result = _elect(partition, *more)
+    if result.outcome is election.Outcome.WAITS_FOR_LONGEST_LOG:
+        return result._replace(waits_for=partition.recovery.awaited)
+    return result
+
+
+def _always_unclean(*arguments: Any, **_: Any) -> election.Election:
+    return _elect(*arguments, allows_unclean=True)
 
 
 def _electing_by(rank: Callable[[unclean_recovery.Length, bool], Any]) -> Callable[..., NodeId]:
@@ -171,5 +220,87 @@ PLANTED = (
         Settings(_THREE, 1, flushes_each_batch=False),
         "recovering",
         2,
+    ),
+    Planted(
+        _mutant(
+            "the high watermark ignores a proposed member",
+            "the member joins the ISR without the records that were committed meanwhile (KIP-497)",
+            leader,
+            "_advanced",
+            _without_proposed_members,
+        ),
+        Promise.JOINING,
+        Settings(_THREE, 1, flushes_each_batch=False),
+        "proposing",
+        1,
+        "fetch 2",
+    ),
+    Planted(
+        _mutant(
+            "a change of the ISR ignores broker epochs",
+            "a broker with an emptied disk joins for a fetch of its former process (KIP-903)",
+            isr,
+            "_check_members",
+            _without_epochs,
+        ),
+        Promise.JOINING,
+        Settings(_THREE, 1, flushes_each_batch=False),
+        "proposing",
+        1,
+        "empty 3, serve 3",
+    ),
+    Planted(
+        _mutant(
+            "a new disk ends the eligibility of all replicas",
+            "the partition waits for a person although a complete replica is back",
+            brokers,
+            "Update",
+            _for_all_replicas,
+        ),
+        Promise.SETTLING,
+        Settings(_THREE, 2, flushes_each_batch=False),
+        "followers away",
+        1,
+        "new-disk 3",
+    ),
+    Planted(
+        _mutant(
+            "a registration drops the longest log",
+            "the recovery waits for a broker, and elects a shorter log when that broker starts",
+            partition_leaders,
+            "elect",
+            _by_current_ends,
+        ),
+        Promise.ADVICE,
+        Settings(_THREE, 1, flushes_each_batch=False),
+        "longest log down",
+        1,
+    ),
+    Planted(
+        _mutant(
+            "the advice names the awaited brokers",
+            "they are running, and the longest log is on another one",
+            offline_reasons,
+            "elect",
+            _naming_the_awaited,
+        ),
+        Promise.ADVICE,
+        Settings(_THREE, 1, flushes_each_batch=False),
+        "longest log down",
+        1,
+    ),
+    Planted(
+        _mutant(
+            "any active replica is elected",
+            "kills alone lose a committed record that no replica has flushed",
+            partition_leaders,
+            "elect",
+            _always_unclean,
+        ),
+        Promise.SPARED_RECORDS,
+        Settings(_THREE, 1, flushes_each_batch=False),
+        "proposing",
+        1,
+        "die 3, die 2, die 1",
     ),
 )

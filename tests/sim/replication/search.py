@@ -5,7 +5,8 @@ python -m tests.sim.replication.search --depth 3       fewer, in a tenth of the 
 python -m tests.sim.replication.search --seconds 600   long histories, at random
 
 Each history begins in a prepared state, and ends with the return of all brokers. Where each batch
-is flushed, histories are one event shorter, because none of them needs an event to flush.
+is flushed, histories are one event shorter, because none of them needs an event to flush. A failed
+log or disk counts as two events, which keeps the search within its time.
 """
 
 import argparse
@@ -20,7 +21,7 @@ from typing import NamedTuple
 from tests.sim.promise import BrokenPromiseError, Promise
 from tests.sim.replication import histories
 from tests.sim.replication.fingerprint import fingerprint
-from tests.sim.replication.histories import KINDS, ONE, PREPARED, THREE, TWO, History
+from tests.sim.replication.histories import KINDS, ONE, PREPARED, THREE, TWO, Event, History
 from tests.sim.replication.world import Settings, World
 
 DEPTH = 4
@@ -95,29 +96,39 @@ def exhaust(settings: Settings, prepared: History, depth: int, result: Result) -
         return
     seen = {fingerprint(world)}
     settling: set[int] = set()
-    level = [(world, prepared)]
+    levels = [[(world, prepared)]]
     for remaining in reversed(range(depth)):
         next_level = []
-        for before, history in level:
-            for event in histories.possible(before):
-                result.events += 1
-                world = before.clone()
-                world.avoidable_losses = 0
-                try:
-                    histories.apply(world, event)
-                    if (key := fingerprint(world)) in seen:
-                        continue
-                    seen.add(key)
-                    ended = world.clone() if remaining else world
-                    _settle(ended, settling)
-                except BrokenPromiseError as error:
-                    result.add(settings, (*history, event), error)
+        for before, history, event in _steps_to_next(levels):
+            result.events += 1
+            world = before.clone()
+            world.avoidable_losses = 0
+            try:
+                histories.apply(world, event)
+                if (key := fingerprint(world)) in seen:
                     continue
-                result.avoidable_losses += ended.avoidable_losses
-                if remaining:
-                    next_level.append((world, (*history, event)))
-        level = next_level
+                seen.add(key)
+                ended = world.clone() if remaining else world
+                _settle(ended, settling)
+            except BrokenPromiseError as error:
+                result.add(settings, (*history, event), error)
+                continue
+            result.avoidable_losses += ended.avoidable_losses
+            if remaining:
+                next_level.append((world, (*history, event)))
+        levels.append(next_level)
     result.states += len(seen)
+
+
+def _steps_to_next(
+    levels: list[list[tuple[World, History]]],
+) -> Iterator[tuple[World, History, Event]]:
+    """Each state of these levels, with each event whose cost takes it to the next level."""
+    for distance, level in enumerate(reversed(levels), 1):
+        for world, history in level:
+            for event in histories.possible(world):
+                if KINDS[event.name].cost == distance:
+                    yield world, history, event
 
 
 def _settle(world: World, settling: set[int]) -> None:
@@ -152,6 +163,8 @@ def walk(seed: int, result: Result) -> None:
     weights = {name: rng.choice((0.01, 1, 1, 3)) for name in KINDS}
     for rare in ("empty", "new-disk", "move"):
         weights[rare] /= 10
+    for failure in ("fail-log", "fail-disk"):
+        weights[failure] /= 3
     for common in ("serve", "commit", "elect"):
         weights[common] *= 3
     history = histories.parse(rng.choice(list(PREPARED.values())))
