@@ -73,6 +73,9 @@ reports them all: it exits, and what was not flushed is gone when the disk is mo
     16                   another replica leads; or it     otherwise it may be the last copy, and a
                          leads, and another could lead    report could take the partition offline
 
+A power failure is also reported by the last leader of a partition that has no leader now, because
+that replica can be elected without being eligible.
+
 The controllers handle the reports in `controller/plan/losses.py`. The table in
 `controller/plan/election.py` has the exact conditions under which a replica leads. See
 docs/decisions/033-eligible-leader-replicas.md.
@@ -178,11 +181,18 @@ class Standing(NamedTuple):
     disk failed."""
     may_join: bool = False
     """The log has failed in the present leader epoch, whose leader may count on its last fetch."""
+    is_last_leader: bool = False
+    """The partition has no leader, and this replica was the last one."""
 
     @classmethod
     def of(cls, partition: PartitionImage, me: NodeId) -> Self:
         complete = {*partition.isr, *partition.elr}
-        return cls(Leader.of(partition.leader, me), me in complete, bool(complete - {me}))
+        return cls(
+            Leader.of(partition.leader, me),
+            me in complete,
+            bool(complete - {me}),
+            is_last_leader=partition.last_known_leader == me,
+        )
 
 
 class Report(NamedTuple):
@@ -254,6 +264,8 @@ def _is_due(verdict: LossVerdict, evidence: Evidence, standing: Standing) -> boo
         return False
     if evidence.has_disk_failed:
         return True  # Its metadata may be too old to show that it is in the ISR.
+    if verdict in BY_POWER_FAILURE and standing.is_last_leader:
+        return True
     if verdict is LossVerdict.UNUSABLE:
         # Without a leader, it may be the last complete replica, and nothing waits for it.
         is_awaited = standing.is_complete or standing.may_join

@@ -23,8 +23,8 @@ the order of the partition's replicas is elected.
     (E) While the ISR is smaller than min.insync.replicas, the high watermark does not advance. So a
         replica that leaves the ISR then has all committed records (KIP-966).
     (U) By unclean.leader.election.enable, or on request. `unclean_recovery.best_of` chooses.
-    (R) A complete replica has lost power, and no complete or awaited replica is back with damage or
-        with an older or another disk. See `unclean_recovery`.
+    (R) A complete replica or the last leader has lost power. None of these replicas, and no awaited
+        replica, is back with damage or with an older or another disk. See `unclean_recovery`.
     (L) Nothing shows that it has lost records: neither its own report, nor a follower's, nor an
         older or another disk, nor another replica's longer log after a power failure.
     (B) If a replica's broker is too old to report ends, the recovery does not apply, and only the

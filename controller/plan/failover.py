@@ -21,6 +21,7 @@ from typing import NamedTuple
 
 from controller.plan.decision import Decision
 from controller.plan.partition_leaders import Changes, Update, active_brokers
+from controller.plan.unclean_recovery import is_trusted_last_leader
 from controller.plan.view import View
 from klamm.common.ids import NO_NODE, NodeId, TopicId
 from klamm.common.metadata.image import EMPTY, BrokerImage, PartitionImage
@@ -109,14 +110,19 @@ def in_sync_on(
     view: View, broker: NodeId, *, or_eligible: bool = False
 ) -> Iterator[tuple[TopicId, PartitionImage]]:
     """The partitions that have `broker` in their ISR; with `or_eligible`, also those that have it
-    among their eligible replicas, or whose recovery awaits it.
+    among their eligible replicas, whose recovery awaits it, or that trust it as their last leader.
 
     Topics come in the reverse order of a failover, so that one that it has left is found at once.
     """
     for topic in reversed(list(view.image.topics.by_id.values())):
         for partition in topic.partitions:
             if broker in partition.isr or (
-                or_eligible and (broker in partition.elr or broker in partition.recovery.awaited)
+                or_eligible
+                and (
+                    broker in partition.elr
+                    or broker in partition.recovery.awaited
+                    or is_trusted_last_leader(partition, broker)
+                )
             ):
                 yield topic.topic_id, partition
 

@@ -36,6 +36,9 @@ Length = tuple[Epoch, Offset]
 UNKNOWN_LENGTH: Length = NO_EPOCH, LOG_START
 """The length of a log whose end was not reported: it counts as empty."""
 
+OUTDATED = Offset(-1)
+"""A broker epoch that no registration has."""
+
 
 # Changes of a recovery.
 
@@ -56,6 +59,15 @@ def with_end(recovery: UncleanRecovery, end: LogEnd) -> UncleanRecovery:
             )
     others = (other for other in recovery.ends if other.replica != end.replica)
     return recovery._replace(ends=tuple(sorted((*others, end))))
+
+
+def with_outdated_end(recovery: UncleanRecovery, replica: NodeId) -> UncleanRecovery:
+    """Treat the end of a replica as if its broker had registered again."""
+    ends = (
+        end._replace(broker_epoch=OUTDATED) if end.replica == replica else end
+        for end in recovery.ends
+    )
+    return recovery._replace(ends=tuple(ends))
 
 
 def with_unfit(recovery: UncleanRecovery, replica: NodeId) -> UncleanRecovery:
@@ -98,6 +110,15 @@ def unfit(partition: PartitionImage) -> tuple[NodeId, ...]:
     recovery = partition.recovery
     damaged = {end.replica for end in recovery.ends if end.is_damaged}
     return tuple(sorted({*damaged.intersection(recovery.awaited), *recovery.unfit}))
+
+
+def is_trusted_last_leader(partition: PartitionImage, replica: NodeId) -> bool:
+    """Whether a replica is the last known leader, and nothing is recorded that would keep it from
+    returning. Its power failure or older disk then matters even if it is not eligible."""
+    if replica != partition.last_known_leader or partition.awaits_unclean_election:
+        return False
+    doubted = (*partition.lost, *partition.recovery.awaited, *partition.recovery.unfit)
+    return replica in partition.replicas and replica not in doubted
 
 
 def silent(recovery: UncleanRecovery) -> tuple[NodeId, ...]:

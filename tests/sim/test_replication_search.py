@@ -26,6 +26,9 @@ SEEDS = 50
 CATCHING_UP = "stop 3, stop 1, commit, wait, serve 1, fetch 1, power 2, fence 2, report 1"
 """Broker 1 has an old record only in memory, and will be elected when broker 2 is back."""
 
+LATE_REPORT = "commit, stop 3, serve 3, fence 2, fail-log 1, fence 1"
+"""The last leader is fenced before the report of its failed log arrives."""
+
 
 def assert_no_finding(result: search.Result) -> None:
     findings = [str(search.shorten(finding)) for finding in result.findings.values()]
@@ -45,6 +48,11 @@ def test_no_short_history_breaks_the_promise(start: str) -> None:
     ("settings", "history"),
     [
         (DEFAULTS, "commit, stop 2, power 3, empty 1"),
+        (DEFAULTS, f"{LATE_REPORT}, fail-disk 1"),
+        (DEFAULTS, f"{LATE_REPORT}, report 1, power 1"),
+        (DEFAULTS, f"{PREPARED['followers away']}, fail-log 3, fence 3, report 3, restore 3"),
+        (DEFAULTS, f"{CATCHING_UP}, fail-disk 1, serve 2"),
+        (DEFAULTS, f"{CATCHING_UP.removesuffix(', report 1')}, fail-disk 1, serve 2"),
         (DEFAULTS, "commit, wait, move 2 3 4, catch-up 4, new-disk 4, move 4"),
         (DEFAULTS, "commit, stop 2, flush 1, power 3, empty 1, serve 1, serve 3"),
         (DEFAULTS, "commit, wait, blackout, new-disk 2, move 2, start 2, move 2 3 4"),
