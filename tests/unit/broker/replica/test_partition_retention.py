@@ -219,7 +219,7 @@ async def test_a_follower_copies_new_records_at_offsets_that_it_had_deleted(
     tmp_path: Path, deleted_before: int, knows_epoch: bool, start: int
 ) -> None:
     """Unless no leader epoch shows that they are new. That is the exception "deleted offsets that
-    are used again" in docs/explanation/guarantees.md."""
+    are used again" in docs/development/replication-promise.md."""
     async with two_brokers(tmp_path) as (one, two):
         held = filled(one, *[0] * 5)
         held.delete_before(Offset(deleted_before))
