@@ -7,6 +7,7 @@ from contextlib import aclosing
 
 import pytest
 
+from controller.plan.offline_reasons import lasting_offline_reason
 from controller.server import partition_watch, responses, watch
 from controller.server.freshness import Freshness
 from controller.server.partition_watch import PartitionEvents, PartitionWatches
@@ -83,7 +84,7 @@ def partitions_of(image: MetadataImage, topics: Sequence[str]) -> Partitions:
     return {
         (topic.topic_id.bytes, partition.partition): (
             topic.name,
-            responses.partition(topic.name, partition),
+            responses.partition(partition, lasting_offline_reason(topic.name, partition)),
         )
         for topic in image.topics
         if not topics or topic.name in topics
