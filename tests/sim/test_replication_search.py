@@ -48,6 +48,9 @@ def test_no_short_history_breaks_the_promise(start: str) -> None:
     ("settings", "history"),
     [
         (DEFAULTS, "commit, stop 2, power 3, empty 1"),
+        (DEFAULTS, f"{PREPARED['proposing']}, fetch 2, isr, die 1, die 2"),
+        (DEFAULTS, f"{PREPARED['proposing']}, empty 3, serve 3, isr, die 1, die 2"),
+        (DURABLE, "commit, wait, stop 1, stop 2, stop 3, new-disk 3, start 3"),
         (DEFAULTS, f"{LATE_REPORT}, fail-disk 1"),
         (DEFAULTS, f"{LATE_REPORT}, report 1, power 1"),
         (DEFAULTS, f"{PREPARED['followers away']}, fail-log 3, fence 3, report 3, restore 3"),

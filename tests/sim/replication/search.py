@@ -25,6 +25,8 @@ from tests.sim.replication.histories import KINDS, ONE, PREPARED, THREE, TWO, Ev
 from tests.sim.replication.world import Settings, World
 
 DEPTH = 4
+WIDE = ("proposing",)
+"""Prepared states with so many possible events that their histories are one event shorter."""
 RANDOM_LENGTHS = (15, 30, 60)
 
 SETTINGS = tuple(
@@ -151,7 +153,7 @@ def search_all(
     """Exhaust the histories of each prepared state, with each of the settings."""
     for settings, start in product(all_settings, starts):
         result = Result()
-        events = max(1, depth - 1) if settings.flushes_each_batch else depth
+        events = max(1, depth - 1) if settings.flushes_each_batch or start in WIDE else depth
         exhaust(settings, histories.parse(PREPARED[start]), events, result)
         yield settings, start, result
 
