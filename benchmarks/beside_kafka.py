@@ -95,7 +95,7 @@ def real_part(partitions: int) -> Part:
         rows=plan.rows(),
         summary={
             many_partitions.CREATE: f"{size}: create them, and write to each",
-            many_partitions.KILL.written: f"{size}: a broker is killed, until each takes a write",
+            many_partitions.WORSE_KILL: f"{size}: a broker is killed, until each takes a write",
         },
         note="",
         kafka_heap_gb=many_partitions.KAFKA_HEAP_GB,

@@ -7,8 +7,9 @@
 Three controllers and three brokers with default settings (`nodes.py`). Topics have 100 partitions
 with 3 replicas, and each partition gets a record. Then these steps follow:
 
+flush   Klamm only: as kill, while the brokers flush all logs. Kafka leaves that to the kernel
 idle    the CPU time of a broker, in the quietest 5 s: this omits flushes and the JVM's compiler
-kill    a broker gets SIGKILL, misses a record in each partition, and starts again
+kill    an idle broker gets SIGKILL, misses a record in each partition, and starts again
 pause   the same with SIGSTOP and SIGCONT
 roll    one broker after the other shuts down gracefully, and starts again
 
@@ -35,7 +36,7 @@ from pathlib import Path
 from benchmarks import systems
 from benchmarks.nodes import BROKERS, NODES, Nodes, run_with_nodes
 from benchmarks.results import COLD_NOTE, Results, Row, Unit, as_json, longest_steps, markdown
-from benchmarks.wire_client import Partition, does_without, is_in_sync
+from benchmarks.wire_client import DEADLINE_S, Partition, does_without, is_in_sync
 
 PARTITIONS_PER_TOPIC = 100
 TOPICS_AT_ONCE = 10
@@ -45,7 +46,10 @@ all replicas are in sync."""
 KAFKA_HEAP_GB = 2
 IDLE_WINDOW_S = 5
 WRITE_PAUSE_S = 0.1
+FLUSH_INTERVAL_S = 60
+"""The default of log.flush.offset.checkpoint.interval.ms: from the end of one flush to the next."""
 KILLED_BROKER = 3
+SURVIVORS = (1, 2)
 PAUSED_BROKER = 2
 
 
@@ -68,6 +72,13 @@ KILL = OutageRows(
     in_sync=Row("It starts again: all replicas are in sync", is_cold=True),
     longest_wait=Row("It starts again: longest wait of a write", is_cold=True),
 )
+FLUSH = OutageRows(
+    leaders=Row("A broker is killed during a flush: all partitions have leaders"),
+    written=Row("A broker is killed during a flush: all partitions have taken a write"),
+    in_sync=Row("It starts with unflushed logs: all replicas are in sync"),
+    longest_wait=Row("It starts with unflushed logs: longest wait of a write"),
+)
+WORSE_KILL = Row("The worse of both kills: all partitions have taken a write")
 PAUSE = OutageRows(
     leaders=Row("A broker is paused: all partitions have leaders"),
     written=Row("A broker is paused: all partitions have taken a write"),
@@ -79,6 +90,7 @@ ROLL_WAIT = Row("Rolling restart: longest wait of a write", is_cold=True)
 ROLL_FENCINGS = Row("Rolling restart: healthy brokers fenced", Unit.COUNT)
 FENCINGS = Row("Healthy brokers fenced in the whole run", Unit.COUNT)
 STEPS = {
+    "flush": [FLUSH.leaders, FLUSH.written, FLUSH.in_sync, FLUSH.longest_wait],
     "idle": [IDLE],
     "kill": [KILL.leaders, KILL.written, KILL.in_sync, KILL.longest_wait],
     "pause": [PAUSE.leaders, PAUSE.written, PAUSE.in_sync, PAUSE.longest_wait],
@@ -116,6 +128,8 @@ class Run:
             for topic in self._topics
             for number in range(PARTITIONS_PER_TOPIC)
         ]
+        self._started_s = 0.0
+        """When the brokers were ready, by the wall clock."""
         self._caused_fencings = 0
         """Those of brokers that were down."""
         self._longest_steps_s = {"controller": 0.0, "broker": 0.0}
@@ -123,10 +137,20 @@ class Run:
     async def measure(self) -> None:
         steps = self._plan.steps
         await self._fill()
+        if self._nodes.system is not systems.KLAMM:
+            self._results.left_out.update(STEPS["flush"])
+        else:
+            if "flush" in steps:
+                await self._wait_for_flush()
+                await self._outage(KILLED_BROKER, self._nodes.kill, self._nodes.start, FLUSH)
+            if "kill" in steps:
+                await self._wait_until_flushed()
         if "idle" in steps:
             await self._idle()
         if "kill" in steps:
             await self._outage(KILLED_BROKER, self._nodes.kill, self._nodes.start, KILL)
+            figures = self._results.figures
+            figures[WORSE_KILL] = max(figures[KILL.written], figures.get(FLUSH.written, 0))
         if "pause" in steps:
             await self._outage(PAUSED_BROKER, self._nodes.pause, self._nodes.resume, PAUSE)
         if "roll" in steps:
@@ -149,6 +173,7 @@ class Run:
         with self._nodes.client() as client:
             self._nodes.start(*NODES)
             await client.wait_for_brokers()
+            self._started_s = time.time()
             began_s = time.monotonic()
             for first in range(0, len(self._topics), TOPICS_AT_ONCE):
                 topics = self._topics[first : first + TOPICS_AT_ONCE]
@@ -157,6 +182,26 @@ class Run:
             await client.wait_until(self._topics, is_in_sync)
             self._results.note(CREATE, time.monotonic() - began_s)
         self._results.note(MEMORY, max(self._nodes.memory_mb(BROKERS)))
+
+    def _flushed_s(self, broker: int) -> float:
+        """When a broker's last flush of all logs ended; before the first, when it was ready."""
+        file = self._nodes.data_directory(broker) / "flushed-logs"
+        return max(self._started_s, file.stat().st_mtime if file.exists() else 0)
+
+    async def _wait_for_flush(self) -> None:
+        """Give each log a new record, and return when the first survivor has begun to flush."""
+        with self._nodes.client() as client:
+            await client.write(self._partitions)
+        await asyncio.sleep(min(map(self._flushed_s, SURVIVORS)) + FLUSH_INTERVAL_S - time.time())
+
+    async def _wait_until_flushed(self) -> None:
+        """Return when both survivors have just ended a flush, so that the next one is far away."""
+        since_s = time.time()
+        with self._nodes.client() as client:
+            await client.write(self._partitions[:1])  # A flush without work leaves no trace.
+        async with asyncio.timeout(DEADLINE_S):
+            while min(map(self._flushed_s, SURVIVORS)) < since_s:  # noqa: ASYNC110 - files
+                await asyncio.sleep(WRITE_PAUSE_S)
 
     async def _idle(self) -> None:
         used_s = []

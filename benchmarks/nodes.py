@@ -100,9 +100,12 @@ class Nodes:
             (home / "server.properties").write_text(properties + self.system.timeouts)
         self._format(*NODES)
 
+    def data_directory(self, node: int) -> Path:
+        return self._home(node) / "data"
+
     def replace_disk(self, node: int) -> None:
         """Give a node that is down an empty directory."""
-        shutil.rmtree(self._home(node) / "data")
+        shutil.rmtree(self.data_directory(node))
         self._format(node)
 
     def _format(self, *nodes: int) -> None:
