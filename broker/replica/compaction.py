@@ -28,6 +28,7 @@ from typing import NamedTuple, ParamSpec, TypeVar
 from broker import records_thread
 from broker.replica import upkeep
 from broker.replica.disk.checkpoint_files import read_cleaned, read_expiry, write_cleaned
+from broker.replica.disk.log_directory import producers_saver
 from broker.replica.disk_reserve import Priority
 from broker.replica.partition import Partition
 from klamm.common.clock import Clock
@@ -38,6 +39,7 @@ from klamm.common.errors import ApiError, CorruptLogError, NoRoomError, StorageE
 from klamm.common.ids import LOG_START, Offset, OffsetAndEpoch
 from klamm.common.log.cleaner import KEY_BYTES, Cleaner, Expiry, LatestOffsets
 from klamm.common.log.damage import append_damaged
+from klamm.common.log.disk_errors import Operation, classify
 from klamm.common.log.index import NO_TIMESTAMP, RELATIVE_OFFSET_MAX
 from klamm.common.log.log import Generation, Log
 from klamm.common.log.record_batch import headers_in_order
@@ -262,6 +264,7 @@ class Compaction:
         old = [segment for segment in closed if segment.base_offset < latest.end]
         # Records are removed durably, so the later ones that supersede them must be durable first.
         await asyncio.to_thread(log.flush)
+        await save_producers_up_to(partition, latest.end)
         while old:
             count = await _rewrite(partition, old, cleaner, generation)
             if not count:
@@ -281,6 +284,19 @@ class Compaction:
             bytes_after=log.size_bytes,
             took_ms=round(1_000 * (time.monotonic() - began_s)),
         )
+
+
+async def save_producers_up_to(partition: Partition, offset: Offset) -> None:
+    """Let the snapshot of the producer state cover the records before `offset`, which are about to
+    be removed. A disk error is passed to the partition: a full disk must not prevent a removal."""
+    log = partition.log
+    if partition.usable and partition.producers.has_state and log.snapshot_end <= offset:
+        try:
+            await asyncio.to_thread(producers_saver(log, partition.producers))
+        except (OSError, StorageError) as error:
+            partition.on_flush_failed(
+                classify(error, Operation.CHECKPOINT, "checkpoint", partition.name)
+            )
 
 
 async def _read_checkpoint(log: Log) -> tuple[Offset, Expiry | None]:

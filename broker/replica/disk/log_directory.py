@@ -63,7 +63,7 @@ from klamm.common.log import checkpoint
 from klamm.common.log.checksummed_text import decode_lines, encode_lines
 from klamm.common.log.disk_errors import Operation, classify, lacks_room
 from klamm.common.log.files import Files, rewrite_whole, unless_disk_is_full
-from klamm.common.log.log import Log, LogConfig, Truncation
+from klamm.common.log.log import BLOCK_BYTES, BLOCK_RECORDS, Log, LogConfig, Truncation
 from klamm.common.log.recovery import Cut
 from klamm.common.telemetry import metrics
 from klamm.common.telemetry.logs import logger
@@ -598,6 +598,8 @@ class LogDirectory:
             data.undo_failed_append()
             if data.end_offset > data.log_start_offset or data.has_failed:
                 data.flush()  # First, because the disk may be too full for the other files.
+            if stored.producers.has_state and data.snapshot_end < data.end_offset:
+                data.saved_version = None  # Otherwise the next start would read the log's tail.
             if data.saved_version == data.version:
                 data.abandon()
                 return True
@@ -660,10 +662,13 @@ class LogDirectory:
             metrics.BROKER_LOG_DAMAGE.inc()
             _log.error("the log is damaged", partition=name, error=damage)
         try:
-            return Stored(topic_id, data, self._producers(path, data))
+            producers = self._producers(path, data)
         except CorruptLogError:
             data.abandon()
             raise
+        if data.end_offset < BLOCK_RECORDS and data.size_bytes < BLOCK_BYTES:
+            data.derived_block = data.block  # The whole log is a short tail.
+        return Stored(topic_id, data, producers)
 
     def _producers(self, path: Path, data: Log) -> ProducerStateManager:
         producers = ProducerStateManager()
@@ -672,6 +677,7 @@ class LogDirectory:
         start = data.log_start_offset
         if snapshot is not None:
             start = producers.restore(snapshot, data.epochs, now_ms)
+        data.snapshot_end = start
         producers.replay(data, start, now_ms)
         return producers
 
@@ -718,6 +724,28 @@ def write_producers(log: Log, snapshot: bytes, *, durably: bool = True) -> None:
     """
     path = log.directory / PRODUCERS_SNAPSHOT
     checkpoint.write_atomically(log.files, path, snapshot, durably=durably)
+
+
+def producers_saver(log: Log, producers: ProducerStateManager) -> Callable[[], Offset]:
+    """Take the present producer state. Returns a function for a thread, which flushes the log,
+    writes the snapshot, and returns and raises as `Log.checkpoint`, or raises OSError."""
+    encode = producers.snapshot_encoder(log.epochs)
+    end_offset = log.end_offset
+    generation = log.generation
+    is_whole = log.damaged_from is None
+
+    def write(snapshot: bytes) -> None:
+        if end_offset >= log.snapshot_end:  # Another thread may have written a later one.
+            write_producers(log, snapshot)
+            log.snapshot_end = end_offset
+
+    def save() -> Offset:
+        durable = log.checkpoint()
+        if is_whole:
+            log.unless_truncated(generation, partial(write, encode()))
+        return durable
+
+    return save
 
 
 def _loss_of(log: Log) -> Mark | None:

@@ -103,7 +103,7 @@ class EpochCheckpoint:
         self._path = directory / LEADER_EPOCH_CHECKPOINT
         self._last: EpochStart | None = None
         """The last epoch that this process has written."""
-        self._is_name_synced = False
+        self.is_name_synced = False
         self._appending = threading.Lock()
 
     def read(self) -> Contents | None:
@@ -156,9 +156,9 @@ class EpochCheckpoint:
             if (file := self._files.open_existing(self._path)) is not None:
                 with closing(file):
                     file.sync()
-                if not self._is_name_synced:
+                if not self.is_name_synced:
                     self._files.sync_directory(self._path.parent)
-                    self._is_name_synced = True
+                    self.is_name_synced = True
         except OSError:
             self.is_synced = False
             raise

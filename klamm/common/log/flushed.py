@@ -25,7 +25,7 @@ class FlushedSegment(NamedTuple):
 
 
 class FlushedLog(NamedTuple):
-    """A log whose segments, indexes and checkpoint were all flushed. It still has this state if its
+    """A log whose segments and checkpoint were all flushed. It still has this state if its
     directory and its segments have the same sizes and modification times."""
 
     modified_ns: int
@@ -93,5 +93,6 @@ def reopen(
     checkpoint = EpochCheckpoint(files, directory, recovery_point=end)
     checkpoint.log_start_offset = start
     checkpoint.is_synced = True
+    checkpoint.is_name_synced = end > start
     epochs = EpochChain.from_entries(start, flushed.epochs, end)
     return Recovered(segments, epochs, Recovery(), checkpoint)

@@ -48,6 +48,20 @@ SLICE_BYTES_MIN = 64 * 1024
 """Smaller slices are read into memory: that is faster than sending them from the file."""
 
 
+BLOCK_RECORDS = 64
+BLOCK_BYTES = 64 * 1024
+"""See `Log.block`. A start reads so much in about a millisecond."""
+
+
+class Block(NamedTuple):
+    """See `Log.block`."""
+
+    changes: int
+    base_offset: Offset
+    by_records: int
+    by_bytes: int
+
+
 class Truncation(NamedTuple):
     """A truncation that is about to begin."""
 
@@ -107,6 +121,11 @@ class Log:
         self.saved_version: Version | None = None
         """The last version for which everything is on the disk, including the owner's files, so
         that it does not have to be written again. The owner sets it."""
+        self.derived_block: Block | None = None
+        """The block up to whose beginning the indexes and the owner's snapshot are on the disk;
+        None if that is unknown. The owner sets it."""
+        self.snapshot_end = LOG_START
+        """The offset up to which the owner's snapshot is known to go. The owner raises it."""
         self.before_truncation: Callable[[Truncation], None] = lambda _: None
         """Lets the owner durably withdraw what its files say about the records that are about to be
         deleted. If it raises, the log is not truncated."""
@@ -182,6 +201,7 @@ class Log:
         log = cls(files, directory, config, recovered)
         log._segments.take_as_synced(log.end_offset)
         log.saved_version = log.version
+        log.derived_block = log.block
         return log
 
     def flushed(self) -> FlushedLog | None:
@@ -255,6 +275,17 @@ class Log:
     def version(self) -> Version:
         """Changes whenever there is something new to flush or checkpoint."""
         return self._changes, self.end_offset
+
+    @property
+    def block(self) -> Block:
+        """Changes when the log's end passes a multiple of BLOCK_RECORDS or BLOCK_BYTES, and with
+        any change but an append. Files that are derived from the log only have to be written then:
+        a start derives the rest from a tail that stays short however often the log is reopened."""
+        active = self._segments.active
+        by_records = self.end_offset // BLOCK_RECORDS
+        return Block(
+            self._changes, active.base_offset, by_records, active.size_bytes // BLOCK_BYTES
+        )
 
     # Appends.
 
@@ -647,6 +678,7 @@ class Log:
         self._changes += 1
         self.generation.is_current = False
         self.generation = Generation()
+        self.snapshot_end = LOG_START
 
     def delete_before(self, offset: Offset) -> None:
         """Delete the segments whose records are all before `offset`, except for the active one."""

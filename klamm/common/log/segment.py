@@ -792,11 +792,20 @@ class Segment:
             break
         return False
 
-    def _has_younger(self, youngest: TimeEntry) -> bool:
-        """Whether a batch after the last entry has a larger timestamp: then the end of the time
-        index is missing."""
-        walk = self._walk_from(OffsetIndex.last)
-        return any(header.max_timestamp_ms > youngest.timestamp_ms for _, header in walk)
+    def _youngest_with_tail(self, youngest: TimeEntry) -> TimeEntry:
+        """The largest timestamp, given the last one in the time index. The batches after the last
+        entry of the offset index may be newer than both files.
+
+        Raises:
+            CorruptIndexError: The batch of that entry is younger, so the time index lacks its end.
+        """
+        entry = self._offset_index.last()
+        for position, header in self._walk_from(OffsetIndex.last):
+            if header.max_timestamp_ms > youngest.timestamp_ms:
+                if entry is not None and position <= entry.position:
+                    raise CorruptIndexError("the time index ends before the offset index")
+                youngest = TimeEntry(header.max_timestamp_ms, header.last_offset)
+        return youngest
 
     def _youngest_entry(self) -> TimeEntry:
         if self._indexes is None:
@@ -808,8 +817,9 @@ class Segment:
         try:
             self._indexes = read = self._read_indexes()
             youngest = read[1].last()
-            if youngest is None or not self._is_true(youngest) or self._has_younger(youngest):
+            if youngest is None or not self._is_true(youngest):
                 raise CorruptIndexError("the largest timestamp does not match the log")
+            youngest = self._youngest_with_tail(youngest)
             if self._indexes is read:  # Otherwise they were rebuilt by the check.
                 self._youngest = youngest
         except CorruptIndexError:

@@ -2,12 +2,14 @@
 
 import asyncio
 from collections.abc import Callable, Coroutine, Iterator
-from contextlib import suppress
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from random import Random
 from typing import Any, TypeVar
+from unittest import mock
 
-from broker.replica import maintenance
+from broker.replica import compaction, maintenance
+from broker.replica.compaction import save_producers_up_to
 from broker.replica.manager import ReplicaManager
 from broker.replica.partition import Partition
 from klamm.common.config.broker import BrokerConfig
@@ -199,10 +201,29 @@ class Node:
             work.close()
             return
         task = self._loop.create_task(work)
-        self._loop.run_while(lambda: self._goes_on(task))
+        with self._snapshots():
+            self._loop.run_while(lambda: self._goes_on(task))
         if task.done():
             with suppress(Killed):
                 task.result()
 
+    @contextmanager
+    def _snapshots(self) -> Iterator[None]:
+        """Broker 1 writes a snapshot with each checkpoint, but none before a removal. The baseline
+        leaves such files, and so does a full disk."""
+        with ExitStack() as stack:
+            if self.id == 1:
+                stack.enter_context(
+                    mock.patch.object(maintenance, "_is_tail_short", return_value=False)
+                )
+            for module in (maintenance, compaction):
+                save = _save_nothing if self.id == 1 else save_producers_up_to
+                stack.enter_context(mock.patch.object(module, "save_producers_up_to", save))
+            yield
+
     def _goes_on(self, task: asyncio.Task[None]) -> bool:
         return not task.done() and not self._is_dead
+
+
+async def _save_nothing(*_: object) -> None:
+    pass

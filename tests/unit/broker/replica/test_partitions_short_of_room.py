@@ -23,6 +23,7 @@ from klamm.common.errors import DISK_FULL, TOO_MANY_OPEN_FILES, ApiError, ErrorC
 from klamm.common.ids import Epoch, Offset, TopicPartition
 from klamm.common.log.checkpoint import CLEAN_SHUTDOWN, write_offsets
 from klamm.common.log.epoch_checkpoint import LEADER_EPOCH_CHECKPOINT
+from klamm.common.log.log import BLOCK_BYTES
 from klamm.common.log.record_batch import assign_offsets
 from klamm.common.log.timestamp_lookup import youngest_batch
 from klamm.common.turns import Turns
@@ -185,7 +186,7 @@ async def test_a_producer_snapshot_without_space_leaves_the_partition_online(
     replicas: Replicas, files: SimFiles
 ) -> None:
     replicas.publish(partition_image(replicas=(ME,)))
-    append(replicas, b"1")
+    append(replicas, b"1" * BLOCK_BYTES)
     leads = replicas.partition()
     storage = replicas.manager._log_directory
     files.fail("append", errno.ENOSPC, path=PRODUCERS_SNAPSHOT)

@@ -20,6 +20,7 @@ from broker.replica.partition import Partition
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import LOG_START, Epoch, Offset, OffsetAndEpoch, TopicPartition
 from klamm.common.log.checkpoint import read_offsets
+from klamm.common.log.log import BLOCK_RECORDS
 from klamm.common.log.record_batch import BatchHeader, build_batch, iter_batches, read_records
 from klamm.common.log.records import NewRecord
 from klamm.common.turns import Turns
@@ -246,6 +247,16 @@ async def expire_all_records(broker: Broker) -> None:
     await broker.checkpoint()
 
 
+async def flush_short_tails(broker: Broker) -> None:
+    """The second checkpoint passes a multiple of BLOCK_RECORDS."""
+    broker.lead(configs={"internal.segment.bytes": "1000000"})
+    broker.produce(BLOCK_RECORDS - 3)
+    broker.record_moments()
+    for _ in range(3):
+        broker.produce(2)
+        await broker.checkpoint()
+
+
 async def shut_down(broker: Broker) -> None:
     broker.lead()
     broker.produce(3)
@@ -268,6 +279,7 @@ async def shut_down(broker: Broker) -> None:
         start_again_at_the_leaders_start,
         delete_unflushed_records,
         expire_all_records,
+        flush_short_tails,
         shut_down,
     ],
 )

@@ -1,0 +1,101 @@
+"""A flush costs what was appended, and what is derived from the log survives all the same."""
+
+from pathlib import Path
+from random import Random
+from unittest import mock
+
+import pytest
+
+from broker.replica import maintenance
+from broker.replica.partition import Partition
+from klamm.common.ids import Epoch, Offset
+from klamm.common.log.log import BLOCK_RECORDS, Log
+from klamm.common.log.record_batch import build_batch
+from klamm.common.log.records import NewRecord
+from klamm.common.log.segment import Segment
+from tests.clock import FakeClock
+from tests.unit.broker.api.worlds import ME, Replicas, partition_image
+from tests.unit.broker.replica.test_power_cuts import COMPACTED, Broker, restarted
+
+PRODUCER = 7
+NOW_MS = FakeClock().wall_ms()
+
+
+def produce(partition: Partition, sequence: int) -> Offset:
+    """Send a batch of an idempotent producer, and return the offset that is acknowledged."""
+    batch = build_batch(
+        [NewRecord(key=b"0", value=b"1")],
+        base_offset=Offset(0),
+        leader_epoch=Epoch(0),
+        timestamp_ms=NOW_MS + sequence,
+        producer_id=PRODUCER,
+        producer_epoch=0,
+        base_sequence=sequence,
+    )
+    return partition.append_as_leader(memoryview(bytearray(batch)), False).base_offset
+
+
+async def with_records(count: int, configs: dict[str, str] | None = None) -> Broker:
+    """A broker whose last two records are a short tail."""
+    broker = Broker()
+    await broker.replicas.manager.load()
+    broker.lead(configs={"internal.segment.bytes": "1000000"} | (configs or {}))
+    for sequence in range(count):
+        produce(broker.partition, sequence)
+        if sequence >= count - 3:
+            await broker.checkpoint()
+    return broker
+
+
+async def test_the_fsyncs_of_a_flush(tmp_path: Path) -> None:
+    replicas = Replicas(tmp_path)
+    replicas.publish(partition_image(isr=(ME,)))
+    counts = []
+    for sequence in range(BLOCK_RECORDS + 1):
+        produce(replicas.partition(), sequence)
+        with mock.patch("os.fsync") as fsync:
+            await maintenance._checkpoint(replicas.partition(), replicas.manager._log_directory)
+        counts.append(fsync.call_count)
+    assert 1 < counts[0] <= 5
+    assert counts[1:] == [1] * (BLOCK_RECORDS - 2) + [5, 1]
+
+
+async def test_a_start_after_a_power_cut_reads_only_the_tail() -> None:
+    last = BLOCK_RECORDS + 5
+    broker = await with_records(last + 1)
+    broker.files.crash(Random(0))
+    with mock.patch.object(Segment, "rebuild_indexes", side_effect=AssertionError):
+        partition = await restarted(broker.files)
+        segment = partition.log.active_segment
+        assert segment.youngest_batch() == segment.position_of(Offset(last))
+        assert produce(partition, last) == last
+
+
+async def test_a_start_after_a_graceful_stop_reads_no_record() -> None:
+    broker = await with_records(3)
+    await broker.replicas.manager.stop()
+    with mock.patch.object(Log, "read_verified", side_effect=AssertionError):
+        partition = await restarted(broker.files)
+    assert produce(partition, 2) == 2
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("removal", ["retention", "DeleteRecords", "compaction"])
+async def test_a_duplicate_is_known_after_a_power_cut_during_a_removal(removal: str) -> None:
+    configs = {"retention": {"retention.bytes": "1"}, "compaction": COMPACTED}.get(removal)
+    broker = await with_records(3, configs)
+    broker.partition.log.roll()
+    broker.produce(1)
+    broker.record_moments()
+    if removal == "DeleteRecords":
+        await broker.delete_before(3)
+    if removal == "compaction":
+        await broker.replicas.manager._compaction.compact(broker.partition)
+    else:
+        await maintenance._expire(broker.partition)
+        assert broker.partition.log.log_start_offset == 3
+    broker.note_moment()
+    for step, (files, _) in enumerate(broker.moments):
+        files.before_operation = lambda: None
+        files.crash(Random(step))
+        assert produce(await restarted(files), 0) == 0
