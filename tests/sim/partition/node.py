@@ -9,7 +9,6 @@ from typing import Any, TypeVar
 from unittest import mock
 
 from broker.replica import compaction, maintenance
-from broker.replica.compaction import save_producers_up_to
 from broker.replica.manager import ReplicaManager
 from broker.replica.partition import Partition
 from klamm.common.config.broker import BrokerConfig
@@ -163,7 +162,8 @@ class Node:
         task = self._compacting
         last = self._loop.steps + steps
         self._loop.resume(self._process)
-        self._loop.run_while(lambda: self._goes_on(task) and self._loop.steps < last)
+        with self._snapshots():
+            self._loop.run_while(lambda: self._goes_on(task) and self._loop.steps < last)
         self._loop.pause(self._process)
         assert steps < PASS_STEPS_MAX or not self._goes_on(task), (
             f"broker {self.id} compacts for ever"
@@ -213,12 +213,11 @@ class Node:
         leaves such files, and so does a full disk."""
         with ExitStack() as stack:
             if self.id == 1:
-                stack.enter_context(
-                    mock.patch.object(maintenance, "_is_tail_short", return_value=False)
-                )
-            for module in (maintenance, compaction):
-                save = _save_nothing if self.id == 1 else save_producers_up_to
-                stack.enter_context(mock.patch.object(module, "save_producers_up_to", save))
+                stack.enter_context(mock.patch.object(maintenance, "_is_tail_short", _never))
+                for module in (maintenance, compaction):
+                    stack.enter_context(
+                        mock.patch.object(module, "save_producers_up_to", _save_nothing)
+                    )
             yield
 
     def _goes_on(self, task: asyncio.Task[None]) -> bool:
@@ -227,3 +226,7 @@ class Node:
 
 async def _save_nothing(*_: object) -> None:
     pass
+
+
+def _never(_: object) -> bool:
+    return False
