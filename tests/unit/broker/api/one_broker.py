@@ -123,6 +123,8 @@ class FakeLog:
         decision = decide(self._metadata.view, self._metadata.image.provenance.offset)
         return decision.results, self._metadata.write(*decision.records)
 
+    assign = decide
+
 
 class RaiseErrors:
     """Takes the place of `ErrorResponder`: a client gets the same errors."""
