@@ -6,12 +6,13 @@ no topic is shared, those of the voters' directories. See docs/decisions/070-clu
 """
 
 import asyncio
+import time
 from collections.abc import Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, NamedTuple
 
-from klamm.admin_client.kafka_client import DESCRIBE_QUORUM, Address, KafkaClient
+from klamm.admin_client.kafka_client import DESCRIBE_QUORUM, Address, BrokerCheck, KafkaClient
 from klamm.common.config.client import bootstrap_addresses
 from klamm.common.config.listeners import format_address
 from klamm.common.config.security import LinkSecurity
@@ -26,8 +27,11 @@ if TYPE_CHECKING:
 TOPICS_MAX = 20
 """How many topics are compared."""
 
-TIMEOUT_S = 3.0
-"""For each request of a check."""
+TIMEOUT_S = 10.0
+"""For each request of a check, unless the user has chosen a timeout."""
+
+SILENCE_S = 3.0
+"""How much longer than the first broker the others may take, when all are checked in advance."""
 
 
 class Traits(NamedTuple):
@@ -92,6 +96,7 @@ class Brokers:
     """None if the user has named the cluster by `servers`, which are then asked for its traits."""
     topic: str | None = None
     """The topic to ask them for; None for all topics."""
+    timeout_s: float = TIMEOUT_S
 
     async def check(self, address: Address) -> None:
         """Check the broker at this address. This is a `KafkaClient`'s `check_broker`.
@@ -124,29 +129,33 @@ class Brokers:
 
         Raises:
             WrongClusterError: A broker belongs to another cluster.
+            UnreachableError: All brokers are silent until the timeout, so none can be checked.
         """
         brokers = replace(self, topic=topic)
 
-        async def check(address: Address) -> None:
+        async def check(address: Address, timeout_s: float) -> None:
             with suppress(UnreachableError, ApiError):
-                await brokers.check(address)
+                await replace(brokers, timeout_s=timeout_s).check(address)
 
-        client = KafkaClient(
-            self.servers, TIMEOUT_S, self.security, client_id=OBSERVER, check_broker=brokers.check
-        )
-        with closing(client):
+        began_s = time.monotonic()
+        with closing(self._client(self.servers, brokers.check)) as client:
             try:
                 response = await client.metadata([])
             except (UnreachableError, ApiError):
+                if time.monotonic() - began_s >= self.timeout_s:
+                    raise
                 return self.servers
+        timeout_s = time.monotonic() - began_s + SILENCE_S
         advertised = [(broker.host, broker.port) for broker in response.brokers]
-        await asyncio.gather(*map(check, advertised))
+        await asyncio.gather(*(check(address, timeout_s) for address in advertised))
         if self.named is None or not advertised:
             return self.servers
         return ",".join(format_address(*address) for address in sorted(advertised))
 
-    def _client(self, servers: str) -> KafkaClient:
-        return KafkaClient(servers, TIMEOUT_S, self.security, client_id=OBSERVER)
+    def _client(self, servers: str, check: BrokerCheck | None = None) -> KafkaClient:
+        return KafkaClient(
+            servers, self.timeout_s, self.security, client_id=OBSERVER, check_broker=check
+        )
 
 
 async def _ask_traits(client: KafkaClient, topics: Sequence[str] | None) -> Traits:

@@ -360,7 +360,9 @@ def brokers(
     if target.bootstrap_servers:
         asyncio.run(_check_brokers(network.to(target.security), target))
         named = same_cluster.Traits(target.identity().cluster_id) if target.directory else None
-        return same_cluster.Brokers(target.bootstrap_servers, target.security, named)
+        return same_cluster.Brokers(
+            target.bootstrap_servers, target.security, named, timeout_s=timeout_s
+        )
 
     from klamm.v1 import metadata_pb2 as pb
 
@@ -379,6 +381,7 @@ def brokers(
             bootstrap_servers_of(listed.brokers, target.security.protocol),
             target.security,
             same_cluster.traits_of_controller(listed.header.cluster_id, topics, quorum),
+            timeout_s=timeout_s,
         )
 
     local = pb.Consistency(level=pb.CONSISTENCY_LEVEL_LOCAL)

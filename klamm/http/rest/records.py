@@ -195,6 +195,7 @@ def send(brokers: Brokers, topic: str, rows: Sequence[object]) -> list[Result]:
 
     Raises:
         WrongClusterError: A broker's address leads to another cluster.
+        UnreachableError: No broker responds.
     """
     servers = asyncio.run(brokers.for_librdkafka(topic))
     return _Sending(_producer(servers, brokers.security), topic).send(rows)

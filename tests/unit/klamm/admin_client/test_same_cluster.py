@@ -1,8 +1,12 @@
 """What tells the broker of another cluster from one that only lags behind."""
 
+import socket
+
 import pytest
 
-from klamm.admin_client.same_cluster import Traits, difference
+from klamm.admin_client.same_cluster import Brokers, Traits, difference
+from klamm.common.config.security import PLAIN_TEXT
+from klamm.common.errors import UnreachableError
 
 
 def traits(cluster_id: str, topic_ids: str, voters: str) -> Traits:
@@ -24,3 +28,10 @@ def traits(cluster_id: str, topic_ids: str, voters: str) -> Traits:
 )
 def test_difference(found: Traits, expected: str) -> None:
     assert difference(traits("a", "t", "123"), found) == expected
+
+
+async def test_brokers_that_are_too_slow_for_the_check_are_not_used_unchecked() -> None:
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        brokers = Brokers(f"127.0.0.1:{silent.getsockname()[1]}", PLAIN_TEXT, timeout_s=0.05)
+        with pytest.raises(UnreachableError, match="not responding"):
+            await brokers.for_librdkafka("orders")
