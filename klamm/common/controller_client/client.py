@@ -17,6 +17,7 @@ Long because there is a method for each call.
 """
 
 import asyncio
+import time
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import suppress
 from enum import Enum, auto
@@ -28,7 +29,7 @@ from tenacity import AsyncRetrying, RetryCallState, retry_if_exception, wait_ran
 
 from klamm.common.clock import Clock, SystemClock
 from klamm.common.config.listeners import format_address
-from klamm.common.controller_client.controllers import Controllers, Leader
+from klamm.common.controller_client.controllers import RECONNECT_PAUSE_S, Controllers, Leader
 from klamm.common.controller_client.named_cluster import NamedCluster
 from klamm.common.controller_client.node_channel import Node
 from klamm.common.errors import (
@@ -818,7 +819,8 @@ class ControllerClient:
             self.controllers.check_generation(generation)
             failure = error if isinstance(error, KlammError) else from_call(error)
             failure = self.controllers.on_failure(node, failure)
-            if was_connected and _is_retriable(failure):
+            is_new = time.monotonic() - node.opened_s < RECONNECT_PAUSE_S
+            if was_connected and not is_new and _is_retriable(failure):
                 self.controllers.try_new_connection(node)
             if isinstance(failure, UnreachableError):
                 self.controllers.mark_unreachable(node.address)

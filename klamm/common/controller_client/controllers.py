@@ -72,7 +72,8 @@ REASON_WAIT_MS = 200
 """How long to wait for the controllers to say why a query has failed."""
 
 RECONNECT_PAUSE_S = 0.5
-"""The least age of a connection that is replaced because another node responds on it."""
+"""The least age of a connection that is replaced because another node responds on it, or because
+queries fail on it."""
 
 ROUND_PAUSE_MS = (5, 100)
 """The pause between searches that found no leader: random, from 0 to the first value, which is

@@ -73,7 +73,7 @@ name neither, so with them the error is indefinite."""
 
 _CLOSED_AT_ONCE = (
     "the connection was closed before the handshake (the controller is at its limit of "
-    "connections, TLS settings differ, or nothing is behind a forwarded port)"
+    "connections, TLS settings differ, or no controller is behind this port)"
 )
 
 _PROBLEMS = (
