@@ -159,7 +159,7 @@ class FakeControllers:
 
         async def change(request: Any, timeout_ms: int = 0) -> Any:
             await self._begin(request)
-            response = await call(request, None)
+            response = await call(request, SimpleNamespace(invocation_metadata=tuple))
             self._end()
             return response
 

@@ -15,7 +15,7 @@ from klamm.common.log.records import NewRecord
 from klamm.common.log.segment import Segment
 from tests.clock import FakeClock
 from tests.unit.broker.api.worlds import ME, Replicas, partition_image
-from tests.unit.broker.replica.test_power_cuts import COMPACTED, Broker, restarted
+from tests.unit.broker.replica.power_cuts import COMPACTED, Broker, restarted
 
 PRODUCER = 7
 NOW_MS = FakeClock().wall_ms()

@@ -186,7 +186,8 @@ def names(*given: str) -> list[admin.NewTopic]:
             validation.change_voters(
                 admin.ChangeVotersRequest(
                     remove=records_pb2.Voter(
-                        endpoint=records_pb2.Endpoint(name="x" * 250, host="c1", port=9093)
+                        voter_id=0,
+                        endpoint=records_pb2.Endpoint(name="x" * 250, host="c1", port=9093),
                     )
                 )
             ),
