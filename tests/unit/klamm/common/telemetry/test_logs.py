@@ -101,7 +101,9 @@ def test_a_failure_is_logged_once_until_the_work_succeeds() -> None:
     failures.succeeded("one")
     failures.failed("one", attempt=4)
     failures.failed("other", attempt=5)
-    assert [line.split("attempt=")[1][0] for line in stream.getvalue().splitlines()] == [*"134"]
+    lines = stream.getvalue().splitlines()
+    assert "INFO succeeded after earlier failures work=one" in lines.pop(2)
+    assert [line.split("attempt=")[1][0] for line in lines] == [*"134"]
 
 
 def test_repeated_events_are_counted_instead_of_logged() -> None:
