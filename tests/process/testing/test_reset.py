@@ -15,11 +15,12 @@ from confluent_kafka import (
 )
 from confluent_kafka.admin import AdminClient
 
+from broker.replica.disk.strays import ASSIGNMENTS_SUFFIX
 from klamm.admin_client import groups, transactions
 from klamm.admin_client.kafka_client import KafkaClient
 from klamm.common.config.security import PLAIN_TEXT
 from klamm.common.log.files import SystemFiles
-from klamm.common.metadata import backup
+from klamm.common.metadata import assignment_counts, backup
 from klamm.common.metadata.image import MetadataImage
 from klamm.common.metadata.records import ResourceType
 from klamm.common.protocol.api import ApiKey
@@ -73,7 +74,10 @@ def metadata(directory: Path, to: Path) -> MetadataImage:
     status, _, said = klamm("metadata", "backup", str(to), "--force", "--dir", str(directory))
     assert status == 0, said
     image = backup.read(SystemFiles(), to).image
-    return replace(image, provenance=MetadataImage().provenance, next_producer_id=0)
+    configs = image.configs.delete(assignment_counts.RESOURCE)
+    return replace(
+        image, configs=configs, provenance=MetadataImage().provenance, next_producer_id=0
+    )
 
 
 @pytest.mark.parametrize("small", [True], indirect=True, ids=["secure"])
@@ -126,7 +130,11 @@ def test_many_resets_leave_nothing(small: Cluster, tmp_path: Path) -> None:
         small.reset()
 
     def left() -> tuple[list[str], int]:
-        return sorted(path.name for path in data.iterdir()), len(os.listdir(f"/proc/{pid}/fd"))
+        names = (
+            path.suffix if path.suffix == ASSIGNMENTS_SUFFIX else path.name
+            for path in data.iterdir()
+        )
+        return sorted(names), len(os.listdir(f"/proc/{pid}/fd"))
 
     use_and_reset()
     small.until(lambda: not any("orders" in name for name in left()[0]), "the logs to be deleted")
