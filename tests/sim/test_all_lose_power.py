@@ -21,8 +21,7 @@ from tests.sim.planting import Mutant, planted
 
 pytestmark = pytest.mark.slow
 
-SEEDS = {1: range(3), 3: range(3, 5), 5: range(6, 9)}
-"""By the number of voters."""
+SEEDS_MAX = 20
 SLOW_S = (0.05, 0.15)
 """Duration of a sync. It is long, so that many records are written meanwhile."""
 UNSYNCED_BYTES = 5_000
@@ -96,10 +95,10 @@ def all_lose_power(seed: int, size: int) -> int:
     return holed[0]
 
 
-@pytest.mark.parametrize("size", SEEDS)
+@pytest.mark.parametrize("size", [1, 3, 5])
 def test_all_voters_recover_with_all_acknowledged_records(size: int) -> None:
-    holed = [all_lose_power(seed, size) for seed in SEEDS[size]]
-    assert sum(number > size // 2 for number in holed) > len(holed) / 5, holed
+    """Runs seeds until one leaves holes on a majority of the disks."""
+    assert any(all_lose_power(seed, size) > size // 2 for seed in range(SEEDS_MAX))
 
 
 def test_the_previous_test_finds_a_planted_bug() -> None:

@@ -41,6 +41,7 @@ def test_requests_fail_soon_after_their_broker_is_fenced() -> None:
     """Another broker has its roles by then, and the callers have to ask that one."""
     loop = SimulatedLoop(random.Random(0))
     broker = Mock(fenced=False)
+    broker.endpoint.return_value = Mock(host="broker-2", port=9092)
 
     async def connect(*_: object) -> Silent:
         return Silent()
