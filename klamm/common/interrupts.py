@@ -4,9 +4,11 @@ Python raises KeyboardInterrupt wherever the main thread happens to be. In a `__
 the callback of a weak reference, it only prints the exception, and the command goes on.
 """
 
+import _thread
 import signal
 import sys
 import threading
+import time
 
 REPEAT_AFTER_S = 0.01
 """The main thread has to leave the callback first. If it has not, the signal is repeated again."""
@@ -18,14 +20,16 @@ def repeat_lost_interrupts() -> None:
     report = sys.unraisablehook
     main_thread = threading.get_ident()
 
+    def repeat() -> None:
+        time.sleep(REPEAT_AFTER_S)
+        signal.pthread_kill(main_thread, signal.SIGINT)
+
     def on_ignored(ignored: "sys.UnraisableHookArgs") -> None:
         if not issubclass(ignored.exc_type, KeyboardInterrupt):
             report(ignored)
         elif not sys.is_finalizing():
-            repeat = threading.Timer(
-                REPEAT_AFTER_S, signal.pthread_kill, (main_thread, signal.SIGINT)
-            )
-            repeat.daemon = True
-            repeat.start()
+            # `Thread.start` waits for the thread, so on a busy machine the signal would arrive
+            # within this hook, and be lost for good.
+            _thread.start_new_thread(repeat, ())
 
     sys.unraisablehook = on_ignored
