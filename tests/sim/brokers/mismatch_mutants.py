@@ -47,7 +47,7 @@ def _also_of_several_replicas(
     self: Changes, topic_id: TopicId, partition: PartitionImage, update: Update, *more: Any
 ) -> PartitionChange | None:
     """Accepts the loss whenever a broker registers whose disk had the last complete replica."""
-    if not update.lost and not partition.isr and partition.elr == update.incomplete != ():
+    if not partition.isr and partition.elr == update.incomplete != ():
         self.accept_loss(topic_id, partition)
         return None
     return _add(self, topic_id, partition, update, *more)
@@ -133,7 +133,7 @@ MUTANTS = (
     Mutant(
         "last in-sync replica leads with a new disk",
         "the loss is also accepted if there are other replicas, which are behind",
-        _patch(Changes, "add", _also_of_several_replicas),
+        _patch(brokers, "Changes", type("Lossy", (Changes,), {"add": _also_of_several_replicas})),
         NEW_DISKS,
     ),
     Mutant(
