@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import typer
 
 from klamm.admin_client.controllers import Controllers
-from klamm.common.errors import HandshakeError, UnreachableError
 from klamm.common.identity import Identity
 
 if TYPE_CHECKING:  # Generated code and gRPC take a tenth of a second to import.
@@ -102,10 +101,9 @@ async def _why_no_leader(
 ) -> str | None:
     async with _connect(security, expected, addresses) as client:
         try:
-            await client.controllers.find(round(wait_s * 1_000))
-        except HandshakeError:
-            raise
-        except UnreachableError:
+            async with asyncio.timeout(wait_s):
+                await client.controllers.wait_majority()
+        except TimeoutError:
             return await client.controllers.ask_why_no_leader()
     return None
 

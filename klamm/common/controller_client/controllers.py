@@ -319,6 +319,19 @@ class Controllers:
             why = self.describe()
             raise UnreachableError(f"no active controller within {timeout_ms} ms: {why}") from None
 
+    async def wait_majority(self) -> None:
+        """Wait until a controller names a leader that a majority confirms. Unlike with `find`, this
+        client need not reach that leader. Raises as `find`, but has no deadline."""
+
+        async def attempt() -> Leader | None:
+            connected = [node for node in self._nodes.values() if node.is_connected]
+            leader = await self._ask_all(None)
+            for node in connected if leader is None else ():
+                self.try_new_connection(node)
+            return leader
+
+        await until_found(attempt)
+
     async def ask_why_no_leader(self) -> str:
         """Ask all controllers why there is no leader, for at most REASON_WAIT_MS.
 

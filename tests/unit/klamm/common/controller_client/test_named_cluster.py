@@ -9,7 +9,9 @@ from typing import Any
 
 import pytest
 
+from klamm.cli import network
 from klamm.client import CommitUnknownError, UnreachableError, WrongClusterError, connect
+from klamm.common.config.security import PLAIN_TEXT
 from klamm.common.controller_client.client import ControllerClient
 from klamm.common.identity import Identity
 from klamm.common.ids import Epoch, NodeId
@@ -181,6 +183,13 @@ async def test_the_error_names_whom_a_balancer_has_reached(ours: World) -> None:
             f"{NOWHERE}: connection refused",
         )
     assert "majority" not in message
+
+
+async def test_a_command_finds_the_majority_through_a_standbys_published_port(ours: World) -> None:
+    """Its queries need no connection to the leader, and neither do its changes through brokers."""
+    why_no_leader = network._real(PLAIN_TEXT).why_no_leader
+    assert why_no_leader is not None
+    assert await why_no_leader(hide(ours[1])[:1], DEADLINE_S) is None
 
 
 async def test_the_error_names_a_port_with_nothing_behind_it() -> None:
