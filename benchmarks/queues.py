@@ -1,6 +1,6 @@
 """A queue with a backlog, rejections and several workers; Klamm and Apache Kafka.
 
-    python -m benchmarks.queues                 about two minutes
+    python -m benchmarks.queues                 about six minutes
 
 Three controllers and three brokers (`nodes.py`), one system at a time. Jobs of 10 bytes wait in 12
 partitions with three replicas. Each job is a batch, as if they were sent one at a time. Four
@@ -130,7 +130,7 @@ def wait_for(condition: Callable[[], bool], what: str) -> None:
 
 def one_round(nodes: Nodes, backlog: int) -> dict[Row, float]:
     where = nodes.address(BROKERS[0])
-    reader = Consumer({"bootstrap.servers": where, "group.id": "reader"})
+    reader = Consumer({"bootstrap.servers": where, "group.id": "reader", "log_level": "0"})
 
     def dead_letters() -> int:
         return reader.get_watermark_offsets(TopicPartition(DEAD, 0), TIMEOUT_S)[1]
