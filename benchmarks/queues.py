@@ -48,6 +48,8 @@ REJECTS_EVERY = 20
 HEARTBEAT_MS = 200
 """With the default of 5 s, a round would mostly measure how long workers wait for partitions."""
 POLL_S = 0.05
+CHECK_EVERY_S = 0.01
+"""Nothing announces the last dead letter, so the end of a round is polled for."""
 TIMEOUT_S = 120.0
 
 GROUP_CONFIGS = {
@@ -91,8 +93,8 @@ class Round:
                 self.has_begun.set()
                 for job in jobs:
                     is_bad = (job.offset() or 0) % REJECTS_EVERY == 0
-                    answer = AcknowledgeType.REJECT if is_bad else AcknowledgeType.ACCEPT
-                    worker.acknowledge(job, answer)
+                    kind = AcknowledgeType.REJECT if is_bad else AcknowledgeType.ACCEPT
+                    worker.acknowledge(job, kind)
                 outcomes = worker.commit_sync(TIMEOUT_S)
                 failed = {place.partition for place, error in outcomes.items() if error}
                 self.done.update(
@@ -125,7 +127,7 @@ def wait_for(condition: Callable[[], bool], what: str) -> None:
     while not condition():
         if time.monotonic() > deadline_s:
             raise TimeoutError(f"waited {TIMEOUT_S:g} s for {what}")
-        time.sleep(0.01)
+        time.sleep(CHECK_EVERY_S)
 
 
 def one_round(nodes: Nodes, backlog: int) -> dict[Row, float]:
