@@ -7,8 +7,10 @@ Too many open files, or a full disk, does not take a partition offline
 """
 
 import asyncio
-from collections.abc import Callable
+import time
+from collections.abc import Callable, Iterable
 from itertools import count
+from typing import NamedTuple
 
 from klamm.common.config.keys import LONG_MAX
 from klamm.common.config.topic import TopicConfig
@@ -19,7 +21,14 @@ from klamm.common.log.log import Log
 FLUSHES_AT_ONCE = 6
 """Logs that `FlushQueue` flushes in parallel. That leaves two of FSYNC_THREADS for other work."""
 
-OnFailure = Callable[[OSError | StorageError], None]
+TRIP_LOGS_MAX = 64
+TRIP_S = 0.05
+"""Logs share a trip to a thread, which begins no further flush after this time. With a trip for
+each log, thousands of replicas would join their ISRs a few at a time, and each time would cost a
+fetch, a commit of the controllers, and a new image on every broker."""
+
+FlushError = OSError | StorageError
+OnFailure = Callable[[FlushError], None]
 
 
 class Flushing:
@@ -78,13 +87,20 @@ async def flush_in_thread(data: Log, on_failure: OnFailure) -> None:
         on_failure(error)
 
 
+class _Queued(NamedTuple):
+    """A log in the `FlushQueue`. The least one is flushed first."""
+
+    negated_priority: int
+    arrival: int
+    log: Log
+    on_failure: OnFailure
+
+
 class FlushQueue:
     """Flushes logs in threads. It holds each log at most once."""
 
     def __init__(self) -> None:
-        self._queue: asyncio.PriorityQueue[tuple[int, int, Log, OnFailure]] = (
-            asyncio.PriorityQueue()
-        )
+        self._queue: asyncio.PriorityQueue[_Queued] = asyncio.PriorityQueue()
         self._numbers = count()
         self._waiting: dict[Log, list[Callable[[], None]]] = {}
         """The logs that are in the queue or are being flushed, with what to call afterwards."""
@@ -103,7 +119,7 @@ class FlushQueue:
             priority: Logs with a higher one come first, and equal ones in the order of arrival.
         """
         if data not in self._waiting:
-            self._queue.put_nowait((-priority, next(self._numbers), data, on_failure))
+            self._queue.put_nowait(_Queued(-priority, next(self._numbers), data, on_failure))
         self._waiting.setdefault(data, []).append(on_ended)
 
     async def run(self) -> None:
@@ -113,8 +129,35 @@ class FlushQueue:
                 workers.create_task(self._work())
 
     async def _work(self) -> None:
+        loop = asyncio.get_running_loop()
         while True:
-            _, _, data, on_failure = await self._queue.get()
-            await flush_in_thread(data, on_failure)
-            for on_ended in self._waiting.pop(data):
-                on_ended()
+            trip = [await self._queue.get()]
+            # Only this worker's share, so that a few logs are still flushed in parallel.
+            others = min(self._queue.qsize() // FLUSHES_AT_ONCE, TRIP_LOGS_MAX - 1)
+            trip += [self._queue.get_nowait() for _ in range(others)]
+            logs = [queued.log for queued in trip]
+            errors = await loop.run_in_executor(FSYNC_THREADS, _flush_some, logs)
+            for queued in trip[len(errors) :]:
+                self._queue.put_nowait(queued)
+            for queued, error in zip(trip, errors, strict=False):
+                if error is not None:
+                    queued.on_failure(error)
+                for on_ended in self._waiting.pop(queued.log):
+                    on_ended()
+
+
+def _flush_some(logs: Iterable[Log]) -> list[FlushError | None]:
+    """Flush logs in their order for TRIP_S, and at least one. Returns a result for each log that it
+    has tried: the error, or None."""
+    deadline_s = time.monotonic() + TRIP_S
+    errors: list[FlushError | None] = []
+    for data in logs:
+        try:
+            data.flush()
+        except (OSError, StorageError) as error:
+            errors.append(error)
+        else:
+            errors.append(None)
+        if time.monotonic() >= deadline_s:
+            break
+    return errors
