@@ -301,6 +301,28 @@ def test_the_lag_time_of_an_idle_follower_begins_with_the_next_append() -> None:
     assert proposal(effects).isr == (ME,)
 
 
+@pytest.mark.parametrize(
+    ("isr", "offset_of_three", "is_idle"),
+    [
+        pytest.param((1, 2, 3), 10, True, id="all are in sync"),
+        pytest.param((1, 2), None, True, id="a broker is down"),
+        pytest.param((1, 2), 5, True, id="a follower catches up"),
+        pytest.param((1, 2, 3), 5, False, id="a member may have to leave"),
+        pytest.param((1, 2), 10, False, id="a follower may have to join"),
+    ],
+)
+def test_a_partition_is_idle_if_time_changes_nothing(
+    isr: tuple[int, ...], offset_of_three: int | None, is_idle: bool
+) -> None:
+    """The broker examines all other partitions every second."""
+    state, _ = fetch(epoch_state(isr), TWO, 10)
+    if offset_of_three is not None:
+        state, _ = fetch(state, THREE, offset_of_three, active={ME: 11, TWO: 12})
+    assert leader.is_idle(state) == is_idle
+    _, effects = leader.on_time_passed(state, NOW_MS + 2 * LAG_MS, ACTIVE)
+    assert bool(effects) != is_idle
+
+
 def test_a_follower_with_all_records_joins_without_another_fetch() -> None:
     """It was fenced at its last fetch, and has no reason to fetch again."""
     state, effects = fetch(epoch_state((1, 2)), THREE, 10, active={ME: 11, TWO: 12})
