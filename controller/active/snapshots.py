@@ -7,7 +7,7 @@
 Each controller writes its own snapshots. The image is immutable, so it can be written while others
 are committed. To leave the event loop free, records are encoded in short slices with pauses. A
 thread writes them to a `.part` file, and syncs small amounts, so that an fsync of the log never
-waits for a large one.
+waits for a large one. During a large failover, the pauses are longer.
 """
 
 import asyncio
@@ -17,7 +17,13 @@ from collections.abc import Callable, Iterator
 from typing import ParamSpec, TypeVar
 
 from controller.active.decisions import DecisionLog
-from controller.plan.retention import Kept, Trigger, log_begins_at, log_begins_at_for_room
+from controller.plan.retention import (
+    Kept,
+    Trigger,
+    gives_way,
+    log_begins_at,
+    log_begins_at_for_room,
+)
 from controller.quorum.control_records import snapshot_pieces
 from controller.quorum.quorum import Quorum
 from klamm.common.clock import Clock
@@ -56,6 +62,9 @@ and delay each step of a commit by a turn, although nobody waits for a snapshot.
 BUSY_ENCODE_US_MAX = 20_000
 """If a pause takes longer because the event loop is busy, records are encoded for as much longer,
 up to this time. So a snapshot gets the same share of the time, and is finished under any load."""
+
+GIVE_WAY_MS = 500
+"""The pause after a large decision. The next part of a failover is committed within this time."""
 
 SYNC_BYTES = 512 * 1024
 """Bytes written to a snapshot's file between two fsyncs."""
@@ -226,12 +235,16 @@ class Snapshots:
             self._last_loaded = loader.snapshots_loaded
             self._reset_trigger(loader.loaded_bytes_at_snapshot)
         since_bytes = loader.loaded_bytes - self._since_bytes
-        latest_bytes = 0
         for latest in self._quorum.snapshots[-1:]:
-            latest_bytes = latest.size_bytes
             if since_bytes > 0 and latest.snapshot_id in self._quorum.damaged_snapshots:
                 return True
-        return self._trigger.due(since_bytes, now_ms - self._since_ms, latest_bytes)
+        return self._trigger.due(since_bytes, now_ms - self._since_ms, self._latest_bytes)
+
+    @property
+    def _latest_bytes(self) -> int:
+        """The size of the last snapshot; 0 if there is none."""
+        held = self._quorum.snapshots
+        return held[-1].size_bytes if held else 0
 
     def _reset_trigger(self, loaded_bytes: int) -> None:
         self._since_bytes = loaded_bytes
@@ -249,20 +262,33 @@ class Snapshots:
         began_ns = self._now_ns()
         slice_us = ENCODE_US_MAX
         waiting = bytearray()
+        gave_way_ms = 0
         for piece, _ in pieces:
             waiting += piece
             if self._now_ns() - began_ns < slice_us * 1_000 and len(waiting) < SYNC_BYTES:
                 continue
             paused_ms = self._clock.monotonic_ms()
+            loaded_bytes = self._log.loader.loaded_bytes
             if len(waiting) >= SYNC_BYTES:
                 await _in_thread(part.append, bytes(waiting))
                 await _in_thread(part.sync)
                 waiting.clear()
             await asyncio.sleep(PAUSE_MS / 1_000)
             times = max(1, (self._clock.monotonic_ms() - paused_ms) // PAUSE_MS)
+            gave_way_ms = await self._give_way(loaded_bytes, gave_way_ms)
             began_ns = self._now_ns()
             slice_us = min(times * ENCODE_US_MAX, BUSY_ENCODE_US_MAX)
         await _in_thread(part.append, bytes(waiting))
+
+    async def _give_way(self, loaded_bytes: int, waited_ms: int) -> int:
+        """Wait while large decisions follow each other, if one was committed since the loader had
+        `loaded_bytes`. Returns `waited_ms` plus the time of this wait."""
+        loader = self._log.loader
+        while gives_way(loader.loaded_bytes - loaded_bytes, waited_ms, self._latest_bytes):
+            loaded_bytes = loader.loaded_bytes
+            await asyncio.sleep(GIVE_WAY_MS / 1_000)
+            waited_ms += GIVE_WAY_MS
+        return waited_ms
 
     async def _timestamp_ms(self, snapshot_id: OffsetAndEpoch) -> int:
         if snapshot_id not in self._timestamps:

@@ -50,6 +50,26 @@ SPREAD = 0.25
 """The largest share of the interval by which a node delays its snapshot. All nodes see the same
 log, and would otherwise all write at the same time."""
 
+LARGE_DECISION_BYTES = 16 * 1024
+"""About half of what one part of a large failover writes."""
+
+SNAPSHOT_BYTES_PER_WAIT_MS = 1_000
+"""A snapshot waits for large decisions at most a second for each megabyte of the last snapshot.
+That is less than it takes to write."""
+
+
+def gives_way(recent_bytes: int, waited_ms: int, latest_bytes: int) -> bool:
+    """Whether a snapshot that is being written waits, so that it does not slow down a large
+    failover. Standbys know of one only by the growth of the log.
+
+    Args:
+        recent_bytes: What was committed during the snapshot's last pause.
+        waited_ms: How long this snapshot has given way so far.
+        latest_bytes: The size of the last snapshot; 0 if there is none.
+    """
+    is_patient = waited_ms < latest_bytes // SNAPSHOT_BYTES_PER_WAIT_MS
+    return recent_bytes >= LARGE_DECISION_BYTES and is_patient
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Kept:

@@ -16,6 +16,7 @@ import pytest
 from controller.active import snapshots
 from controller.active.controller import ActiveController
 from controller.active.snapshots import Snapshots
+from controller.plan import retention
 from controller.plan.decision import Decision
 from controller.quorum.disk import scrub
 from klamm.common.clock import SystemClock
@@ -159,6 +160,42 @@ async def test_writing_a_snapshot_pauses_often_and_keeps_its_share_of_a_busy_loo
     owed = [after - before for before, after in pairwise([0, *part.synced, part.position])]
     assert max(owed) <= snapshots.SYNC_BYTES
     await it.node.close()
+
+
+@pytest.mark.parametrize(
+    ("latest_mb", "decision_bytes", "decisions", "waited_s"),
+    [
+        pytest.param(20, retention.LARGE_DECISION_BYTES, 6, 3, id="until a failover has ended"),
+        pytest.param(20, retention.LARGE_DECISION_BYTES, 10**9, 20, id="not for ever"),
+        pytest.param(20, 1_000, 10**9, 0, id="not for small decisions"),
+        pytest.param(0, retention.LARGE_DECISION_BYTES, 6, 0, id="not the first snapshot"),
+    ],
+)
+async def test_a_snapshot_gives_way_to_large_decisions(
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    latest_mb: int,
+    decision_bytes: int,
+    decisions: int,
+    waited_s: int,
+) -> None:
+    """A decision is committed during each pause."""
+    voter = SingleVoter(tmp_path)
+    part = Part()
+    pieces = [(b"x" * snapshots.SYNC_BYTES, Offset(1))] * 5
+    pauses_s = list[float]()
+    monkeypatch.setattr(Snapshots, "_latest_bytes", latest_mb * 1_000_000)
+
+    async def pause(duration_s: float) -> None:
+        pauses_s.append(duration_s)
+        if len(pauses_s) <= decisions:
+            voter.active.log.loader.loaded_bytes += decision_bytes
+
+    monkeypatch.setattr(asyncio, "sleep", pause)
+    await voter.snapshots._write_pieces(part, iter(pieces))
+    assert sum(pauses_s) == pytest.approx(waited_s, abs=0.1)
+    assert part.position == len(pieces) * snapshots.SYNC_BYTES
+    await voter.node.close()
 
 
 async def test_snapshots_are_written_by_size_and_old_ones_are_deleted(tmp_path: Path) -> None:
