@@ -6,7 +6,8 @@
 
 Three real controllers, and imitated brokers (`scale_quorums.py`). Topics have 100 partitions with 3
 replicas. Each time ends when a small change is committed after the step: a topic with 1 partition.
-The failover and the controlled shutdown of one broker are medians of three brokers.
+The failover and the controlled shutdown of one broker are medians of three brokers. They take
+turns, because a JVM is slower in the first few, whichever they are.
 Needs Linux; for Kafka, Java and `make kafka-jars`; for the plot, `pip install --group plot`.
 """
 
@@ -90,8 +91,12 @@ class Run:
         times_s = [await self._small_change() for _ in range(200)]
         self._note(SMALL_CHANGE, statistics.median(times_s))
         victims = iter(brokers)
-        await self._time_median(FENCED, lambda: quorum.fence([next(victims)]))
-        await self._time_median(SHUT_DOWN, lambda: self._shut_down(next(victims)))
+        await self._time_in_turns(
+            {
+                FENCED: lambda: quorum.fence([next(victims)]),
+                SHUT_DOWN: lambda: self._shut_down(next(victims)),
+            }
+        )
         await self._time(LOST, quorum.lose(list(itertools.islice(victims, lost))))
         self._note(ELECTIONS, len(self._epochs) - elections)
         if quorum.SYSTEM is systems.KLAMM:
@@ -164,13 +169,15 @@ class Run:
         self._note(what, time.monotonic() - began_s)
         await self._wait_until_quiet()
 
-    async def _time_median(self, what: str, step: Callable[[], Awaitable[None]]) -> None:
-        times_s = []
-        for number in range(1, REPEATS + 1):
+    async def _time_in_turns(self, steps: dict[str, Callable[[], Awaitable[None]]]) -> None:
+        """Note the median time of each step."""
+        times_s: dict[str, list[float]] = {what: [] for what in steps}
+        for number, what in itertools.product(range(1, REPEATS + 1), steps):
             attempt = f"{what}, {number} of {REPEATS}"
-            await self._time(attempt, step())
-            times_s.append(self.results.pop(attempt))
-        self._note(what, statistics.median(times_s))
+            await self._time(attempt, steps[what]())
+            times_s[what].append(self.results.pop(attempt))
+        for what in steps:
+            self._note(what, statistics.median(times_s[what]))
 
     async def _wait_until_quiet(self) -> None:
         deadline_s = time.monotonic() + self._quiet_wait_s
