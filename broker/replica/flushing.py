@@ -135,7 +135,9 @@ class FlushQueue:
             # Only this worker's share, so that a few logs are still flushed in parallel.
             others = min(self._queue.qsize() // FLUSHES_AT_ONCE, TRIP_LOGS_MAX - 1)
             trip += [self._queue.get_nowait() for _ in range(others)]
-            logs = [queued.log for queued in trip]
+            # Writes may wait for the first log. They must not wait for a large one behind it, too.
+            urgency = trip[0].negated_priority
+            logs = [queued.log for queued in trip if queued.negated_priority == urgency]
             errors = await loop.run_in_executor(FSYNC_THREADS, _flush_some, logs)
             for queued in trip[len(errors) :]:
                 self._queue.put_nowait(queued)

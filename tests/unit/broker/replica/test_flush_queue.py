@@ -83,3 +83,17 @@ async def test_on_a_slow_disk_an_awaited_log_does_not_wait_for_a_whole_trip(
     await wait_until(lambda: len(ended) == 4)
     await node.end([running])
     assert ended == ["first", "awaited", "second", "third"]
+
+
+async def test_an_awaited_log_does_not_wait_for_a_large_one_behind_it(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(flushing, "FLUSHES_AT_ONCE", 1)
+    queue = FlushQueue()
+    events: list[str] = []
+    queue.add(Mock(), Mock(), partial(events.append, "the awaited flush has ended"), priority=1)
+    queue.add(Mock(flush=partial(events.append, "the large flush begins")), Mock())
+    running = asyncio.create_task(queue.run())
+    await wait_until(lambda: len(events) == 2)
+    await node.end([running])
+    assert events == ["the awaited flush has ended", "the large flush begins"]
