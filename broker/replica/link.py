@@ -16,6 +16,9 @@ release."""
 class Link(Protocol):
     """A connection to one leader. One task uses it; any may call `close`."""
 
+    received_bytes: int
+    """Grows while a response arrives."""
+
     async def fetch(self, request: FetchRequest, timeout_ms: int) -> FetchResponse:
         """Send a fetch and wait for the response.
 

@@ -31,6 +31,8 @@ class KafkaLink(asyncio.BufferedProtocol):
     """Create it with `connect`. Only one task may use it, but any may call `close`."""
 
     def __init__(self, client_id: str) -> None:
+        self.received_bytes = 0
+        """All that have arrived on this connection, also those of an incomplete response."""
         self._client_id = client_id
         self._correlation_id = 0
         self._transport: asyncio.Transport | None = None
@@ -184,6 +186,7 @@ class KafkaLink(asyncio.BufferedProtocol):
         return self._frame[self._filled :]
 
     def buffer_updated(self, nbytes: int) -> None:
+        self.received_bytes += nbytes
         self._filled += nbytes
         if self._frame is None:
             if self._filled == _SIZE_BYTES:

@@ -210,6 +210,9 @@ class Link:
     """A broker's connection to another one, with the interface of `broker.replica.link` and
     `broker.peers`."""
 
+    received_bytes = 0
+    """It never grows, because a response arrives as a whole."""
+
     def __init__(self, network: Network, sender: NodeId, receiver: NodeId) -> None:
         self._network = network
         self._ends = sender, receiver

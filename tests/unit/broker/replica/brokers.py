@@ -61,6 +61,8 @@ async def started(replicas: Replicas) -> Replicas:
 class LocalLink:
     """A connection to a leader in the same process, which calls the real handler."""
 
+    received_bytes = 0
+
     def __init__(self, leader: Replicas) -> None:
         self._leader = leader
         self._waiting: asyncio.Future[FetchResponse] | None = None

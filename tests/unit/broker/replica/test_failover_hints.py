@@ -16,6 +16,8 @@ from tests.unit.broker.api.worlds import EPOCHS, ME, TWO, Replicas, partition_im
 class BreakingLink:
     """A connection that breaks when the test says so."""
 
+    received_bytes = 0
+
     def __init__(self) -> None:
         self.is_used = asyncio.Event()
         self.breaks = asyncio.Event()

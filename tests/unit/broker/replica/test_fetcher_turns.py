@@ -46,6 +46,8 @@ class ParkingLink:
     """Responds at once to requests that may not wait, and otherwise never, because there are no new
     records."""
 
+    received_bytes = 0
+
     def __init__(self, answered: list[FetchRequest]) -> None:
         self._answered = answered
         self._closed = asyncio.Event()
@@ -113,6 +115,8 @@ async def test_fetches_complete_although_partitions_are_added_again_and_again() 
 
 class RecordingLink:
     """Forwards requests to a leader, and records them."""
+
+    received_bytes = 0
 
     def __init__(self, leader: Replicas, asked: list[FetchRequest]) -> None:
         self._leader = leader
@@ -194,6 +198,8 @@ async def test_refused_partitions_are_sent_again() -> None:
     asked: list[FetchRequest] = []
 
     class Refusing:
+        received_bytes = 0
+
         async def fetch(self, request: FetchRequest, timeout_ms: int) -> FetchResponse:
             await asyncio.sleep(0)
             asked.append(request)
