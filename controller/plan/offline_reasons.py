@@ -13,6 +13,8 @@ from klamm.common.ids import NO_NODE, NodeId
 from klamm.common.metadata.image import EMPTY, PartitionImage
 
 _NONE_IS_COMPLETE = "no replica is known to have all committed records"
+_IF_RUNNING = "If a broker is already running, check its log for why it is fenced"
+"""The controllers cannot tell a broker that is down from one that is cut off, or still starting."""
 
 
 def offline_reason(topic: str, partition: PartitionImage, brokers: Brokers) -> str:
@@ -37,7 +39,7 @@ def lasting_offline_reason(topic: str, partition: PartitionImage) -> str:
 def _words(
     election: Election, topic: str, partition: PartitionImage, active: Collection[NodeId]
 ) -> str:
-    start_any = f"Start {_any_of(election.waits_for)}"
+    start_any = f"Start {_any_of(election.waits_for)}. {_IF_RUNNING}"
     unclean = (
         "`kafka-leader-election --bootstrap-server … --election-type unclean "
         f"--topic {topic} --partition {partition.partition}` elects an active replica; any records "
@@ -50,7 +52,7 @@ def _words(
         case Outcome.WAITS_FOR_ENDS:
             advice = "A broker whose log has failed reports only after a restart"
             if inactive := excluding(election.waits_for, active):
-                advice = f"Start {_all_of(inactive)}"
+                advice = f"Start {_all_of(inactive)}. {_IF_RUNNING}"
             return (
                 "after a power failure or a failed disk, the election waits to hear from "
                 f"{_all_of(election.waits_for)} where the log ends. {advice}. {way_out}"

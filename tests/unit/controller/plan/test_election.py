@@ -126,5 +126,6 @@ def test_an_election_has_the_outcome_of_its_row(case: Case) -> None:
 
 
 def test_a_watch_names_only_brokers_whose_start_changes_the_partition() -> None:
-    assert "Start broker 2 or 3" in lasting_offline_reason("orders", ELIGIBLE)
+    advice = "Start broker 2 or 3. If a broker is already running"
+    assert advice in lasting_offline_reason("orders", ELIGIBLE)
     assert "broker" not in lasting_offline_reason("orders", FIRST_WAS_DOWN)
