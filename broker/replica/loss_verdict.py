@@ -7,14 +7,14 @@ all committed records when they left the ISR. A replica that is reported is neit
 may not lead until it has caught up. There is one exception: a leader keeps leading after its report
 if no running replica could replace it.
 
-    verdict                        what it means                 if no other replica can be elected
-    COMPLETE                       nothing is missing            it leads, if in the ISR or eligible
-    PERHAPS_LOST                   records may be missing        it leads if it was the last leader
-    UNUSABLE                       its log cannot be used now    it leads if it was the last leader
-    PERHAPS_LOST_BY_POWER_FAILURE  unflushed ones may be gone    it leads if its log is the longest
-    LOST_BY_POWER_FAILURE          unflushed records are gone    it leads if its log is the longest
-    LOST                           committed records are gone    only an unclean election takes it
-    DAMAGED                        flushed ones are gone or bad  only an unclean election takes it
+    verdict                        what it means
+    COMPLETE                       nothing is missing
+    PERHAPS_LOST                   records may be missing
+    UNUSABLE                       its log cannot be used now
+    PERHAPS_LOST_BY_POWER_FAILURE  unflushed records may be gone
+    LOST_BY_POWER_FAILURE          unflushed records are gone
+    LOST                           committed records are gone
+    DAMAGED                        flushed records are gone or damaged
 
 Unlike LOST, DAMAGED is never explained by a power failure, and it keeps the recovery from a power
 failure from trusting the end of this log.
