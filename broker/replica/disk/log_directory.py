@@ -63,8 +63,9 @@ from klamm.common.log import checkpoint
 from klamm.common.log.checksummed_text import decode_lines, encode_lines
 from klamm.common.log.disk_errors import Operation, classify, lacks_room
 from klamm.common.log.files import Files, rewrite_whole, unless_disk_is_full
-from klamm.common.log.log import BLOCK_BYTES, BLOCK_RECORDS, Log, LogConfig, Truncation
+from klamm.common.log.log import Log, LogConfig, Truncation
 from klamm.common.log.recovery import Cut
+from klamm.common.log.segment import BLOCK_BYTES, BLOCK_RECORDS
 from klamm.common.telemetry import metrics
 from klamm.common.telemetry.logs import logger
 

@@ -38,7 +38,7 @@ from klamm.common.log.log_config import OnCorruption
 from klamm.common.log.page_cache import waiting_for_disk
 from klamm.common.log.record_batch import BatchHeader, headers_in_order
 from klamm.common.log.recovery import Cut, Recovered, Recoverer
-from klamm.common.log.segment import Segment, reading
+from klamm.common.log.segment import BLOCK_BYTES, BLOCK_RECORDS, Segment, reading
 from klamm.common.log.segment_reader import SegmentReader
 from klamm.common.log.segments import Segments
 
@@ -46,11 +46,6 @@ Version = tuple[int, Offset]
 
 SLICE_BYTES_MIN = 64 * 1024
 """Smaller slices are read into memory: that is faster than sending them from the file."""
-
-
-BLOCK_RECORDS = 64
-BLOCK_BYTES = 64 * 1024
-"""See `Log.block`. A start reads so much in about a millisecond."""
 
 
 class Block(NamedTuple):

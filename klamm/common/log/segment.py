@@ -63,6 +63,10 @@ INDEX_ENTRIES_KEPT = 256
 """Entries of each index of the active segment that stay in memory after they were written. By
 default they cover the last megabyte, where most readers are. A sealed segment keeps one entry."""
 
+BLOCK_RECORDS = 64
+BLOCK_BYTES = 64 * 1024
+"""See `Log.block`. A start reads so much in about a millisecond."""
+
 CLEANED_SUFFIX = ".cleaned"
 """Suffix of files that compaction is writing."""
 
@@ -690,14 +694,14 @@ class Segment:
         """
         return self._read_offset_index(kept=1).last()
 
-    def resume_indexes(self, before: Offset) -> tuple[int, BatchHeader] | None:
-        """Load the index files up to the last entry before the offset `before`. Returns the
-        position after that entry's batch, and its header; None if there is no entry or the files
-        are damaged.
+    def resume_indexes(self, recovery_point: Offset) -> tuple[int, BatchHeader] | None:
+        """Load the index files up to the last entry that was synced when the log was flushed up to
+        `recovery_point`. Returns the position after that entry's batch, and its header; None if
+        there is no entry or the files are damaged.
         """
         try:
             offset_index, time_index = self._read_indexes()
-            entry = offset_index.at_or_before(Offset(before - 1))
+            entry = _last_entry_before_tail(offset_index, recovery_point)
             if entry is None or (header := self.header_of(entry)) is None:
                 return None
             position = entry.position + header.size_bytes
@@ -820,6 +824,8 @@ class Segment:
             if youngest is None or not self._is_true(youngest):
                 raise CorruptIndexError("the largest timestamp does not match the log")
             youngest = self._youngest_with_tail(youngest)
+            if youngest.timestamp_ms < (self.flushed_timestamp_ms or NO_TIMESTAMP):
+                raise CorruptIndexError("the time index lacks its end")
             if self._indexes is read:  # Otherwise they were rebuilt by the check.
                 self._youngest = youngest
         except CorruptIndexError:
@@ -842,6 +848,19 @@ class Segment:
         index = OffsetIndex.read(self.base_offset, self._files, self.index_path, kept)
         index.check_within(self.size_bytes)
         return index
+
+
+def _last_entry_before_tail(index: OffsetIndex, recovery_point: Offset) -> OffsetEntry | None:
+    """The last entry before the block in which the recovery point is; see `Log.block`. Later
+    entries were not synced with their records. They may be those of records that were lost, or the
+    time index may lack their timestamps."""
+    last = index.at_or_before(Offset(recovery_point - 1))
+    if last is None:
+        return None
+    by_records = index.at_or_before(Offset(recovery_point - recovery_point % BLOCK_RECORDS - 1))
+    by_bytes = index.at_or_before_position(last.position - last.position % BLOCK_BYTES - 1)
+    entries = filter(None, (by_records, by_bytes))
+    return max(entries, key=lambda entry: entry.position, default=None)
 
 
 @contextmanager

@@ -1,5 +1,6 @@
 """A flush costs what was appended, and what is derived from the log survives all the same."""
 
+import errno
 from pathlib import Path
 from random import Random
 from unittest import mock
@@ -7,12 +8,13 @@ from unittest import mock
 import pytest
 
 from broker.replica import maintenance
+from broker.replica.disk import log_directory
 from broker.replica.partition import Partition
 from klamm.common.ids import Epoch, Offset
-from klamm.common.log.log import BLOCK_RECORDS, Log
+from klamm.common.log.log import Log
 from klamm.common.log.record_batch import build_batch
 from klamm.common.log.records import NewRecord
-from klamm.common.log.segment import Segment
+from klamm.common.log.segment import BLOCK_RECORDS, Segment
 from tests.clock import FakeClock
 from tests.unit.broker.api.worlds import ME, Replicas, partition_image
 from tests.unit.broker.replica.power_cuts import COMPACTED, Broker, restarted
@@ -21,13 +23,13 @@ PRODUCER = 7
 NOW_MS = FakeClock().wall_ms()
 
 
-def produce(partition: Partition, sequence: int) -> Offset:
+def produce(partition: Partition, sequence: int, timestamp_ms: int | None = None) -> Offset:
     """Send a batch of an idempotent producer, and return the offset that is acknowledged."""
     batch = build_batch(
         [NewRecord(key=b"0", value=b"1")],
         base_offset=Offset(0),
         leader_epoch=Epoch(0),
-        timestamp_ms=NOW_MS + sequence,
+        timestamp_ms=NOW_MS + sequence if timestamp_ms is None else timestamp_ms,
         producer_id=PRODUCER,
         producer_epoch=0,
         base_sequence=sequence,
@@ -99,3 +101,40 @@ async def test_a_duplicate_is_known_after_a_power_cut_during_a_removal(removal: 
         files.before_operation = lambda: None
         files.crash(Random(step))
         assert produce(await restarted(files), 0) == 0
+
+
+async def test_nothing_is_removed_after_the_disk_has_failed_to_take_the_snapshot() -> None:
+    broker = await with_records(3, {"retention.bytes": "1"})
+    broker.partition.log.roll()
+    broker.produce(1)
+    with mock.patch.object(log_directory, "write_producers", side_effect=OSError(errno.EIO, "")):
+        await maintenance._expire(broker.partition)
+    broker.files.crash(Random(0))
+    assert produce(await restarted(broker.files), 0) == 0
+
+
+@pytest.mark.parametrize("moment", ["after a graceful stop", "during a later flush"])
+async def test_the_largest_timestamp_of_a_tail_survives_a_power_cut(moment: str) -> None:
+    """The end of the offset index reaches the disk, but that of the time index does not."""
+    broker = Broker()
+    await broker.replicas.manager.load()
+    broker.lead(configs={"internal.segment.bytes": "1000000", "index.interval.bytes": "100"})
+    log = broker.partition.log
+    peak = BLOCK_RECORDS + 1
+    for sequence in range(BLOCK_RECORDS + 10):
+        produce(broker.partition, sequence, NOW_MS + (9_000 if sequence == peak else 0))
+        if sequence >= BLOCK_RECORDS:
+            await broker.checkpoint()
+    path = log.active_segment.time_index_path
+    synced = broker.files.durable()[path]
+    if moment == "after a graceful stop":
+        await broker.replicas.manager.stop()
+    else:
+        broker.produce(1)
+        log.write_indexes()
+    broker.files.write_back()
+    broker.files.crash(Random(0))
+    broker.files.replace_content(path, synced)
+    partition = await restarted(broker.files)
+    produce(partition, BLOCK_RECORDS + 10, NOW_MS)
+    assert partition.log.active_segment.max_timestamp_ms == NOW_MS + 9_000

@@ -22,6 +22,7 @@ from klamm.common.log.log import Log, LogConfig
 from klamm.common.log.open_segments import OPEN_SEGMENTS_MAX
 from klamm.common.log.record_batch import build_batch, peek_header
 from klamm.common.log.records import NewRecord
+from klamm.common.log.segment import BLOCK_RECORDS
 from tests.sim.disk import PowerCutError, SimFile, SimFiles
 from tests.unit.klamm.common.log.logs import (
     DIRECTORY,
@@ -76,7 +77,8 @@ def test_a_checkpoint_writes_only_what_is_new(monkeypatch: pytest.MonkeyPatch) -
     files = SimFiles()
     log = open_log(files, DENSE)
     for restarts in (False, False, True):
-        fill(log, [1] * 500)
+        # Up to the end of a block, because a start replaces the entries of a tail.
+        fill(log, [1] * (8 * BLOCK_RECORDS - log.end_offset % BLOCK_RECORDS))
         point = checkpoint(log)
         if restarts:
             files.kill()

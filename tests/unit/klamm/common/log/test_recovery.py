@@ -13,7 +13,7 @@ from klamm.common.log.epoch_checkpoint import LEADER_EPOCH_CHECKPOINT, decode
 from klamm.common.log.log import Log, LogConfig
 from klamm.common.log.record_batch import MAGIC, MAGIC_AT, iter_batches
 from klamm.common.log.recovery import Cut
-from klamm.common.log.segment import log_path
+from klamm.common.log.segment import BLOCK_RECORDS, log_path
 from tests.sim.disk import PowerCutError, SimFiles
 from tests.unit.klamm.common.log.logs import (
     DIRECTORY,
@@ -416,7 +416,7 @@ def test_records_before_the_recovery_point_are_not_checked(recovery_point: int) 
 @pytest.mark.parametrize("checkpointed", [1, 2, 7, 150, 299, 300])
 @pytest.mark.parametrize("epochs", [(1, 1), (1, 2), (1, 1, 1, 4)])
 def test_a_recovery_point_within_a_segment(checkpointed: int, epochs: tuple[int, ...]) -> None:
-    """After a crash, only records after the last checkpoint are checked."""
+    """After a crash, only the block of the last checkpoint, and later records, are checked."""
     files = SimFiles()
     config = LogConfig(index_interval_bytes=200)
     log = open_log(files, config)
@@ -434,7 +434,8 @@ def test_a_recovery_point_within_a_segment(checkpointed: int, epochs: tuple[int,
     scanned = open_log(files.clone(), config)
     resumed = open_log(files, config, recovery_point=point)
     unchecked = scanned.recovery.bytes_checked - resumed.recovery.bytes_checked
-    assert unchecked >= scanned.recovery.bytes_checked * checkpointed // 300 - 300
+    block_start = checkpointed - checkpointed % BLOCK_RECORDS
+    assert unchecked >= scanned.recovery.bytes_checked * block_start // 300 - 300
     for one in (scanned, resumed):
         one.append(batch(300, epoch=9, timestamp=500))
     assert everything(resumed) == everything(scanned)
