@@ -203,6 +203,20 @@ def test_lost_records_that_come_back_displace_those_that_were_committed_since() 
     assert records_of(world.disks[world.partition.leader].log) == ((0, 1),)
 
 
+@pytest.mark.parametrize(("event", "must_elect"), [("elect", True), ("", False)])
+def test_an_election_of_a_broker_whose_disk_has_just_failed_has_to_be_repeated(
+    event: str, must_elect: bool
+) -> None:
+    """The broker has exited, but is not fenced yet."""
+    history = f"commit, checkpoint 1, fail-disk 1, {event}, serve 1"
+    settings = DEFAULTS._replace(replicas=(histories.ONE,))
+    world, _ = histories.prepare(settings, histories.parse(history))
+    assert (world.leader is None) == must_elect
+    assert world.may_wait_for_person == must_elect
+    assert ("--election-type unclean" in world.metadata.offline_reason) == must_elect
+    histories.settle(world)
+
+
 def _take_snapshot(world: World, node: NodeId) -> None:
     """A broker that starts from it finds what a power failure leaves."""
     disk = world.disks[node]

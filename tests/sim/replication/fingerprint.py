@@ -65,6 +65,7 @@ class _Describer:
             world.settings,
             world.has_replaced_disk,
             world.has_had_failed_log,
+            world.has_elected_failed_disk,
             world.spared,
             world.ledger.replaced,
             tuple(debts),

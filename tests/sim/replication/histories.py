@@ -202,8 +202,7 @@ KINDS = {
 
 def settle(world: World, is_known: Callable[[World], bool] = lambda _: False) -> None:
     """End a history: all brokers come back and catch up, and those with a failed log are restarted.
-    If a replaced disk or a failed log has left the partition without a leader, and no complete
-    replica was spared, a person elects one.
+    If the partition has no leader then, and the promise allows that, a person elects one.
 
     Args:
         is_known: Whether a state in which all brokers are back is known to settle.
@@ -223,7 +222,7 @@ def settle(world: World, is_known: Callable[[World], bool] = lambda _: False) ->
             return
         if world.leader is None:
             reason = world.metadata.offline_reason
-            if world.spared.replicas or not (world.has_replaced_disk or world.has_had_failed_log):
+            if not world.may_wait_for_person:
                 raise BrokenPromiseError(Promise.SETTLING, reason)
             if world.metadata.election.outcome is not Outcome.WAITS_FOR_OPERATOR:
                 raise BrokenPromiseError(Promise.ADVICE, reason)
