@@ -119,6 +119,12 @@ class Restores(Mismatches):
         await self._go_back_to(epoch_bump.bump_epochs(backup, jump, history_id))
         for node_id in rng.sample(BROKERS, rng.randint(1, len(BROKERS))):
             await self._start(self.world.brokers[node_id])
+        await self._until("all active leaders lead after a restore", self._do_leaders_lead)
+
+    def _do_leaders_lead(self) -> bool:
+        """A broker does not use a log that has a later leader epoch than the metadata."""
+        active = {broker.id for broker in self.world.brokers.values() if self._is_active(broker)}
+        return all(self._leader(place) for place in self._places() if place.row.leader in active)
 
     async def _old_copy(self) -> None:
         """All controllers get an old copy of their disks, which only brokers notice that have
