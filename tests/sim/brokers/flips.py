@@ -33,11 +33,13 @@ from unittest import mock
 
 from broker.replica import maintenance, producer_state
 from broker.replica.context import FetchRow
+from broker.replica.disk import log_directory
 from broker.replica.partition import Partition
 from broker.replica.producer_state import Marker
 from klamm.common.config.broker import BrokerConfig
 from klamm.common.errors import KlammError
 from klamm.common.ids import Epoch, NodeId, Offset
+from klamm.common.log import log, segment
 from klamm.common.log.record_batch import HEADER_BYTES, build_batch, iter_batches
 from klamm.common.log.records import NewRecord
 from klamm.common.metadata.image import PartitionImage
@@ -473,7 +475,13 @@ def run_case(bit: int, profile: str) -> None:
         await world.run(Flip(world, case), FaultProfile, rounds=0)
 
     try:
-        with mock.patch.object(maintenance, "PASS_MS_MIN", 2_000):
+        with (
+            mock.patch.object(maintenance, "PASS_MS_MIN", 2_000),
+            # Otherwise so few records would be one tail, for which no derived file is read.
+            mock.patch.object(log, "BLOCK_RECORDS", 1),
+            mock.patch.object(segment, "BLOCK_RECORDS", 1),
+            mock.patch.object(log_directory, "BLOCK_RECORDS", 1),
+        ):
             loop.run_world(main())
     except (AssertionError, KlammError) as error:
         again = f'python -m tests.sim.brokers.flips "{profile}" {bit}'
