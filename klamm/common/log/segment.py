@@ -16,7 +16,7 @@ Long because finding a batch takes the file and both indexes.
 
 import re
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from itertools import chain, islice
 from pathlib import Path
 from typing import Protocol
@@ -662,9 +662,11 @@ class Segment:
         """Rebuild both indexes from the headers of the batches."""
         end_offset = self.end_offset
         position = 0
+        # A segment that is only a tail may have no index files yet, and needs a single load.
+        is_tail = self.size_bytes < BLOCK_BYTES
         try:
             self.begin_indexes()
-            with waiting_for_disk():
+            with nullcontext() if is_tail else waiting_for_disk():
                 for position, header in self.walk(0, REBUILD_WALK_BYTES):
                     self.note_batch(header, position)
         except BaseException:

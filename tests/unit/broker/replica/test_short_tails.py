@@ -12,6 +12,7 @@ from broker.replica.disk import log_directory
 from broker.replica.partition import Partition
 from klamm.common.ids import Epoch, Offset
 from klamm.common.log.log import Log
+from klamm.common.log.page_cache import NotCachedError, cached_only
 from klamm.common.log.record_batch import build_batch
 from klamm.common.log.records import NewRecord
 from klamm.common.log.segment import BLOCK_RECORDS, Segment
@@ -138,3 +139,19 @@ async def test_the_largest_timestamp_of_a_tail_survives_a_power_cut(moment: str)
     partition = await restarted(broker.files)
     produce(partition, BLOCK_RECORDS + 10, NOW_MS)
     assert partition.log.active_segment.max_timestamp_ms == NOW_MS + 9_000
+
+
+async def test_the_first_read_of_a_log_without_indexes_does_not_wait_for_the_disk() -> None:
+    broker = Broker()
+    await broker.replicas.manager.load()
+    broker.lead()
+    broker.produce(3)
+    await broker.checkpoint()
+    await broker.checkpoint()
+    await broker.replicas.manager.stop()
+    log = (await restarted(broker.files)).log
+    assert not broker.files.exists(log.active_segment.index_path)
+    broker.files.evict()
+    with pytest.raises(NotCachedError), cached_only():
+        log.active_segment.position_of(Offset(1))
+    assert log.active_segment.position_of(Offset(1)) > 0
