@@ -58,8 +58,21 @@ class Disk:
         self.mount_again()
 
     def mount_again(self) -> None:
+        """Mount what is on the disk after `fail`."""
         self.unmount()
+        # A container that has started meanwhile keeps the failed file system in its mount
+        # namespace, and mounting the same image would return that one.
+        if any(map(self._is_image_of, Path("/sys/block").glob("loop*"))):
+            copy = self._image.with_suffix(".copy")
+            run("cp", "--sparse=always", self._image, copy)
+            copy.replace(self._image)
         self.mount()
+
+    def _is_image_of(self, loop_device: Path) -> bool:
+        try:
+            return self._image.samefile((loop_device / "loop" / "backing_file").read_text().strip())
+        except OSError:  # The device is not in use.
+            return False
 
     def fail(self) -> None:
         """Let all further operations fail with EIO, and write nothing more to the disk."""
