@@ -127,7 +127,7 @@ def wait_for(condition: Callable[[], bool], what: str) -> None:
     while not condition():
         if time.monotonic() > deadline_s:
             raise TimeoutError(f"waited {TIMEOUT_S:g} s for {what}")
-        time.sleep(CHECK_EVERY_S)
+        time.sleep(CHECK_EVERY_S)  # Polls, because nothing announces the condition.
 
 
 def one_round(nodes: Nodes, backlog: int) -> dict[Row, float]:

@@ -88,7 +88,7 @@ async def flush_in_thread(data: Log, on_failure: OnFailure) -> None:
 
 
 class _Queued(NamedTuple):
-    """A log in the `FlushQueue`. The least one is flushed first."""
+    """A log in the `FlushQueue`. Entries sort in the order in which they are flushed."""
 
     negated_priority: int
     arrival: int

@@ -51,7 +51,7 @@ SPREAD = 0.25
 log, and would otherwise all write at the same time."""
 
 LARGE_DECISION_BYTES = 16 * 1024
-"""About half of what one part of a large failover writes."""
+"""Less than one part of a large failover writes, and far more than an ordinary request does."""
 
 SNAPSHOT_BYTES_PER_WAIT_MS = 1_000
 """A snapshot waits for large decisions at most a second for each megabyte of the last snapshot.

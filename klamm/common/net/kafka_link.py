@@ -32,7 +32,7 @@ class KafkaLink(asyncio.BufferedProtocol):
 
     def __init__(self, client_id: str) -> None:
         self.received_bytes = 0
-        """All that have arrived on this connection, also those of an incomplete response."""
+        """The bytes received on this connection, including those of an incomplete response."""
         self._client_id = client_id
         self._correlation_id = 0
         self._transport: asyncio.Transport | None = None
