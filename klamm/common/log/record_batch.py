@@ -429,9 +429,10 @@ def with_records(
     body: bytes | memoryview = b""
     if records:
         oldest_ms = base_ms - INT64_MAX - 1  # A delta has 64 bits.
+        newest_ms = base_ms + INT64_MAX
         new = [
-            NewRecord(record.value, record.key, record.headers, max(record.timestamp_ms, oldest_ms))
-            for record in records
+            NewRecord(value, key, headers, min(max(timestamp_ms, oldest_ms), newest_ms))
+            for _, timestamp_ms, key, value, headers in records
         ]
         body = encode_records(
             new, base_ms, [record.offset - header.base_offset for record in records]

@@ -17,6 +17,7 @@ from klamm.common.log.record_batch import (
     read_header,
     read_records,
     verify_checksum,
+    with_records,
 )
 from klamm.common.log.records import (
     ControlType,
@@ -26,6 +27,7 @@ from klamm.common.log.records import (
     control_key,
     control_type,
 )
+from klamm.common.log.timestamps import state_timestamp
 
 NOW_MS = 1_700_000_000_000
 CODECS = list(Compression)
@@ -222,3 +224,22 @@ def test_random_bytes_as_records_raise_only_the_documented_error(
         assert len(read_records(damaged)) == count
     except CorruptBatchError:
         pass
+
+
+@pytest.mark.parametrize("base_ms", [-(2**63), -1, NOW_MS, 2**63 - 1])
+@pytest.mark.parametrize("horizon_ms", [None, 0, 2**63 - 1])
+@pytest.mark.parametrize("is_append_time", [False, True])
+def test_a_compacted_batch_can_be_read_whatever_its_timestamps(
+    base_ms: int, horizon_ms: int | None, is_append_time: bool
+) -> None:
+    new = [NewRecord(key=b"a", value=b"1"), NewRecord(key=b"a", value=b"2")]
+    built = build_batch(new, base_offset=Offset(0), leader_epoch=Epoch(0), timestamp_ms=base_ms)
+    batch = memoryview(bytearray(built))
+    if is_append_time:
+        state_timestamp(batch, NOW_MS, is_append_time=True)
+    header = read_header(batch)
+    assert header is not None
+    last = read_records(batch)[-1]
+    (kept,) = read_records(with_records(header, [last], horizon_ms))
+    assert (kept.offset, kept.value) == (1, b"2")
+    assert kept.timestamp_ms == last.timestamp_ms or last.timestamp_ms < -1
