@@ -155,7 +155,7 @@ class World:
             "now": now_ms,
             "none": -1,
             "zero": 0,
-            "negative": -5,
+            "negative": -2,  # Its delta from "largest" just fits in 64 bits.
             "past": now_ms - 20_000,
             "future": now_ms + 20_000,
             "largest": 2**63 - 2,
