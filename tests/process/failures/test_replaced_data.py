@@ -173,3 +173,29 @@ def test_records_in_another_format_stay_offline_until_they_can_be_read(cluster: 
     admin(cluster, "kafka-leader-election", "--election-type", "unclean", "--all-topic-partitions")
     cluster.wait_in_sync(PROCESSES_S)
     assert cluster.records("orders") == ORDERS
+
+
+def test_records_after_an_unclean_election_survive_the_return_of_an_empty_replica(
+    tmp_path: Path,
+) -> None:
+    settings = {"log.retention.check.interval.ms": "100", "min.insync.replicas": "1"}
+    with running(tmp_path / "dir", settings, controllers=1, brokers=2, secure=False) as cluster:
+        create(cluster, "orders", "1:2")
+        cluster.stop("broker-2")
+        cluster.produce("orders", "one plum", "one fig")
+        offsets = tmp_path / "offsets.json"
+        offsets.write_text('{"partitions": [{"topic": "orders", "partition": 0, "offset": 4}]}')
+        admin(cluster, "kafka-delete-records", "--offset-json-file", str(offsets))
+        until(lambda: "old records removed" in cluster.log("broker-1"), "the segment is removed")
+        cluster.stop("broker-1")
+
+        cluster.start_node("broker-2")
+        election = "--election-type", "unclean", "--all-topic-partitions"
+        admin(cluster, "kafka-leader-election", *election)
+        later = ["one lime", "one kiwi", "one date"]
+        for value in later:  # One batch each, at the offsets 2 to 4.
+            cluster.produce("orders", value)
+        cluster.start_node("broker-1")
+        cluster.wait_in_sync(PROCESSES_S)
+        cluster.stop("broker-2")
+        assert cluster.records("orders")[-3:] == later

@@ -59,8 +59,8 @@ class Record(NamedTuple):
 @dataclass(frozen=True, slots=True)
 class Contents:
     """The records of some logs. Those before a log's start count, since they were deleted on
-    purpose. So do later records at these offsets: that is the exception "deleted offsets that are
-    used again"."""
+    purpose. So do later records at these offsets, because a log keeps no epochs from before its
+    start."""
 
     logs: tuple[EpochChain, ...]
 

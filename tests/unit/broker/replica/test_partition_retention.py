@@ -4,6 +4,7 @@ everywhere."""
 import asyncio
 import errno
 import os
+from contextlib import nullcontext
 from pathlib import Path
 from typing import Any
 from uuid import UUID
@@ -16,7 +17,7 @@ from broker.replica.follower import FetchAnswer
 from broker.replica.partition import Partition
 from broker.replica.retention import SegmentSummary, expired_before
 from klamm.common.errors import ApiError, ErrorCode
-from klamm.common.ids import Epoch, Offset, TopicId
+from klamm.common.ids import NO_EPOCH, Epoch, Offset, TopicId
 from klamm.common.log.index import NO_TIMESTAMP
 from tests.deadline import wait_until
 from tests.unit.broker.api.worlds import ME, TWO, Replicas, batch, partition_image
@@ -212,14 +213,12 @@ def test_a_follower_has_the_log_start_offset_of_its_leader(replicas: Replicas) -
     assert held.log_start_offset == 3
 
 
-@pytest.mark.parametrize(
-    ("deleted_before", "knows_epoch", "start"), [(3, True, 0), (5, True, 0), (5, False, 5)]
-)
+@pytest.mark.parametrize("new_records", [4, 5, 7])
+@pytest.mark.parametrize(("deleted_before", "knows_epoch"), [(3, True), (5, True), (5, False)])
 async def test_a_follower_copies_new_records_at_offsets_that_it_had_deleted(
-    tmp_path: Path, deleted_before: int, knows_epoch: bool, start: int
+    tmp_path: Path, deleted_before: int, knows_epoch: bool, new_records: int
 ) -> None:
-    """Unless no leader epoch shows that they are new. That is the exception "deleted offsets that
-    are used again" in docs/development/replication-promise.md."""
+    """Otherwise it would have all replicas delete them once it leads."""
     async with two_brokers(tmp_path) as (one, two):
         held = filled(one, *[0] * 5)
         held.delete_before(Offset(deleted_before))
@@ -229,15 +228,44 @@ async def test_a_follower_copies_new_records_at_offsets_that_it_had_deleted(
         elected = partition_image(leader=TWO, leader_epoch=2, partition_epoch=2, isr=(TWO,))
         elected = elected._replace(unclean_epoch=Epoch(2))
         two.publish(elected)
-        append(two, *[b"new"] * 7)
+        append(two, *[b"new"] * new_records)
         one.publish(elected)
 
         def has_caught_up() -> bool:
             one.clock.now_ms += 10  # A back-off follows each flush.
-            return held.log.end_offset == 7
+            return held.log.epochs.entries == two.partition().log.epochs.entries
 
         await wait_until(has_caught_up)
-        assert held.log_start_offset == start
+        assert (held.log_start_offset, held.log.end_offset) == (0, new_records)
+
+
+@pytest.mark.parametrize(
+    ("changes", "has_fetched", "begins_anew"),
+    [
+        pytest.param({}, False, True, id="its first fetch"),
+        pytest.param({}, True, False, id="it has fetched in this leader epoch"),
+        pytest.param({"isr": (ME, TWO)}, False, False, id="it is in sync"),
+        pytest.param({"elr": (TWO,)}, False, False, id="it is eligible"),
+        pytest.param({"unclean_epoch": NO_EPOCH}, False, False, id="no offset was used again"),
+    ],
+)
+def test_which_empty_follower_has_to_begin_at_the_leaders_start(
+    replicas: Replicas, changes: dict[str, Any], has_fetched: bool, begins_anew: bool
+) -> None:
+    image = partition_image(isr=(ME,), leader_epoch=2)._replace(unclean_epoch=Epoch(2))
+    replicas.publish(image._replace(**changes))
+    append(replicas, *[b"new"] * 7)
+    held = replicas.partition()
+
+    def fetch(offset: int) -> None:
+        row = FetchRow(fetch_offset=Offset(offset), max_bytes=1_000, replica_id=TWO)
+        held.read(row, at_least_one_batch=True)
+
+    if has_fetched:
+        fetch(0)
+    refused = pytest.raises(ApiError, check=lambda e: e.code is ErrorCode.OFFSET_OUT_OF_RANGE)
+    with refused if begins_anew else nullcontext():
+        fetch(5)
 
 
 def test_a_follower_expires_records_only_as_far_as_its_leader_has(replicas: Replicas) -> None:
