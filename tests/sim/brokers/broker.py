@@ -145,6 +145,7 @@ class SimBroker:
         self.has_lost = False
         """It may have lost records, and the controllers do not know that yet."""
         self.was_disk_replaced = False
+        self.had_disk_errors = False
         self.is_damaged = False
         """Bits on its disk have flipped."""
         self.replicas: ReplicaManager | None = None

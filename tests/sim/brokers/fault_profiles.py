@@ -482,6 +482,7 @@ class DiskErrors(Disks):
 
     def _fail(self) -> None:
         rng = self.world.rng
+        self.world.brokers[self._damaged].had_disk_errors = True
         disk = self.world.brokers[self._damaged].own_disk
         operation = rng.choice(OPERATIONS)
         code = rng.choice(self.CODES.get(operation, self.ANY))

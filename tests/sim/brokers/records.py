@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, ClassVar
 
 from broker.replica.partition import Partition
 from broker.replica.producer_state import ProducerEpoch
+from controller.plan.unclean_recovery import with_current_ends
 from klamm.common.errors import ApiError, StorageError
 from klamm.common.ids import NodeId, Offset
 from klamm.common.log.log import Log
@@ -265,6 +266,7 @@ class Records(Scenario):
             self.check()
             assert self.world.loop.time() < end_s, f"it does not go on: {self.describe()}"
             await self.world.operate(self._elect_among_empty_replicas)
+            await self.world.operate(self._elect_after_a_failed_log)
             await asyncio.sleep(0.3)
         self.check()
         for index in range(PARTITIONS):
@@ -278,7 +280,7 @@ class Records(Scenario):
         self.world.check()
 
     def _elect_among_empty_replicas(self) -> None:
-        """Act as the administrator in the one case that needs one here (decision 33, "Cost").
+        """Act as the administrator in a case that needs one here (decision 33, "Cost").
 
         The topic was created just after a broker had died, which cannot tell later that it never
         had the logs. Before it returned, the other in-sync replica got another disk.
@@ -292,6 +294,19 @@ class Records(Scenario):
             is_explained = bool(unfit) and all(broker.was_disk_replaced for broker in unfit)
             if is_offline and is_empty and is_explained and not self.renewing.acked:
                 self.world.controllers.elect_unclean(topic.topic_id, row.partition)
+
+    def _elect_after_a_failed_log(self) -> None:
+        """Act as the administrator if one complete replica has lost power, and the log of the
+        other could not be opened: promise 6 lets the partition wait. Every record is still owed."""
+        image = self.world.controllers.image
+        failing = {broker.id for broker in self.world.brokers.values() if broker.had_disk_errors}
+        for topic in image.topics.by_id.values():
+            for row in topic.partitions:
+                recovery = with_current_ends(row.recovery, image.brokers)
+                is_offline = not row.isr and not row.elr and len(recovery.ends) == len(BROKERS)
+                has_failed_log = bool(recovery.unfit) and failing.issuperset(recovery.unfit)
+                if is_offline and has_failed_log and not failing.issuperset(recovery.awaited):
+                    self.world.controllers.elect_unclean(topic.topic_id, row.partition)
 
     def _is_settled(self) -> bool:
         """Whether everything is written, all replicas have it, and none knows of damage."""
