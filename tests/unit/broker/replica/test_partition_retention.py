@@ -240,17 +240,18 @@ async def test_a_follower_copies_new_records_at_offsets_that_it_had_deleted(
 
 
 @pytest.mark.parametrize(
-    ("changes", "has_fetched", "begins_anew"),
+    ("changes", "last_epoch", "has_fetched", "begins_anew"),
     [
-        pytest.param({}, False, True, id="its first fetch"),
-        pytest.param({}, True, False, id="it has fetched in this leader epoch"),
-        pytest.param({"isr": (ME, TWO)}, False, False, id="it is in sync"),
-        pytest.param({"elr": (TWO,)}, False, False, id="it is eligible"),
-        pytest.param({"unclean_epoch": NO_EPOCH}, False, False, id="no offset was used again"),
+        pytest.param({}, NO_EPOCH, False, True, id="its first fetch"),
+        pytest.param({}, 2, False, False, id="it knows its last epoch"),
+        pytest.param({}, NO_EPOCH, True, False, id="it has fetched in this leader epoch"),
+        pytest.param({"isr": (ME, TWO)}, NO_EPOCH, False, False, id="it is in sync"),
+        pytest.param({"elr": (TWO,)}, NO_EPOCH, False, False, id="it is eligible"),
+        pytest.param({"unclean_epoch": NO_EPOCH}, NO_EPOCH, False, False, id="no unclean election"),
     ],
 )
-def test_which_empty_follower_has_to_begin_at_the_leaders_start(
-    replicas: Replicas, changes: dict[str, Any], has_fetched: bool, begins_anew: bool
+def test_which_follower_has_to_begin_at_the_leaders_start(
+    replicas: Replicas, changes: dict[str, Any], last_epoch: Epoch, has_fetched: bool, begins_anew: bool
 ) -> None:
     image = partition_image(isr=(ME,), leader_epoch=2)._replace(unclean_epoch=Epoch(2))
     replicas.publish(image._replace(**changes))
@@ -258,7 +259,7 @@ def test_which_empty_follower_has_to_begin_at_the_leaders_start(
     held = replicas.partition()
 
     def fetch(offset: int) -> None:
-        row = FetchRow(fetch_offset=Offset(offset), max_bytes=1_000, replica_id=TWO)
+        row = FetchRow(fetch_offset=Offset(offset), max_bytes=1_000, replica_id=TWO, last_fetched_epoch=last_epoch)
         held.read(row, at_least_one_batch=True)
 
     if has_fetched:
