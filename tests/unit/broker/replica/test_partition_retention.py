@@ -251,7 +251,11 @@ async def test_a_follower_copies_new_records_at_offsets_that_it_had_deleted(
     ],
 )
 def test_which_follower_has_to_begin_at_the_leaders_start(
-    replicas: Replicas, changes: dict[str, Any], last_epoch: Epoch, has_fetched: bool, begins_anew: bool
+    replicas: Replicas,
+    changes: dict[str, Any],
+    last_epoch: Epoch,
+    has_fetched: bool,
+    begins_anew: bool,
 ) -> None:
     image = partition_image(isr=(ME,), leader_epoch=2)._replace(unclean_epoch=Epoch(2))
     replicas.publish(image._replace(**changes))
@@ -259,7 +263,12 @@ def test_which_follower_has_to_begin_at_the_leaders_start(
     held = replicas.partition()
 
     def fetch(offset: int) -> None:
-        row = FetchRow(fetch_offset=Offset(offset), max_bytes=1_000, replica_id=TWO, last_fetched_epoch=last_epoch)
+        row = FetchRow(
+            fetch_offset=Offset(offset),
+            max_bytes=1_000,
+            replica_id=TWO,
+            last_fetched_epoch=last_epoch,
+        )
         held.read(row, at_least_one_batch=True)
 
     if has_fetched:
