@@ -4,7 +4,7 @@ from typing import Any, cast
 
 from fastapi import FastAPI
 
-from klamm.admin_client.controllers import Controllers
+from klamm.admin_client.controllers import ControllerApi
 from klamm.http import rest
 from klamm.http.cluster_api import cluster_routes
 from klamm.http.history_api import history_routes
@@ -39,7 +39,7 @@ def reference_markdown() -> str:
     """The page as Markdown."""
     app = FastAPI()
     app.include_router(cluster_routes(cast("Harness", None)))
-    app.include_router(history_routes(cast("Controllers", None), None))  # Nobody calls them.
+    app.include_router(history_routes(cast("ControllerApi", None), None))  # Nobody calls them.
     app.include_router(rest.routes)
     described = app.openapi()
     schemas = described["components"]["schemas"]

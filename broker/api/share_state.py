@@ -9,7 +9,7 @@ from typing import Any
 
 from broker.api.context import BrokerServices, RequestContext
 from broker.api.declaration import CLUSTER_ACTION, Api, Role, Rule, on_cluster
-from broker.coordination.decision import Decision
+from broker.coordination.result import CoordinatorResult
 from broker.groups.share import ShareGroup
 from broker.groups.share_records import DeliveriesValue
 from klamm.common.errors import ApiError
@@ -80,7 +80,7 @@ async def write(
 async def decide(
     services: BrokerServices,
     group_id: str,
-    decision: Callable[..., Decision[Any]],
+    decision: Callable[..., CoordinatorResult[Any]],
     *arguments: object,
 ) -> Any:
     """Carry out a decision of a share group. Returns its response when it is committed.

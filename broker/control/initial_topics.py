@@ -25,7 +25,7 @@ REQUEST_TIMEOUT_MS = 10_000
 _log = logger(__name__)
 
 
-class Controllers(Protocol):
+class TopicCreator(Protocol):
     """The part of ControllerClient that is used here."""
 
     async def create_topics(
@@ -43,7 +43,7 @@ class Metadata(Protocol):
 
 async def create(
     topics: Sequence[InitialTopic],
-    controllers: Controllers,
+    controllers: TopicCreator,
     metadata: Metadata,
     timeout_ms: int,
     *,
@@ -78,7 +78,7 @@ async def create(
 
 
 async def _create(
-    topics: Sequence[InitialTopic], controllers: Controllers, metadata: Metadata
+    topics: Sequence[InitialTopic], controllers: TopicCreator, metadata: Metadata
 ) -> str:
     """Try it once. Returns why it has to be tried again; empty if not."""
     request = pb.CreateTopicsRequest(topics=map(_new, topics), timeout_ms=REQUEST_TIMEOUT_MS)

@@ -3,7 +3,7 @@ in the partitions of an internal topic.
 
     led_partitions         the partitions of that topic that this broker leads
     coordinated_partition  one such partition: replays its state from the log, writes decisions
-    decision               what a decision consists of: records, and a response. Pure
+    result                 the result of a decision: records, and a response. Pure
     record_writer          appends records, and tells when they are committed
     memory                 limits the memory that clients can fill with state
 

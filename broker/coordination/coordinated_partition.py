@@ -2,7 +2,7 @@
 
     becomes leader ─▶ replays all records ─▶ loaded: serves requests ─▶ another broker leads: ended
                                                   │
-                    Decision(records, response) ◀─┘
+           CoordinatorResult(records, response) ◀─┘
                        │
                        └─▶ append the records ─▶ replay them ─▶ committed ─▶ response
 

@@ -9,10 +9,10 @@ from klamm.common.faults import messages
 from klamm.common.faults.messages import (
     LINE_BYTES_MAX,
     AdvanceTime,
-    Decision,
     Done,
     EndSessions,
     Look,
+    Proceed,
     Rebalance,
     SetFaults,
 )
@@ -106,7 +106,7 @@ class FaultLink:
             raise ConnectionResetError("the fault service closed the connection")
         message: messages.ToBroker = messages.decode(line)
         match message:
-            case Decision():
+            case Proceed():
                 if not (decision := self._decisions.pop(message.number)).done():
                     decision.set_result(message.happens)
             case AdvanceTime():

@@ -18,8 +18,8 @@ from collections import Counter
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from broker.coordination.decision import Answers, Decision, Ticket
 from broker.coordination.memory import ENTRY_BYTES
+from broker.coordination.result import Answers, CoordinatorResult, Ticket
 from broker.groups.group import NEVER_MS, Client, Group, GroupKey, GroupRecord, GroupState, Now
 from broker.groups.group_records import CLASSIC_GROUP, ClassicGroupValue, ClassicMemberValue
 from klamm.common.errors import ApiError, ErrorCode
@@ -101,8 +101,8 @@ class ClassicGroup(Group[Member]):
         """This and `_answers` belong to the decision that is being made."""
         self._answers: list[tuple[Ticket, JoinGroupResponse | SyncGroupResponse]] = []
 
-    def _decision(self) -> Decision[None]:
-        decision = Decision(self._records, None, self._answers)
+    def _decision(self) -> CoordinatorResult[None]:
+        decision = CoordinatorResult(self._records, None, self._answers)
         self._records = []
         self._answers = []
         return decision
@@ -178,7 +178,7 @@ class ClassicGroup(Group[Member]):
         *,
         new_id: str,
         version: int,
-    ) -> Decision[JoinGroupResponse | None]:
+    ) -> CoordinatorResult[JoinGroupResponse | None]:
         """JoinGroup: a consumer wants to be a member of the next generation.
 
         Args:
@@ -227,7 +227,7 @@ class ClassicGroup(Group[Member]):
 
     def sync(
         self, request: SyncGroupRequest, ticket: Ticket, now: Now
-    ) -> Decision[SyncGroupResponse | None]:
+    ) -> CoordinatorResult[SyncGroupResponse | None]:
         """SyncGroup: a member asks for its assignment, and gets it from `on_written`. The leader's
         request has the assignments of all members.
 
@@ -298,7 +298,7 @@ class ClassicGroup(Group[Member]):
             raise ApiError(ErrorCode.REBALANCE_IN_PROGRESS, "the group is completing a rebalance")
         self._extend_session(member, now)
 
-    def leave(self, member_id: str, instance_id: str | None, now: Now) -> Decision[None]:
+    def leave(self, member_id: str, instance_id: str | None, now: Now) -> CoordinatorResult[None]:
         """LeaveGroup.
 
         Raises:
@@ -313,7 +313,7 @@ class ClassicGroup(Group[Member]):
         self._remove([self.member(member_id, instance_id)], now)
         return self._decision()
 
-    def revoke_all(self, now: Now) -> Decision[None]:
+    def revoke_all(self, now: Now) -> CoordinatorResult[None]:
         """For tests: a rebalance in which the members, at least one, give up all partitions.
 
         Cooperative members (KIP-429) would keep theirs, so they first get an empty assignment. They
@@ -336,7 +336,7 @@ class ClassicGroup(Group[Member]):
             min((_deadline_ms(member) for member in self.members.values()), default=NEVER_MS),
         )
 
-    def on_time(self, now: Now) -> Decision[None]:
+    def on_time(self, now: Now) -> CoordinatorResult[None]:
         late = [member_id for member_id, until_ms in self._pending.items() if until_ms <= now.ms]
         for member_id in late:
             del self._pending[member_id]

@@ -23,8 +23,8 @@ from dataclasses import dataclass, replace
 from typing import Any
 from uuid import UUID
 
-from broker.coordination.decision import Answers, Decision, Ticket
 from broker.coordination.memory import ENTRY_BYTES, PARTITION_BYTES
+from broker.coordination.result import Answers, CoordinatorResult, Ticket
 from broker.groups import topic_patterns
 from broker.groups.assignors import (
     ASSIGNORS,
@@ -228,7 +228,7 @@ class ConsumerGroup(Group[MemberValue]):
 
     def consumer_heartbeat(
         self, request: ConsumerGroupHeartbeatRequest, client: Client, now: Now
-    ) -> Decision[ConsumerGroupHeartbeatResponse]:
+    ) -> CoordinatorResult[ConsumerGroupHeartbeatResponse]:
         """ConsumerGroupHeartbeat: a member joins, continues or leaves. The request has passed
         `validate`.
 
@@ -240,7 +240,7 @@ class ConsumerGroup(Group[MemberValue]):
         epoch = request.member_epoch
         if epoch < JOIN_EPOCH:
             response = ConsumerGroupHeartbeatResponse(member_id=member_id, member_epoch=epoch)
-            return Decision(self._leave(member_id, request.instance_id, epoch), response)
+            return CoordinatorResult(self._leave(member_id, request.instance_id, epoch), response)
         self._check_pattern(request.subscribed_topic_regex)
         owned = None
         if request.topic_partitions is not None:
@@ -261,7 +261,7 @@ class ConsumerGroup(Group[MemberValue]):
             heartbeat_interval_ms=now.limits.heartbeat_interval_ms,
             assignment=_assignment(current.assigned) if says_all or is_new else None,
         )
-        return Decision(records, response)
+        return CoordinatorResult(records, response)
 
     def _check_member(
         self,
@@ -302,7 +302,7 @@ class ConsumerGroup(Group[MemberValue]):
         *,
         new_id: str,
         version: int,
-    ) -> Decision[JoinGroupResponse]:
+    ) -> CoordinatorResult[JoinGroupResponse]:
         """A classic member joins, or takes its next step. The response does not wait for other
         members."""
         protocols = [
@@ -345,11 +345,11 @@ class ConsumerGroup(Group[MemberValue]):
             protocol_name=protocols[0].name,
             member_id=member_id,
         )
-        return Decision(records, response)
+        return CoordinatorResult(records, response)
 
     def sync(
         self, request: SyncGroupRequest, ticket: Ticket, now: Now
-    ) -> Decision[SyncGroupResponse]:
+    ) -> CoordinatorResult[SyncGroupResponse]:
         member_id = request.member_id
         member, current = self._classic_member(
             member_id, request.group_instance_id, request.generation_id, now
@@ -368,7 +368,7 @@ class ConsumerGroup(Group[MemberValue]):
             protocol_name=name,
             assignment=classic_assignment(member, current.assigned, now.topics),
         )
-        return Decision((), response)
+        return CoordinatorResult((), response)
 
     def heartbeat(self, member_id: str, instance_id: str | None, generation: int, now: Now) -> None:
         _, current = self._classic_member(member_id, instance_id, generation, now)
@@ -379,11 +379,11 @@ class ConsumerGroup(Group[MemberValue]):
         if current.epoch < self.epoch or current.state is MemberState.UNREVOKED or has_more:
             raise ApiError(ErrorCode.REBALANCE_IN_PROGRESS, "the member's assignment has changed")
 
-    def leave(self, member_id: str, instance_id: str | None, now: Now) -> Decision[None]:
+    def leave(self, member_id: str, instance_id: str | None, now: Now) -> CoordinatorResult[None]:
         if instance_id is not None and not member_id:
             member_id = self.static.get(instance_id, "")
         self.member(member_id, instance_id)
-        return Decision(self._remove([member_id]), None)
+        return CoordinatorResult(self._remove([member_id]), None)
 
     def _classic_member(
         self, member_id: str, instance_id: str | None, generation: int, now: Now
@@ -399,7 +399,7 @@ class ConsumerGroup(Group[MemberValue]):
         self._begin_session(member_id, member, now)
         return member, current
 
-    def revoke_all(self, now: Now) -> Decision[None]:
+    def revoke_all(self, now: Now) -> CoordinatorResult[None]:
         """For tests: members give up all partitions, and then get a new assignment."""
         self._last.is_revoking = True
         epoch = self.epoch + 1
@@ -408,7 +408,7 @@ class ConsumerGroup(Group[MemberValue]):
             *((TARGET, member_id, NOTHING) for member_id in self.members),
             (ASSIGNMENT, "", AssignmentValue(assignment_epoch=epoch)),
         ]
-        return Decision(self._records(changes), None)
+        return CoordinatorResult(self._records(changes), None)
 
     # Time.
 
@@ -432,9 +432,9 @@ class ConsumerGroup(Group[MemberValue]):
     def next_deadline_ms(self) -> int:
         return min(map(self._deadline_ms, self.members), default=NEVER_MS)
 
-    def on_time(self, now: Now) -> Decision[None]:
+    def on_time(self, now: Now) -> CoordinatorResult[None]:
         late = [member_id for member_id in self.members if self._deadline_ms(member_id) <= now.ms]
-        return Decision(self._remove(late) if late else (), None)
+        return CoordinatorResult(self._remove(late) if late else (), None)
 
     def on_written(self, code: ErrorCode, now: Now) -> Answers:
         if code is not ErrorCode.NONE:  # Forget what the decision has left here.

@@ -5,7 +5,7 @@
     consumer   ConsumerGroup    the coordinator (KIP-848)
     share      ShareGroup       the coordinator; members can share a partition (KIP-932)
 
-A group is a state machine: a request and the present time lead to a Decision. What is stored in
+A group is a state machine: a request and the present time lead to a decision. What is stored in
 records changes only in `replay`, after they were written. The rest, such as when a member's session
 ends, is lost when another broker becomes the coordinator.
 
@@ -19,7 +19,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Any, ClassVar, Generic, NamedTuple, TypeVar
 
-from broker.coordination.decision import Answers, Decision
+from broker.coordination.result import Answers, CoordinatorResult
 from broker.groups.assignors import Partition
 from broker.groups.topic_patterns import EVERYTHING, VisibleTopics
 from klamm.common.errors import ApiError, ErrorCode
@@ -149,7 +149,7 @@ class Group(ABC, Generic[Member]):
         """The earliest time at which `on_time` may have something to do."""
 
     @abstractmethod
-    def on_time(self, now: Now) -> Decision[None]:
+    def on_time(self, now: Now) -> CoordinatorResult[None]:
         """Remove members that were silent for too long, or do not take part in a rebalance."""
 
     # Offsets.

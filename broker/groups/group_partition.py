@@ -17,9 +17,9 @@ from functools import partial
 from typing import Any, TypeVar, get_args
 
 from broker.coordination.coordinated_partition import CoordinatedPartition, Entry
-from broker.coordination.decision import Decision, Response, Ticket
 from broker.coordination.memory import ENTRY_BYTES, PARTITION_BYTES
 from broker.coordination.record_writer import Outcome, portions, resolve
+from broker.coordination.result import CoordinatorResult, Response, Ticket
 from broker.groups import group_records
 from broker.groups.classic import ClassicGroup
 from broker.groups.consumer import ConsumerGroup
@@ -171,7 +171,7 @@ class GroupPartition(CoordinatedPartition[Change]):
     def execute(
         self,
         entry: GroupEntry,
-        decision: Decision[Response | None],
+        decision: CoordinatorResult[Response | None],
         now: Now,
         ticket: Awaitable[Response] | None = None,
     ) -> Response | Awaitable[Response]:
@@ -187,7 +187,7 @@ class GroupPartition(CoordinatedPartition[Change]):
         assert ticket is not None, "a request without a response has a ticket"
         return ticket
 
-    def carry_out(self, entry: GroupEntry, decision: Decision[Any], now: Now) -> None:
+    def carry_out(self, entry: GroupEntry, decision: CoordinatorResult[Any], now: Now) -> None:
         """Write the records of a group's decision, and replay them.
 
         Raises:
@@ -500,7 +500,7 @@ class GroupPartition(CoordinatedPartition[Change]):
                 continue
             now = self.now(group_id)
             entry.group.resume(now)
-            self.carry_out(entry, Decision((), None), now)
+            self.carry_out(entry, CoordinatorResult((), None), now)
         return len(self.groups)
 
 

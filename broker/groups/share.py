@@ -16,8 +16,8 @@ from dataclasses import replace
 from typing import Any, NoReturn
 from uuid import UUID
 
-from broker.coordination.decision import Decision
 from broker.coordination.memory import ENTRY_BYTES, PARTITION_BYTES
+from broker.coordination.result import CoordinatorResult
 from broker.groups.assignors import (
     NOTHING,
     Partition,
@@ -133,7 +133,7 @@ class ShareGroup(Group[ShareMemberValue]):
 
     def share_heartbeat(
         self, request: ShareGroupHeartbeatRequest, client: Client, now: Now
-    ) -> Decision[ShareGroupHeartbeatResponse]:
+    ) -> CoordinatorResult[ShareGroupHeartbeatResponse]:
         """ShareGroupHeartbeat: a member joins, continues or leaves. The request has passed
         `validate`.
 
@@ -144,7 +144,7 @@ class ShareGroup(Group[ShareMemberValue]):
         epoch = request.member_epoch
         if epoch == LEAVE_EPOCH and member_id in self.members:
             left = ShareGroupHeartbeatResponse(member_id=member_id, member_epoch=epoch)
-            return Decision(self._remove([member_id]), left)
+            return CoordinatorResult(self._remove([member_id]), left)
         known = self.members.get(member_id)
         if known is None:
             self._check_join(member_id, epoch, now)
@@ -184,7 +184,7 @@ class ShareGroup(Group[ShareMemberValue]):
                     for topic_id, numbers in by_topic(partitions).items()
                 ]
             )
-        return Decision(records, response)
+        return CoordinatorResult(records, response)
 
     def _check_join(self, member_id: str, epoch: int, now: Now) -> None:
         if epoch != JOIN_EPOCH:
@@ -225,7 +225,9 @@ class ShareGroup(Group[ShareMemberValue]):
 
     # Deliveries.
 
-    def read_deliveries(self, partition: Partition, leader_epoch: int) -> Decision[DeliveriesValue]:
+    def read_deliveries(
+        self, partition: Partition, leader_epoch: int
+    ) -> CoordinatorResult[DeliveriesValue]:
         """Return the stored deliveries to the partition's leader, which begins to serve the group,
         or does not know whether its last write was applied. This begins a new state epoch, so that
         earlier writes that are still under way are refused.
@@ -235,9 +237,11 @@ class ShareGroup(Group[ShareMemberValue]):
         """
         value = self._deliveries(partition, leader_epoch)
         value = replace(value, leader_epoch=leader_epoch, state_epoch=value.state_epoch + 1)
-        return Decision([self._record(DELIVERIES, key_of(partition), value)], value)
+        return CoordinatorResult([self._record(DELIVERIES, key_of(partition), value)], value)
 
-    def write_deliveries(self, partition: Partition, value: DeliveriesValue) -> Decision[bool]:
+    def write_deliveries(
+        self, partition: Partition, value: DeliveriesValue
+    ) -> CoordinatorResult[bool]:
         """A leader stores what the group has done.
 
         Raises:
@@ -248,7 +252,9 @@ class ShareGroup(Group[ShareMemberValue]):
         if value.state_epoch != known.state_epoch:
             why = f"the state epoch is {known.state_epoch}, not {value.state_epoch}"
             raise ApiError(ErrorCode.FENCED_STATE_EPOCH, why)
-        return Decision([self._record(DELIVERIES, key_of(partition), value)], response=True)
+        return CoordinatorResult(
+            [self._record(DELIVERIES, key_of(partition), value)], response=True
+        )
 
     def _deliveries(self, partition: Partition, leader_epoch: int) -> DeliveriesValue:
         value = self.deliveries.get(partition)
@@ -260,7 +266,7 @@ class ShareGroup(Group[ShareMemberValue]):
             raise ApiError(ErrorCode.FENCED_LEADER_EPOCH, why)
         return value
 
-    def alter_offsets(self, offsets: Mapping[Partition, int]) -> Decision[bool]:
+    def alter_offsets(self, offsets: Mapping[Partition, int]) -> CoordinatorResult[bool]:
         """Continue at these offsets.
 
         Raises:
@@ -277,13 +283,13 @@ class ShareGroup(Group[ShareMemberValue]):
             )
             records.append(self._record(DELIVERIES, key_of(partition), value))
         group = ShareGroupValue(epoch=self.epoch, metadata_hash=self.topics_hash)
-        return Decision([*records, self._record(GROUP, "", group)], response=True)
+        return CoordinatorResult([*records, self._record(GROUP, "", group)], response=True)
 
-    def forget(self, topic_ids: Collection[UUID]) -> Decision[bool]:
+    def forget(self, topic_ids: Collection[UUID]) -> CoordinatorResult[bool]:
         """Delete what is known of the deliveries of these topics."""
         gone = [partition for partition in self.deliveries if partition[0] in topic_ids]
         records = [self._record(DELIVERIES, key_of(partition), None) for partition in gone]
-        return Decision(records, response=True)
+        return CoordinatorResult(records, response=True)
 
     def check_empty(self) -> None:
         """Check that the group has no members.
@@ -304,9 +310,9 @@ class ShareGroup(Group[ShareMemberValue]):
     def next_deadline_ms(self) -> int:
         return min((self._sessions.get(name, NEVER_MS) for name in self.members), default=NEVER_MS)
 
-    def on_time(self, now: Now) -> Decision[None]:
+    def on_time(self, now: Now) -> CoordinatorResult[None]:
         late = [name for name in self.members if self._sessions.get(name, NEVER_MS) <= now.ms]
-        return Decision(self._remove(late) if late else (), None)
+        return CoordinatorResult(self._remove(late) if late else (), None)
 
     # Requests for other kinds of groups.
 

@@ -30,7 +30,7 @@ Key = TypeVar("Key", bound=Hashable)
 class Reservation(NamedTuple):
     """A place in the queue for a quota."""
 
-    generation: int
+    rate_changes: int
     """How often the rate had changed. A reservation at a former rate is due at once, and free."""
     due_at: int
     """What the quota must have earned."""
@@ -43,7 +43,7 @@ class ReplicationQuota:
     def __init__(self) -> None:
         self.rate: int | None = None
         """Bytes per second, at least 1; None: there is no limit."""
-        self._generation = 0
+        self._rate_changes = 0
         self._earned = 0
         self._spent = 0
         """Never decreases, so that every reservation becomes due."""
@@ -55,13 +55,13 @@ class ReplicationQuota:
         rate = None if rate is None else max(1, rate)
         if rate != self.rate:
             self.rate = rate
-            self._generation += 1
+            self._rate_changes += 1
             self._earned = self._spent
             self._earned_at_ms = now_ms
 
     def wait_ms(self, now_ms: int, reservation: Reservation | None = None) -> int:
         """The time until a reservation is due; without one, until all bytes are paid for."""
-        if self.rate is None or (reservation and reservation.generation != self._generation):
+        if self.rate is None or (reservation and reservation.rate_changes != self._rate_changes):
             return 0
         self._earn(self.rate, now_ms)
         missing = (self._spent if reservation is None else reservation.due_at) - self._earned
@@ -84,13 +84,13 @@ class ReplicationQuota:
     def reserve(self, size_bytes: int, now_ms: int) -> Reservation:
         """Spend bytes that will be fetched when all earlier ones are paid for. So the fetchers of a
         broker take turns, and none depends on another one's leader."""
-        reservation = Reservation(self._generation, self._spent, size_bytes)
+        reservation = Reservation(self._rate_changes, self._spent, size_bytes)
         self.spend(size_bytes, now_ms)
         return reservation
 
     def settle(self, reservation: Reservation, size_bytes: int, now_ms: int) -> None:
         """Correct a reservation: this is what was really fetched."""
-        if reservation.generation == self._generation:
+        if reservation.rate_changes == self._rate_changes:
             self.spend(max(0, size_bytes - reservation.size_bytes), now_ms)
             self._earned += max(0, reservation.size_bytes - size_bytes) * _PARTS
 

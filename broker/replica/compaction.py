@@ -41,7 +41,7 @@ from klamm.common.log.cleaner import KEY_BYTES, Cleaner, Expiry, LatestOffsets
 from klamm.common.log.damage import append_damaged
 from klamm.common.log.disk_errors import Operation, classify
 from klamm.common.log.index import NO_TIMESTAMP, RELATIVE_OFFSET_MAX
-from klamm.common.log.log import Generation, Log
+from klamm.common.log.log import Log, LogStamp
 from klamm.common.log.record_batch import headers_in_order
 from klamm.common.log.records import CorruptBatchError
 from klamm.common.log.segment import Segment
@@ -197,9 +197,9 @@ class Compaction:
             if not log.closed_segments(partition.last_stable_offset):
                 partition.storage.holds_expired = False
                 return
-            generation = log.generation
+            stamp = log.stamp
             cleaned_up_to, expiry = await _read_checkpoint(log)
-            if _is_obsolete(partition, generation):
+            if _is_obsolete(partition, stamp):
                 return
             closed = log.closed_segments(partition.last_stable_offset)
             now_ms = self._clock.wall_ms()
@@ -232,14 +232,14 @@ class Compaction:
         cleaned_up_to: Offset,
     ) -> None:
         log = partition.log
-        generation = log.generation
+        stamp = log.stamp
         began_s = time.monotonic()
         buffer_bytes = self._config.dynamic.log_cleaner_dedupe_buffer_size
         is_aborted = partition.producers.aborted_predicate()
         latest = LatestOffsets(dirty.start, max(1, buffer_bytes // KEY_BYTES), is_aborted)
         progress = _Progress()
         while latest.end < dirty.end and not latest.is_full:
-            if _is_obsolete(partition, generation):
+            if _is_obsolete(partition, stamp):
                 return
             progress.on_read(latest.end)
             await _run_at_half_speed(latest.take, await _next(partition, latest, dirty.end))
@@ -266,7 +266,7 @@ class Compaction:
         await asyncio.to_thread(log.flush)
         await save_producers_up_to(partition, latest.end)
         while old:
-            count = await _rewrite(partition, old, cleaner, generation)
+            count = await _rewrite(partition, old, cleaner, stamp)
             if not count:
                 return
             del old[:count]
@@ -275,7 +275,7 @@ class Compaction:
         epoch = log.epochs.epoch_at(Offset(latest.end - 1))
         point = OffsetAndEpoch(epoch=epoch, offset=latest.end)
         write = partial(write_cleaned, log, point, cleaner.next_expiry)
-        await asyncio.to_thread(log.unless_truncated, generation, write)
+        await asyncio.to_thread(log.unless_truncated, stamp, write)
         _log.info(
             "log compacted",
             partition=partition.name,
@@ -311,9 +311,9 @@ def _is_compacted(partition: Partition) -> bool:
     return partition.usable and "compact" in partition.config.cleanup_policy
 
 
-def _is_obsolete(partition: Partition, generation: Generation) -> bool:
+def _is_obsolete(partition: Partition, stamp: LogStamp) -> bool:
     """Whether a pass has to end, because its log is gone, or was truncated or copied anew."""
-    return not partition.usable or not generation.is_current
+    return not partition.usable or not stamp.is_current
 
 
 async def _next(partition: Partition, latest: LatestOffsets, end: Offset) -> bytes:
@@ -343,7 +343,7 @@ async def _run_at_half_speed(
 
 
 async def _rewrite(
-    partition: Partition, old: Sequence[Segment], cleaner: Cleaner, generation: Generation
+    partition: Partition, old: Sequence[Segment], cleaner: Cleaner, stamp: LogStamp
 ) -> int:
     """Compact some of the segments, from the first one on, into a single new one, which replaces
     them. As many are taken as fit into one segment, so that no small files are left.
@@ -365,7 +365,7 @@ async def _rewrite(
                 group.append(segment)
             at = segment.base_offset
             while at < segment.end_offset:
-                if _is_obsolete(partition, generation):
+                if _is_obsolete(partition, stamp):
                     return 0
                 progress.on_read(at)
                 try:
@@ -384,7 +384,7 @@ async def _rewrite(
         async with log.between_flushes():
             # Meanwhile, a replica may have begun to copy the log.
             is_safe = not cleaner.purged_end or cleaner.purged_end <= partition.replicated_offset
-            is_current = _is_compacted(partition) and generation.is_current
+            is_current = _is_compacted(partition) and stamp.is_current
             if is_current and is_safe:
                 with upkeep.changing_log():
                     replaced = log.replace(group, new)

@@ -54,12 +54,12 @@ class OldData:
                 during the wait. Also as `preload`.
             Also what `read` raises.
         """
-        generation = self._log.generation
-        if generation.is_current:
+        stamp = self._log.stamp
+        if stamp.is_current:
             with suppress(NotCachedError), cached_only():
                 return read()
             await self._load(read, lane, timeout_s)
-            if generation.is_current and self._is_readable:
+            if stamp.is_current and self._is_readable:
                 return read()
         raise self._changed()
 

@@ -23,7 +23,7 @@ from klamm.common.errors import CorruptLogError, DefiniteError, NoSpaceError, Un
 from klamm.common.ids import Epoch, Offset, OffsetAndEpoch, TopicPartition
 from klamm.common.log.damaged_batch import is_lost, lost_batch
 from klamm.common.log.fillers import Filtered, slice_without_fillers
-from klamm.common.log.log import Generation, Log, LogConfig
+from klamm.common.log.log import Log, LogConfig, LogStamp
 from klamm.common.log.record_batch import (
     HEADER_BYTES,
     BatchHeader,
@@ -270,13 +270,13 @@ class PartitionLog:
         raise StorageError."""
         self._preparing = offset
         self._prepared = None
-        return self._replay_up_to(offset, self.log.generation)
+        return self._replay_up_to(offset, self.log.stamp)
 
-    def _replay_up_to(self, offset: Offset, generation: Generation) -> Iterator[None]:
+    def _replay_up_to(self, offset: Offset, stamp: LogStamp) -> Iterator[None]:
         """Between two pieces, the log may be truncated or deleted, or another offset needed."""
 
         def is_needed() -> bool:
-            return generation.is_current and self._preparing == offset
+            return stamp.is_current and self._preparing == offset
 
         if not is_needed():
             return
@@ -305,11 +305,11 @@ class PartitionLog:
         if producers is None:
             producers = self.producers.truncated(offset, self.log, self._clock.monotonic_ms())
         _log.info("log truncated", partition=self._name, end_offset=self.log.end_offset, to=offset)
-        generation = self.log.generation
+        stamp = self.log.stamp
         try:
             self.log.truncate_to(offset)
         finally:
-            if not generation.is_current:
+            if not stamp.is_current:
                 self.retention.on_truncated()
                 self.producers = producers
                 self._preparing = self._prepared = None

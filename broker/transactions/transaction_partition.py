@@ -14,7 +14,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 from broker.coordination.coordinated_partition import CoordinatedPartition, Entry
-from broker.coordination.decision import Decision, Response
+from broker.coordination.result import CoordinatorResult, Response
 from broker.replica.partition import Partition
 from broker.replica.producer_state import Marker, ProducerEpoch
 from broker.replica.purgatory import Purgatory
@@ -52,10 +52,10 @@ class TransactionEntry(Entry):
     completion: "asyncio.Task[None] | None" = None
     """Runs while a transaction is being completed."""
 
-    def change(self, to: Transaction) -> Decision[ProducerEpoch]:
+    def change(self, to: Transaction) -> CoordinatorResult[ProducerEpoch]:
         """The decision that leads to this state. The response has what the producer is to use."""
         changes = [] if to is self.known else [(self.transactional_id, to)]
-        return Decision(changes, to.producer)
+        return CoordinatorResult(changes, to.producer)
 
     @property
     def is_ending(self) -> bool:
@@ -110,7 +110,9 @@ class TransactionPartition(CoordinatedPartition[Change]):
         why = f"the previous transaction of {transactional_id!r} is still being completed"
         raise ApiError(ErrorCode.CONCURRENT_TRANSACTIONS, why)
 
-    async def execute(self, entry: TransactionEntry, decision: Decision[Response]) -> Response:
+    async def execute(
+        self, entry: TransactionEntry, decision: CoordinatorResult[Response]
+    ) -> Response:
         """Write the records of a decision about `entry`, and replay them. Returns the response once
         they are committed.
 

@@ -2,7 +2,7 @@
 
     inspection  reads the data directories of the surviving controllers
     compare     chooses the best log, and finds where the others diverge from it
-    generation  makes the chosen controller the only voter of a new generation
+    new_quorum  makes the chosen controller the only voter of a new quorum
     restore     creates a new data directory from a backup or a snapshot
     epoch_bump  raises epochs and ids, so that none is used a second time
 

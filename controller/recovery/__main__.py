@@ -10,8 +10,8 @@ from pathlib import Path
 from typing import Any
 
 from controller.recovery.compare import Comparison, compare
-from controller.recovery.generation import begin_generation, divergence
 from controller.recovery.inspection import Survivor, inspect, locate, read_meta, records_from
+from controller.recovery.new_quorum import begin_new_quorum, divergence
 from controller.recovery.restore import Restored, restore
 from klamm.common.clock import SystemClock
 from klamm.common.directory import DataDirectory, held
@@ -67,7 +67,7 @@ def _recover(options: argparse.Namespace, locks: ExitStack) -> None:
             meta = chosen.meta
             directory = DataDirectory.open(chosen.path, meta.cluster_id, meta.node_id)
             locks.callback(directory.close)
-        report = asyncio.run(begin_generation(files, compared, SystemClock(), getpass.getuser()))
+        report = asyncio.run(begin_new_quorum(files, compared, SystemClock(), getpass.getuser()))
     if options.output == "json":
         _print(json.dumps({**found, "account": None if report is None else str(report)}, indent=2))
     elif report is None:

@@ -53,7 +53,7 @@ class Comparison:
 
     @property
     def new_voters(self) -> VoterSet:
-        """The voters of the new generation: only the chosen node. All other known disks are marked
+        """The voters of the new quorum: only the chosen node. All other known disks are marked
         as removed, so that they do not become voters again by themselves."""
         key = _key(self.chosen)
         known = self.voters.find(key.node_id) if self.voters is not None else None

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
-from klamm.admin_client.controllers import Controllers
+from klamm.admin_client.controllers import ControllerApi
 from klamm.common.config.listeners import format_address
 
 if TYPE_CHECKING:
@@ -21,7 +21,7 @@ FETCH_AGE_MS_MAX = 3_000
 """Somewhat more than Kafka's controller.quorum.fetch.timeout.ms."""
 
 Responses = Mapping[str, "quorum.DescribeQuorumResponse"]
-"""The result of `Controllers.describe_controllers`."""
+"""The result of `ControllerApi.describe_controllers`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -94,7 +94,7 @@ def of_confirmed_leader(responses: Responses) -> "quorum.DescribeQuorumResponse 
 
 
 async def describe_by(
-    controllers: Controllers, leader_id: int, timeout_ms: int
+    controllers: ControllerApi, leader_id: int, timeout_ms: int
 ) -> "quorum.DescribeQuorumResponse":
     """The quorum as this leader sees it, even if the first controller asked is cut off from it. If
     the leader is lost meanwhile, the result is that controller's view.

@@ -17,7 +17,7 @@ PAGE_SIZE = 1_000
 """The most items that controllers put in one response."""
 
 
-class Controllers(Protocol):
+class ControllerApi(Protocol):
     """The methods of `klamm.common.controller_client.client.ControllerClient` that commands use."""
 
     async def close(self) -> None: ...
@@ -83,7 +83,7 @@ async def all_pages(
     """Request one page after the other, and merge the responses into one.
 
     Args:
-        call: A method of `Controllers` whose responses have a `next_page_token`.
+        call: A method of `ControllerApi` whose responses have a `next_page_token`.
         request: The request for the first page.
         timeout_ms: The timeout for each page.
     """

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from klamm.admin_client import changes, reasons
 from klamm.admin_client.changes import INTERNAL, Change, Key, NodeEvent, Value
-from klamm.admin_client.controllers import Controllers, all_pages
+from klamm.admin_client.controllers import ControllerApi, all_pages
 from klamm.admin_client.outages import Notice, Outages
 from klamm.admin_client.reasons import Reason, reason
 from klamm.common.errors import ApiError, ErrorCode, HandshakeError, UnreachableError
@@ -64,7 +64,7 @@ class Earlier(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Decision:
+class HistoryEntry:
     """A change of the metadata, an event of a node, or a step of an outage."""
 
     offset: int | None
@@ -128,7 +128,7 @@ class Fact(NamedTuple):
     key: Key
     field: str
     value: str
-    decision: Decision | None
+    decision: HistoryEntry | None
 
     def to_json(self) -> dict[str, Any]:
         return {
@@ -201,7 +201,7 @@ class History:
 
     def merge(
         self, events: "Sequence[pb.WatchEvent]", node_events: Iterable[NodeEvent]
-    ) -> list[Decision]:
+    ) -> list[HistoryEntry]:
         """The decisions of the next events of the log, the next events of nodes, and the steps of
         outages that follow from both, ordered by time."""
         waiting = deque(sorted(node_events, key=lambda event: event.at_ms))
@@ -225,7 +225,7 @@ class History:
             return found  # The log's order holds even if the leaders' clocks differ.
         return sorted(found, key=lambda decision: decision.at_ms)
 
-    def decisions(self, events: "Iterable[pb.WatchEvent]") -> Iterator[Decision]:
+    def decisions(self, events: "Iterable[pb.WatchEvent]") -> Iterator[HistoryEntry]:
         """The decisions of the events that follow the former ones."""
         records = list["pb.WatchEvent"]()
         for event in events:
@@ -236,7 +236,7 @@ class History:
         if records:
             yield from self._decide(records)
 
-    def _decide(self, events: "list[pb.WatchEvent]") -> Iterator[Decision]:
+    def _decide(self, events: "list[pb.WatchEvent]") -> Iterator[HistoryEntry]:
         """The decision of these records, if it has changed anything."""
         changed = [change for event in events for change in self._changes(event)]
         if not changed:
@@ -254,7 +254,7 @@ class History:
                 self._cause = first.principal, first.request
             who, why = reason(*self._cause, changed, self._controller)
         why = _with_elections(why, events)
-        decision = Decision(
+        decision = HistoryEntry(
             offset=first.offset,
             at_ms=first.timestamp_ms,
             what=why.what,
@@ -296,7 +296,7 @@ class History:
     def _find(self, key: Key, field: str) -> Fact | None:
         return self._facts.get(key, {}).get(field)
 
-    def _keep(self, new: Value, decision: Decision | None) -> None:
+    def _keep(self, new: Value, decision: HistoryEntry | None) -> None:
         key, field, value = new
         if (field, value) == (changes.PARTITIONS, "0"):  # The topic is deleted.
             former = self._find(key, field)
@@ -314,13 +314,13 @@ class History:
 
 
 async def read(
-    controllers: Controllers,
+    controllers: ControllerApi,
     history: History,
     timeout_ms: int,
     *,
     node_events: Callable[[], Iterable[NodeEvent]] = tuple,
     follow: bool = False,
-) -> AsyncIterator[Decision]:
+) -> AsyncIterator[HistoryEntry]:
     """Read the decisions of the whole log. Without an active controller, read what any controller
     has; the last decision then says so.
 
@@ -377,7 +377,12 @@ class _Part(NamedTuple):
 
 
 async def _parts(
-    controllers: Controllers, history: History, timeout_ms: int, *, follow: bool, is_hopeless: bool
+    controllers: ControllerApi,
+    history: History,
+    timeout_ms: int,
+    *,
+    follow: bool,
+    is_hopeless: bool,
 ) -> AsyncIterator[_Part]:
     """The log from its beginning; see `read`. `is_hopeless`: the majority seems to be missing.
 
@@ -431,7 +436,7 @@ async def _parts(
         await asyncio.sleep(POLL_INTERVAL_S)
 
 
-async def _confirmed_end(controllers: Controllers, history: History, timeout_ms: int) -> Offset:
+async def _confirmed_end(controllers: ControllerApi, history: History, timeout_ms: int) -> Offset:
     """The end of the committed log. Sets `history.is_current`.
 
     Raises:
@@ -447,7 +452,7 @@ async def _confirmed_end(controllers: Controllers, history: History, timeout_ms:
 
 
 async def _find_end(
-    controllers: Controllers, history: History, timeout_ms: int, *, is_hopeless: bool
+    controllers: ControllerApi, history: History, timeout_ms: int, *, is_hopeless: bool
 ) -> Offset:
     """The end of the committed log, or else of its longest copy. Sets `history.is_current`.
 
@@ -487,9 +492,9 @@ def _with_elections(why: Reason, events: "list[pb.WatchEvent]") -> Reason:
     return why._replace(what=f"{why.what}; records may be lost") if unclean_leaders else why
 
 
-def _of_node(event: NodeEvent) -> Decision:
+def _of_node(event: NodeEvent) -> HistoryEntry:
     link = reasons.DIES if event.node.startswith("broker") else reasons.ELECTION
-    return Decision(
+    return HistoryEntry(
         offset=None,
         at_ms=event.at_ms,
         what=f"{'' if event.peers else 'the process of '}{event.node} {event.what}",
@@ -497,13 +502,15 @@ def _of_node(event: NodeEvent) -> Decision:
     )
 
 
-def _of_outage(notice: Notice) -> Decision:
-    return Decision(
+def _of_outage(notice: Notice) -> HistoryEntry:
+    return HistoryEntry(
         offset=None, at_ms=notice.at_ms, what=notice.what, link=reasons.OUTAGE, outage=notice
     )
 
 
-async def _topics_at(offset: Offset, controllers: Controllers, timeout_ms: int) -> "list[pb.Topic]":
+async def _topics_at(
+    offset: Offset, controllers: ControllerApi, timeout_ms: int
+) -> "list[pb.Topic]":
     """The topics as they were at an offset."""
     from klamm.v1 import metadata_pb2 as pb
 

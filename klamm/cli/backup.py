@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from klamm.admin_client.controllers import Controllers
+from klamm.admin_client.controllers import ControllerApi
 from klamm.cli import output
 from klamm.cli.connection import Connection, pass_connection
 from klamm.cli.options import Output, OutputOption
@@ -55,7 +55,7 @@ def backup(
     _check(path, force=force)
     part = path.with_name(f".{path.name}.{os.getpid()}.part")
 
-    async def question(controllers: Controllers) -> None:
+    async def question(controllers: ControllerApi) -> None:
         await receive(controllers, part, connection.timeout_ms, _progress())
 
     try:
@@ -68,7 +68,7 @@ def backup(
 
 
 async def receive(
-    controllers: Controllers, part: Path, timeout_ms: int, progress: Progress
+    controllers: ControllerApi, part: Path, timeout_ms: int, progress: Progress
 ) -> None:
     """Write the bytes of a backup to `part`, without verifying or syncing them.
 

@@ -4,7 +4,7 @@ from typing import TYPE_CHECKING, Any
 
 import typer
 
-from klamm.admin_client.controllers import Controllers, all_pages
+from klamm.admin_client.controllers import ControllerApi, all_pages
 from klamm.cli import output
 from klamm.cli.connection import Connection, pass_connection
 from klamm.cli.options import Output, OutputOption
@@ -31,7 +31,7 @@ def list_(connection: Connection, format_: OutputOption = Output.TABLE) -> None:
     klamm brokers list -o json --controller localhost:9093
     """
 
-    async def question(controllers: Controllers) -> list[dict[str, Any]]:
+    async def question(controllers: ControllerApi) -> list[dict[str, Any]]:
         from klamm.v1 import metadata_pb2 as metadata
 
         request = metadata.ListBrokersRequest()

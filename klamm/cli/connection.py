@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import typer
 
-from klamm.admin_client.controllers import Controllers
+from klamm.admin_client.controllers import ControllerApi
 from klamm.cli import target
 from klamm.cli.network import Network, network_of
 from klamm.cli.options import (
@@ -74,7 +74,7 @@ class Connection:
 
     def ask(
         self,
-        question: Callable[[Controllers], Awaitable[Answer]],
+        question: Callable[[ControllerApi], Awaitable[Answer]],
         *,
         at_most_s: float | None = None,
         needs_majority: bool = True,

@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from klamm.admin_client.controllers import Controllers
+from klamm.admin_client.controllers import ControllerApi
 from klamm.cli import target
 from klamm.cli.network import network_of
 from klamm.cli.options import (
@@ -58,7 +58,7 @@ def console(
     brokers = target.brokers(network_of(context), where, timeout, may_be_empty=True)
     listener = listening.listen(host, port, may_only_show=where.directory is None)
 
-    async def show(controllers: Controllers) -> None:
+    async def show(controllers: ControllerApi) -> None:
         from klamm.http import server
         from klamm.http.view import View
 

@@ -9,8 +9,8 @@ import typer
 
 from klamm import documentation
 from klamm.admin_client import changes, history
-from klamm.admin_client.controllers import Controllers
-from klamm.admin_client.history import Decision, Fact, History
+from klamm.admin_client.controllers import ControllerApi
+from klamm.admin_client.history import Fact, History, HistoryEntry
 from klamm.admin_client.reasons import FAILOVER
 from klamm.cli import output, target
 from klamm.cli.connection import Connection, pass_connection
@@ -64,7 +64,7 @@ def events(
     since_ms = 0 if since is None else round(begin_of(since, now).timestamp() * 1_000)
     past = _new_history(connection)
 
-    async def question(controllers: Controllers) -> None:
+    async def question(controllers: ControllerApi) -> None:
         before = None
         is_explained = False
         of_nodes = partial(cluster_file.node_events, connection.target.directory)
@@ -106,7 +106,7 @@ def why(
     """
     past = _new_history(connection)
 
-    async def question(controllers: Controllers) -> None:
+    async def question(controllers: ControllerApi) -> None:
         of_nodes = partial(cluster_file.node_events, connection.target.directory)
         decisions = history.read(controllers, past, connection.timeout_ms, node_events=of_nodes)
         notices = [decision.outage async for decision in decisions if decision.outage]
@@ -150,7 +150,7 @@ def begin_of(since: str, now: datetime) -> datetime:
 
 
 def event_text(
-    decision: Decision, before: Decision | None, now: datetime, *, internal: bool = False
+    decision: HistoryEntry, before: HistoryEntry | None, now: datetime, *, internal: bool = False
 ) -> str:
     """An event with its time, in one line, and its results in others."""
     after = ""
@@ -202,7 +202,7 @@ def _step(ms: int) -> str:
 
 
 async def _note_offline_reasons(
-    controllers: Controllers, topic: str, facts: list[Fact], timeout_ms: int
+    controllers: ControllerApi, topic: str, facts: list[Fact], timeout_ms: int
 ) -> None:
     """Print the controllers' reason for each partition that has no leader according to `facts`."""
     from klamm.v1 import metadata_pb2 as pb

@@ -6,7 +6,7 @@ from typing import Annotated, Any
 
 import typer
 
-from klamm.admin_client.controllers import Controllers, all_pages
+from klamm.admin_client.controllers import ControllerApi, all_pages
 from klamm.cli import backup, output, target
 from klamm.cli.brokers import broker_json
 from klamm.cli.connection import Connection, pass_connection
@@ -89,7 +89,7 @@ def dump(
         output.write_json(state)
         return
 
-    async def question(controllers: Controllers) -> None:
+    async def question(controllers: ControllerApi) -> None:
         end = await _end_offset(controllers, connection.timeout_ms)
         async for answer in controllers.watch(
             Offset(from_offset),
@@ -103,10 +103,10 @@ def dump(
     connection.ask(question, at_most_s=target.FOREVER_S if follow else None)
 
 
-def _image(at: int | None, timeout_ms: int) -> Callable[[Controllers], Awaitable[dict[str, Any]]]:
+def _image(at: int | None, timeout_ms: int) -> Callable[[ControllerApi], Awaitable[dict[str, Any]]]:
     """Get the metadata of the cluster; `at`: before this offset."""
 
-    async def question(controllers: Controllers) -> dict[str, Any]:
+    async def question(controllers: ControllerApi) -> dict[str, Any]:
         from klamm.v1 import metadata_pb2 as metadata
 
         consistency = metadata.Consistency()
@@ -128,7 +128,7 @@ def _image(at: int | None, timeout_ms: int) -> Callable[[Controllers], Awaitable
     return question
 
 
-async def _end_offset(controllers: Controllers, timeout_ms: int) -> int:
+async def _end_offset(controllers: ControllerApi, timeout_ms: int) -> int:
     """The last committed offset, at which a dump ends."""
     from klamm.v1 import metadata_pb2 as metadata
 

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import typer
 
-from klamm.admin_client.controllers import Controllers
+from klamm.admin_client.controllers import ControllerApi
 from klamm.common.identity import Identity
 
 if TYPE_CHECKING:  # Generated code and gRPC take a tenth of a second to import.
@@ -28,7 +28,7 @@ Expected = Callable[[], Identity]
 
 @dataclass(frozen=True, slots=True)
 class Network:
-    connect: Callable[[Sequence[str]], Controllers]
+    connect: Callable[[Sequence[str]], ControllerApi]
     """Creates a client of controllers from their addresses, host:port. Call it in an event loop."""
     find_controllers: "Callable[[str, float], tuple[Sequence[str], Traits]]"
     """Finds the controllers of brokers, and the traits of their cluster. Arguments: the brokers'

@@ -9,7 +9,7 @@ import typer
 
 from klamm.admin_client import controller_states
 from klamm.admin_client.controller_states import offline_voters, records_behind
-from klamm.admin_client.controllers import Controllers, all_pages
+from klamm.admin_client.controllers import ControllerApi, all_pages
 from klamm.cli import output
 from klamm.cli.brokers import broker_json
 from klamm.cli.connection import DISPLAY_TIMEOUT_S, Connection, pass_connection
@@ -66,7 +66,7 @@ def _write(cluster: dict[str, Any], directory: Path | None, format_: Output) -> 
         _write_nodes(cluster)
 
 
-async def _status(controllers: Controllers, timeout_ms: int) -> dict[str, Any]:
+async def _status(controllers: ControllerApi, timeout_ms: int) -> dict[str, Any]:
     from klamm.v1 import metadata_pb2 as pb
 
     answer = await controllers.describe_cluster(pb.DescribeClusterRequest(), timeout_ms=timeout_ms)
@@ -105,7 +105,7 @@ async def _status(controllers: Controllers, timeout_ms: int) -> dict[str, Any]:
     }
 
 
-async def _status_from_each(controllers: Controllers, directory: Path | None) -> dict[str, Any]:
+async def _status_from_each(controllers: ControllerApi, directory: Path | None) -> dict[str, Any]:
     """The fields of `_status`, from the controllers that respond and a local cluster's file."""
     from klamm.v1 import metadata_pb2 as pb
 

@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, TypeVar
 
 import typer
 
-from klamm.admin_client.controllers import Controllers, bootstrap_servers_of
+from klamm.admin_client.controllers import ControllerApi, bootstrap_servers_of
 from klamm.cli import diagnosis
 from klamm.cli.network import Network
 from klamm.common.config.listeners import format_address, parse_bootstrap_servers
@@ -207,7 +207,7 @@ def in_directory(directory: Path) -> Target:
 def ask(
     network: Network,
     target: Target,
-    question: Callable[[Controllers], Awaitable[Answer]],
+    question: Callable[[ControllerApi], Awaitable[Answer]],
     timeout_s: float,
     *,
     at_most_s: float | None = None,
@@ -368,7 +368,7 @@ def brokers(
 
     timeout_ms = round(timeout_s * 1_000)
 
-    async def question(consistency: pb.Consistency, controllers: Controllers) -> "Brokers":
+    async def question(consistency: pb.Consistency, controllers: ControllerApi) -> "Brokers":
         listed = await controllers.list_brokers(
             pb.ListBrokersRequest(consistency=consistency), timeout_ms=timeout_ms
         )

@@ -17,7 +17,7 @@ from itertools import groupby
 from typing import NamedTuple
 
 from klamm.admin_client.changes import EVERYBODY, LEADER, STATE, Key, NodeEvent
-from klamm.admin_client.history import QUORUM, Decision
+from klamm.admin_client.history import QUORUM, HistoryEntry
 from klamm.admin_client.outages import Phase
 
 GAP_MS = 3_000
@@ -146,7 +146,7 @@ def of_process(event: NodeEvent) -> Mark:
     return Mark(event.at_ms, event.node, kind, event.what.removeprefix("was "))
 
 
-def of_decision(decision: Decision) -> Iterator[Mark]:
+def of_decision(decision: HistoryEntry) -> Iterator[Mark]:
     """The marks for the outage, elections, brokers' states and partition leaders in a decision."""
     at_ms = decision.at_ms
     if decision.outage is not None:

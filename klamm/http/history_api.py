@@ -8,7 +8,7 @@ from pathlib import Path
 from fastapi import APIRouter, HTTPException
 
 from klamm.admin_client import history
-from klamm.admin_client.controllers import Controllers
+from klamm.admin_client.controllers import ControllerApi
 from klamm.common.errors import ApiError, UnreachableError
 from klamm.http.cluster_api import Model
 from klamm.local_cluster.processes import cluster_file
@@ -60,7 +60,7 @@ class Fact(Model):
     """The event that set the value; null if the metadata log no longer has it."""
 
 
-def history_routes(controllers: Controllers, directory: Path | None) -> APIRouter:
+def history_routes(controllers: ControllerApi, directory: Path | None) -> APIRouter:
     """Routes for any cluster. `directory` is the cluster's directory if it is a local cluster."""
     routes = APIRouter(prefix="/api", tags=["cluster"])
 

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from klamm.admin_client import controller_states, history
-from klamm.admin_client.controllers import Controllers, bootstrap_servers_of
+from klamm.admin_client.controllers import ControllerApi, bootstrap_servers_of
 from klamm.admin_client.same_cluster import Brokers, traits_of_controller
 from klamm.common.errors import ApiError, KlammError
 from klamm.common.faults.fault import OBSERVER
@@ -51,7 +51,7 @@ class View:
 
     def __init__(
         self,
-        controllers: Controllers,
+        controllers: ControllerApi,
         brokers: Brokers,
         directory: Path | None,
     ) -> None:

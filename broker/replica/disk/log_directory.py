@@ -732,7 +732,7 @@ def producers_saver(log: Log, producers: ProducerStateManager) -> Callable[[], O
     writes the snapshot, and returns and raises as `Log.checkpoint`, or raises OSError."""
     encode = producers.snapshot_encoder(log.epochs)
     end_offset = log.end_offset
-    generation = log.generation
+    stamp = log.stamp
     is_whole = log.damaged_from is None
 
     def write(snapshot: bytes) -> None:
@@ -743,7 +743,7 @@ def producers_saver(log: Log, producers: ProducerStateManager) -> Callable[[], O
     def save() -> Offset:
         durable = log.checkpoint()
         if is_whole:
-            log.unless_truncated(generation, partial(write, encode()))
+            log.unless_truncated(stamp, partial(write, encode()))
         return durable
 
     return save

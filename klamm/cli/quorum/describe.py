@@ -11,7 +11,7 @@ import typer
 
 from klamm.admin_client import controller_states
 from klamm.admin_client.controller_states import Responses, leading_replica
-from klamm.admin_client.controllers import Controllers
+from klamm.admin_client.controllers import ControllerApi
 from klamm.cli import output
 from klamm.cli.connection import Connection, pass_connection
 from klamm.cli.options import Output, OutputOption
@@ -98,10 +98,10 @@ def _ask(
     was found. Raises the errors of `Connection.ask` if no controller's address can be used."""
     from klamm.v1.quorum_pb2 import DescribeQuorumResponse
 
-    async def ask_each(controllers: Controllers) -> Responses:
+    async def ask_each(controllers: ControllerApi) -> Responses:
         return await controllers.describe_controllers(controller_states.RESPONSE_TIMEOUT_MS)
 
-    async def ask_leader(controllers: Controllers) -> DescribeQuorumResponse:
+    async def ask_leader(controllers: ControllerApi) -> DescribeQuorumResponse:
         view = (await controllers.describe_quorum(timeout_ms=connection.timeout_ms)).quorum
         if view.responder_id != view.leader_id:
             raise UnreachableError("no leader responded")  # `Connection.ask` finds out why.
@@ -183,7 +183,7 @@ def transfer(
     klamm quorum transfer --to controller-2 -o json | jq .took_ms
     """
 
-    async def question(controllers: Controllers) -> "admin.TransferLeadershipResponse":
+    async def question(controllers: ControllerApi) -> "admin.TransferLeadershipResponse":
         from klamm.v1 import admin_pb2 as admin
 
         timeout_ms = connection.timeout_ms

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 
 import typer
 
-from klamm.admin_client.controllers import Controllers
+from klamm.admin_client.controllers import ControllerApi
 from klamm.cli import target
 from klamm.cli.network import Network
 from klamm.common.errors import ApiError
@@ -98,7 +98,7 @@ def ask(
 ) -> "admin.ChangeVotersResponse":
     """Change the voters. Raises the errors of `target.ask`, and ApiError if it is refused."""
 
-    async def question(controllers: Controllers) -> "admin.ChangeVotersResponse":
+    async def question(controllers: ControllerApi) -> "admin.ChangeVotersResponse":
         timeout_ms = round(timeout_s * 1_000)
         request.timeout_ms = max(1, timeout_ms)
         return await controllers.change_voters(request, timeout_ms=timeout_ms + MARGIN_MS)
@@ -111,7 +111,7 @@ def _describe(
 ) -> "quorum.DescribeQuorumResponse":
     """The state of the quorum. Waits for a leader, because only a leader can change the voters."""
 
-    async def question(controllers: Controllers) -> "quorum.DescribeQuorumResponse":
+    async def question(controllers: ControllerApi) -> "quorum.DescribeQuorumResponse":
         while True:
             described = (
                 await controllers.describe_quorum(timeout_ms=round(timeout_s * 1_000))

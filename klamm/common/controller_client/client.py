@@ -442,7 +442,7 @@ class ControllerClient:
             WrongClusterError: A given address leads to another cluster.
         """
         responses: dict[str, DescribeQuorumResponse] = {}
-        generation = self.controllers.generation
+        switches = self.controllers.cluster_switches
 
         async def ask(node: Node) -> None:
             if await self.controllers.identify(node, timeout_ms) is not None:
@@ -469,7 +469,7 @@ class ControllerClient:
             if voter.voter_id not in responders and voter.HasField("endpoint")
         }
         await asyncio.gather(*map(ask_advertised, sorted(missing.difference(known))))
-        self.controllers.check_generation(generation)
+        self.controllers.check_same_cluster(switches)
         return responses
 
     # Each of these returns one page; `paging.pages` iterates over all.
@@ -624,7 +624,7 @@ class ControllerClient:
             UnreachableError: No controller has sent a chunk for `timeout_ms`.
         """
         deadline_ms = self._clock.monotonic_ms() + timeout_ms
-        generation = self.controllers.generation
+        switches = self.controllers.cluster_switches
         while True:
             node = self.controllers.any()
             call = node.metadata.Backup(metadata.BackupRequest())
@@ -632,7 +632,7 @@ class ControllerClient:
                 last = False
                 while not last:
                     response = await self._checked(
-                        node, generation, _next(call, BACKUP_SILENCE_MS_MAX)
+                        node, switches, _next(call, BACKUP_SILENCE_MS_MAX)
                     )
                     yield response
                     last = response.last
@@ -664,14 +664,14 @@ class ControllerClient:
         """
         last: Watched | None = None
         failures = 0
-        generation = self.controllers.generation
+        switches = self.controllers.cluster_switches
         deadline_ms = self._clock.monotonic_ms() + timeout_ms
         while True:
             node = self.controllers.any()
             call = start(node, last)
             try:
                 while True:
-                    last = await self._checked(node, generation, _next_joined(call, silence_ms_max))
+                    last = await self._checked(node, switches, _next_joined(call, silence_ms_max))
                     yield last
                     failures = 0
                     deadline_ms = self._clock.monotonic_ms() + timeout_ms
@@ -697,13 +697,13 @@ class ControllerClient:
     ) -> Response:
         """Send a change to the leader, and retry it as long as that is safe and there is time."""
         deadline_ms = self._clock.monotonic_ms() + timeout_ms
-        generation = self.controllers.generation
+        switches = self.controllers.cluster_switches
         unknown: IndefiniteError | None = None  # The error of an attempt that may have had effect.
 
         async def attempt() -> Response:
             nonlocal unknown
             try:
-                return await self._ask_leader(call, deadline_ms, generation)
+                return await self._ask_leader(call, deadline_ms, switches)
             except IndefiniteError as error:
                 unknown = error
                 raise
@@ -729,17 +729,17 @@ class ControllerClient:
             raise CommitUnknownError(why) from error
 
     async def _ask_leader(
-        self, call: Callable[[Node, float], Awaitable[Response]], deadline_ms: int, generation: int
+        self, call: Callable[[Node, float], Awaitable[Response]], deadline_ms: int, switches: int
     ) -> Response:
         """Find the leader, and call it once."""
         leader = await self.controllers.find(self._left(deadline_ms))
-        self.controllers.check_generation(generation)
+        self.controllers.check_same_cluster(switches)
         node = self.controllers.node(leader.address)
         try:
             return await self._while_leading(leader, call(node, self._left(deadline_ms) / 1_000))
         except grpc.aio.AioRpcError as error:
             failure = self.controllers.on_failure(node, from_call(error))
-            if generation == self.controllers.generation:  # Epochs count only in their cluster.
+            if switches == self.controllers.cluster_switches:  # Epochs count only in their cluster.
                 self._note(leader, failure)
             raise failure from None
 
@@ -769,7 +769,7 @@ class ControllerClient:
             wait_ms: How long the request allows a controller to wait before it responds.
         """
         deadline_ms = self._clock.monotonic_ms() + timeout_ms
-        generation = self.controllers.generation
+        switches = self.controllers.cluster_switches
 
         async def attempt() -> Response:
             node = self.controllers.any()
@@ -790,7 +790,7 @@ class ControllerClient:
         async def ask(node: Node) -> Response:
             timeout = min(self._left(deadline_ms), wait_ms + READ_ATTEMPT_MS_MAX) / 1_000
             try:
-                return await self._checked(node, generation, call(node, timeout))
+                return await self._checked(node, switches, call(node, timeout))
             except KlammError:
                 self.controllers.avoid(node)
                 raise
@@ -805,9 +805,9 @@ class ControllerClient:
                 f"no controller answered the query within {timeout_ms} ms: {why}"
             ) from error
 
-    async def _checked(self, node: Node, generation: int, pending: Awaitable[Response]) -> Response:
+    async def _checked(self, node: Node, switches: int, pending: Awaitable[Response]) -> Response:
         """Await the response to a query, and check that it comes from the cluster with which the
-        call began, at `generation`.
+        call began, when `cluster_switches` was `switches`.
 
         Raises:
             KlammError: The query has failed, or has reached another cluster.
@@ -816,7 +816,7 @@ class ControllerClient:
         try:
             response = await pending
         except (grpc.aio.AioRpcError, KlammError) as error:
-            self.controllers.check_generation(generation)
+            self.controllers.check_same_cluster(switches)
             failure = error if isinstance(error, KlammError) else from_call(error)
             failure = self.controllers.on_failure(node, failure)
             is_new = time.monotonic() - node.opened_s < RECONNECT_PAUSE_S
@@ -826,7 +826,7 @@ class ControllerClient:
                 self.controllers.mark_unreachable(node.address)
                 self.controllers.check_tls_errors()
             raise failure from None
-        self.controllers.check_generation(generation)
+        self.controllers.check_same_cluster(switches)
         self.controllers.on_response(node, getattr(response, "header", metadata.ResponseHeader()))
         return response
 

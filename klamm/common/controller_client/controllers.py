@@ -107,7 +107,7 @@ class Controllers:
         """For each address that does not respond, why TLS fails there; empty if TLS is not the
         reason."""
         self._seen = Observations()
-        self.generation = 0
+        self.cluster_switches = 0
         """How often the client has followed its addresses to a new cluster. A node never does."""
         self._following: dict[str, asyncio.Task[None]] = {}
         """For each address with a host name, the task that waits for a new IP address."""
@@ -210,8 +210,8 @@ class Controllers:
         """The controller at this address has responded."""
         self._tls_errors.pop(address, None)
 
-    def check_generation(self, generation: int) -> None:
-        """Check that the cluster is still the one with which a call began, at `generation`.
+    def check_same_cluster(self, switches: int) -> None:
+        """Check that `cluster_switches` is still what it was when a call began.
 
         Raises:
             WrongClusterError: It is not.

@@ -51,7 +51,7 @@ class NamedCluster(Controllers):
         self._expected = expected
         self._identity = expected()
         self._replacement = ""
-        """The message for the calls that were under way at the last change of `generation`."""
+        """The message for the calls that were under way at the last switch of clusters."""
         self._foreign: set[str] = set()
         """The addresses that have last shown another cluster."""
         self._discovered = asyncio.Event()
@@ -61,8 +61,8 @@ class NamedCluster(Controllers):
 
     # ── The identity ──────────────────────────────────────────────────────────────────────────
 
-    def check_generation(self, generation: int) -> None:
-        if generation != self.generation:
+    def check_same_cluster(self, switches: int) -> None:
+        if switches != self.cluster_switches:
             raise WrongClusterError(self._replacement)
 
     def on_response(self, node: Node, header: pb.ResponseHeader) -> None:
@@ -92,7 +92,7 @@ class NamedCluster(Controllers):
             self._foreign.clear()
             self._lost = Leader(NO_NODE, NO_EPOCH, "")
             self.leader = None
-            self.generation += 1
+            self.cluster_switches += 1
             return WrongClusterError(self._replacement)
         problem = f"belongs to {shown}, not to {self._identity}"
         self._foreign.add(address)

@@ -10,7 +10,7 @@ Each message is one line of JSON: its fields, and `type`, the name of its class.
       ── Done ──────────────────────────────────────▶   when the command is carried out
 
       ── Matched ───────────────────────────────────▶   a request matches a fault
-      ◀── Decision ───────────────────────────────────   when the request may continue
+      ◀── Proceed ────────────────────────────────────   when the request may continue
 
       ── RecordedRequest, ReadStart ────────────────▶   if SetFaults asks for them
 """
@@ -102,7 +102,7 @@ MOMENT_S = 0.05
 
 
 @dataclass(frozen=True, slots=True)
-class Decision:
+class Proceed:
     """The response to `Matched`. It is sent after the fault's delay, or when the test releases the
     request."""
 
@@ -134,10 +134,10 @@ class Done:
 
 @dataclass(frozen=True, slots=True)
 class Matched:
-    """A client's request matches a fault. The request waits for the `Decision`."""
+    """A client's request matches a fault. The request waits for `Proceed`."""
 
     number: int
-    """Identifies this message in the `Decision`."""
+    """Identifies this message in `Proceed`."""
     fault: int
     """The fault's number in `SetFaults`."""
     affected: list[recorded.AffectedPartition]
@@ -149,7 +149,7 @@ class Matched:
 
 
 Command = SetFaults | AdvanceTime | Look | EndSessions | Rebalance
-ToBroker = Command | Decision
+ToBroker = Command | Proceed
 ToService = Hello | Done | Matched | recorded.RecordedRequest | recorded.ReadStart
 
 _TYPES = {kind.__name__: kind for kind in get_args(ToBroker | ToService)}

@@ -76,8 +76,8 @@ class _FailedAppend(NamedTuple):
     error: OSError
 
 
-class Generation:
-    """A token for "unchanged since". Take `Log.generation` before a wait, and check it later."""
+class LogStamp:
+    """A token for "unchanged since". Take `Log.stamp` before a wait, and check it later."""
 
     __slots__ = ("is_current",)
 
@@ -124,7 +124,7 @@ class Log:
         self.before_truncation: Callable[[Truncation], None] = lambda _: None
         """Lets the owner durably withdraw what its files say about the records that are about to be
         deleted. If it raises, the log is not truncated."""
-        self.generation = Generation()
+        self.stamp = LogStamp()
         self.rewritten_records = 0
         """How many records an earlier process may have left unflushed; see `rewrite_end`."""
 
@@ -615,7 +615,7 @@ class Log:
             as a whole.
 
         Raises:
-            CorruptLogError: The log is damaged. It is unchanged, or truncated if `generation` has
+            CorruptLogError: The log is damaged. It is unchanged, or truncated if `stamp` has
                 changed.
             NoSpaceError: The disk is full, or too many files are open; the log is unchanged.
             StorageError: The disk failed.
@@ -671,8 +671,8 @@ class Log:
         self.epochs = epochs
         self._segments.durable_end = min(self._segments.durable_end, epochs.end_offset)
         self._changes += 1
-        self.generation.is_current = False
-        self.generation = Generation()
+        self.stamp.is_current = False
+        self.stamp = LogStamp()
         self.snapshot_end = LOG_START
 
     def delete_before(self, offset: Offset) -> None:
@@ -732,11 +732,11 @@ class Log:
             self._changes += is_replaced
         return is_replaced
 
-    def unless_truncated(self, generation: Generation, write: Callable[[], None]) -> None:
-        """Call `write` if this generation is still current. No truncation begins meanwhile,
+    def unless_truncated(self, stamp: LogStamp, write: Callable[[], None]) -> None:
+        """Call `write` if this stamp is still current. No truncation begins meanwhile,
         so `before_truncation` finds what was written. May be called in another thread."""
         with self._disk:
-            if generation.is_current:
+            if stamp.is_current:
                 write()
 
     def remove_replaced(self) -> None:
@@ -785,7 +785,7 @@ class Log:
         """Close the files without writing anything, because the log will be deleted. May be called
         repeatedly. A flush in another thread is not waited for, and may fail."""
         self._closed = True
-        self.generation.is_current = False
+        self.stamp.is_current = False
         self._segments.close()
 
     def _check(self) -> None:

@@ -84,7 +84,7 @@ class _Broker:
         """The broker's response to the latest `Look`."""
 
     def send(self, message: messages.ToBroker) -> None:
-        if not isinstance(message, messages.Decision):
+        if not isinstance(message, messages.Proceed):
             self.pending[message.number] = message
         if not self._writer.is_closing():
             self._writer.write(messages.encode(message))
@@ -442,7 +442,7 @@ class FaultService:
             self._notice(matched.affected)
         if injected is not None and injected.fault.is_used_up(injected.matches):
             self._send(self._state)
-        go_on = partial(broker.send, messages.Decision(matched.number, happens))
+        go_on = partial(broker.send, messages.Proceed(matched.number, happens))
         if injected is None or not happens:
             go_on()
         elif injected.fault.then == BROKER_KILLED:

@@ -171,7 +171,7 @@ def test_a_broker_continues_with_records_that_are_newer_than_the_backup(
     nodes.kill(1)
     shutil.rmtree(nodes.directory(1))
     _restore(nodes, path, taken)
-    until(lambda: _leads(nodes), "the broker to lead in the new generation")
+    until(lambda: _leads(nodes), "the broker to lead in the new quorum")
     nodes.klamm("produce", TOPIC, "--bootstrap-server", nodes.bootstrap, typed=LINES[cut:])
     assert lines(nodes) == sorted(LINES.splitlines())
     stop_broker(nodes)

@@ -8,7 +8,7 @@ from klamm.common.controller_client.client import ControllerClient
 from klamm.common.errors import KlammError
 from klamm.v1 import admin_pb2 as admin
 from tests.process.namespaces.clients import set_config
-from tests.process.namespaces.controllers import IDS, Controllers, wait_for
+from tests.process.namespaces.controllers import IDS, NamespacedControllers, wait_for
 from tests.process.namespaces.network import Unavailable, network
 from tests.process.running import repeat_until_known
 
@@ -42,7 +42,7 @@ async def test_a_snapshot_on_a_slow_link_causes_no_election(tmp_path: Path) -> N
         with network(IDS) as net:
             net.narrow(IDS[0], BITS_PER_SECOND)
             net.widen(IDS[0])
-            controllers = Controllers(tmp_path / "run", net, keys=KEYS)
+            controllers = NamespacedControllers(tmp_path / "run", net, keys=KEYS)
             client = ControllerClient(list(controllers.addresses.values()))
             try:
                 await check_download(controllers, client)
@@ -77,7 +77,7 @@ class Writer:
         assert all(result.error_code == 0 for result in answer.results)
 
 
-async def check_download(controllers: Controllers, client: ControllerClient) -> None:
+async def check_download(controllers: NamespacedControllers, client: ControllerClient) -> None:
     """A follower that was down downloads a snapshot over a slow link. Returns what went wrong;
     nothing if it succeeded."""
     await controllers.start(*IDS)
@@ -90,7 +90,7 @@ async def check_download(controllers: Controllers, client: ControllerClient) -> 
     assert not told[-1], told
 
 
-async def download(controllers: Controllers, client: ControllerClient) -> str:
+async def download(controllers: NamespacedControllers, client: ControllerClient) -> str:
     """A follower that was away gets a snapshot on narrow links; what went wrong, or nothing."""
     leader = await controllers.wait_leader(DEADLINE_S)
     writer = Writer(client)
@@ -131,7 +131,7 @@ async def download(controllers: Controllers, client: ControllerClient) -> str:
     return "" if writes > WRITES_MIN else f"only {writes} writes"
 
 
-async def create_topics(controllers: Controllers, client: ControllerClient) -> None:
+async def create_topics(controllers: NamespacedControllers, client: ControllerClient) -> None:
     """Create the topics, with a broker that runs only for this."""
     await controllers.broker.start()
     try:

@@ -21,7 +21,7 @@ from klamm.v1 import admin_pb2 as admin
 from klamm.v1 import metadata_pb2 as metadata
 from klamm.v1 import records_pb2 as records
 from tests.process.namespaces.callers import Caller
-from tests.process.namespaces.controllers import IDS, Controllers
+from tests.process.namespaces.controllers import IDS, NamespacedControllers
 from tests.process.namespaces.history import CONFIG, Entry, History, Kind, Outcome
 from tests.process.running import node_at
 
@@ -44,7 +44,7 @@ LEVELS = {
 class Clients:
     """Runs several clients and callers until the block ends."""
 
-    def __init__(self, controllers: Controllers, seed: int) -> None:
+    def __init__(self, controllers: NamespacedControllers, seed: int) -> None:
         self.history = History()
         addresses = list(controllers.addresses.values())
         self.callers = [
@@ -103,7 +103,9 @@ class Clients:
 
 
 class _Client:
-    def __init__(self, controllers: Controllers, history: History, chance: random.Random) -> None:
+    def __init__(
+        self, controllers: NamespacedControllers, history: History, chance: random.Random
+    ) -> None:
         self._controllers = controllers
         self._history = history
         self._chance = chance

@@ -37,7 +37,7 @@ def faketime() -> Path | None:
     return next(iter(sorted(Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"))), None)
 
 
-class Controllers:
+class NamespacedControllers:
     """Three controllers, by node id."""
 
     def __init__(

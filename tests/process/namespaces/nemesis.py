@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator
 from tests.deadline import PROCESSES_S
 from tests.process.namespaces.callers import VALUES
 from tests.process.namespaces.clients import Clients
-from tests.process.namespaces.controllers import IDS, Controllers, wait_for
+from tests.process.namespaces.controllers import IDS, NamespacedControllers, wait_for
 from tests.process.namespaces.network import CLIENT_HOST
 from tests.process.other_version import VERSIONS
 
@@ -64,7 +64,11 @@ class Nemesis:
     """Causes faults. `strike` returns when the fault has ended."""
 
     def __init__(
-        self, controllers: Controllers, clients: Clients, seed: int, tell: Callable[[str], None]
+        self,
+        controllers: NamespacedControllers,
+        clients: Clients,
+        seed: int,
+        tell: Callable[[str], None],
     ) -> None:
         self._clients = clients
         self._controllers = controllers

@@ -19,7 +19,7 @@ from tests.deadline import PROCESSES_S
 from tests.process.namespaces import callers, planted
 from tests.process.namespaces.callers import Watcher
 from tests.process.namespaces.clients import TOPICS, Clients, describe, set_config
-from tests.process.namespaces.controllers import IDS, Controllers, wait_for
+from tests.process.namespaces.controllers import IDS, NamespacedControllers, wait_for
 from tests.process.namespaces.history import History, Kind, Outcome, judge, judge_watch, writes_in
 from tests.process.namespaces.nemesis import Nemesis
 from tests.process.namespaces.network import network
@@ -74,7 +74,7 @@ class Trial:
     async def run(self) -> History:
         """Run the trial. An error gets a note with the faults, the logs and the seed."""
         with network(IDS) as net, (self.bug or nullcontext)():
-            controllers = Controllers(self.directory, net, self.clocks, KEYS, self.bug)
+            controllers = NamespacedControllers(self.directory, net, self.clocks, KEYS, self.bug)
             try:
                 return await self._run(controllers)
             except Exception as error:
@@ -83,14 +83,14 @@ class Trial:
             finally:
                 await controllers.close()
 
-    def _account(self, controllers: Controllers) -> str:
+    def _account(self, controllers: NamespacedControllers) -> str:
         story = "\n".join(self.story)
         again = f"python -m tests.process.soak --seconds {self.fault_s:.0f} --seed {self.seed}"
         again += " --clocks" if self.clocks is not None else ""
         again += " --versions" if self.of_versions else ""
         return f"\n{story}\n\n{controllers.last_lines()}\n\nseed {self.seed}: {again}"
 
-    async def _run(self, controllers: Controllers) -> History:
+    async def _run(self, controllers: NamespacedControllers) -> History:
         await controllers.start(*IDS)
         await controllers.wait_leader(PROCESSES_S)
         await _create_topics(controllers)
@@ -124,7 +124,7 @@ class Trial:
         assert reads >= served_s * READS_A_SECOND_MIN, _counts(history)
         return history
 
-    async def _trouble(self, controllers: Controllers, clients: Clients) -> None:
+    async def _trouble(self, controllers: NamespacedControllers, clients: Clients) -> None:
         """Cause faults, with pauses in which writes must succeed again."""
         nemesis = Nemesis(controllers, clients, self.seed, self.tell)
         spent_s = 0.0
@@ -152,7 +152,7 @@ class Trial:
         self.recovery_s_max = max(self.recovery_s_max, time.monotonic() - began)
 
     async def _end(
-        self, controllers: Controllers, history: History
+        self, controllers: NamespacedControllers, history: History
     ) -> Sequence[metadata.WatchEvent]:
         """Make a last write, and check that all three controllers have the same log and state.
         Returns that log."""
@@ -187,7 +187,7 @@ class Trial:
         return logs[IDS[0]]
 
 
-async def _create_topics(controllers: Controllers) -> None:
+async def _create_topics(controllers: NamespacedControllers) -> None:
     """Create the topics, with a broker that runs only for that."""
     client = ControllerClient(list(controllers.addresses.values()))
     topics = [

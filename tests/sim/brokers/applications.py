@@ -156,7 +156,7 @@ class Application(Transactional):
     async def run(self, number: int) -> None:
         """Run instance `number` of the application. Only the last one goes on after it was
         fenced."""
-        name = f"{self.name}.{self._scenario.generations[self._index]}"
+        name = f"{self.name}.{self._scenario.id_suffixes[self._index]}"
         while True:
             try:
                 await self._work(name)

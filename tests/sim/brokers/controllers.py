@@ -59,7 +59,7 @@ class LeaseHeldError(Exception):
     """A decision was not written, since a leader may still have a lease. Make it again later."""
 
 
-class Controllers:
+class SimulatedControllers:
     def __init__(self, ids: tuple[NodeId, ...]) -> None:
         self.history: list[tuple[Offset, tuple[MetadataRecord, ...]]] = []
         """The metadata log: each decision's records, with the offset of the first."""
@@ -249,7 +249,7 @@ class Controllers:
 class LogReader:
     """Reads the metadata for one process of a broker."""
 
-    def __init__(self, controllers: Controllers, rng: Random) -> None:
+    def __init__(self, controllers: SimulatedControllers, rng: Random) -> None:
         self._controllers = controllers
         self._rng = rng
         self._history = controllers.history

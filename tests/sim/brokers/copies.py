@@ -44,7 +44,7 @@ class Copies(Scenario):
         super().__init__(world)
         self.instances = [0] * PARTITIONS
         """For each application, the number of its last instance."""
-        self.generations = [0] * PARTITIONS
+        self.id_suffixes = [0] * PARTITIONS
         """For each application, a number in its transactional id. It is raised only when no
         instance with the old one is alive."""
         self.applications = [

@@ -637,7 +637,7 @@ class ApplicationFaults(Faults):
         copies = self._copies
         self.world.loop.kill(f"copy-{index}.{copies.instances[index]}")
         if copies.instances[index] == self._alone[index] + 1:
-            copies.generations[index] += 1
+            copies.id_suffixes[index] += 1
             self._alone[index] = copies.instances[index]
 
 

@@ -5,7 +5,7 @@ from collections.abc import Callable, Coroutine, Iterator
 from dataclasses import replace
 from typing import Any
 
-from broker.coordination.decision import Decision
+from broker.coordination.result import CoordinatorResult
 from broker.groups.assignors import Partition
 from broker.groups.share import ShareGroup
 from broker.groups.share_records import DELIVERIES, DeliveriesValue, key_of
@@ -39,8 +39,8 @@ async def _only_the_start(self: StoredState, *partition: Any) -> Stored:
 
 def _of_any_leader(
     self: ShareGroup, partition: Partition, value: DeliveriesValue
-) -> Decision[bool]:
-    return Decision([self._record(DELIVERIES, key_of(partition), value)], response=True)
+) -> CoordinatorResult[bool]:
+    return CoordinatorResult([self._record(DELIVERIES, key_of(partition), value)], response=True)
 
 
 def _without_locks(self: Deliveries, *read: Any) -> Iterator[Run]:

@@ -15,7 +15,7 @@ from klamm.common.config.broker_keys import RACK_AWARE
 from klamm.common.ids import NodeId
 from klamm.common.log import segment
 from tests.sim.brokers.broker import Obstacle, SimBroker, SimClock
-from tests.sim.brokers.controllers import Controllers, LeaseHeldError
+from tests.sim.brokers.controllers import LeaseHeldError, SimulatedControllers
 from tests.sim.brokers.network import Network
 from tests.sim.brokers.quorum import Quorum, SimController
 from tests.sim.loop import SimulatedLoop
@@ -75,7 +75,7 @@ class BrokersWorld:
         self._not_begun: dict[Coroutine[Any, Any, None], None] = {}
         self.threads = Threads(loop)
         self.process_numbers = count(1)
-        self.controllers = Controllers(BROKERS)
+        self.controllers = SimulatedControllers(BROKERS)
         self.controllers.on_written = self._check_leases
         self.quorum = Quorum(self)
         self.brokers = {broker: SimBroker(self, broker) for broker in BROKERS}

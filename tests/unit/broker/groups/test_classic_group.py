@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from broker.coordination.decision import Answers, Decision
+from broker.coordination.result import Answers, CoordinatorResult
 from broker.groups import classic
 from broker.groups.classic import ClassicGroup
 from broker.groups.group import NEVER_MS, Client, GroupLimits, GroupState, Now
@@ -90,7 +90,7 @@ class RequestedGroup:
             self.carry_out(self.group.on_time(self.now))
         self.now_ms = end_ms
 
-    def carry_out(self, decision: Decision[Any]) -> None:
+    def carry_out(self, decision: CoordinatorResult[Any]) -> None:
         for record in decision.records:
             self.group.replay(*record)
         for name, answer in (*decision.answers, *self.group.on_written(ErrorCode.NONE, self.now)):
@@ -267,7 +267,7 @@ class ClassicHistory:
     def now(self) -> Now:
         return Now(self.now_ms, limits=GroupLimits(initial_delay_ms=100))
 
-    def carry_out(self, decision: Decision[Any]) -> None:
+    def carry_out(self, decision: CoordinatorResult[Any]) -> None:
         """Write the records of a decision, and replay them."""
         self.answers += decision.answers
         for record in decision.records:

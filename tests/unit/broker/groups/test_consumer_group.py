@@ -12,7 +12,7 @@ from uuid import UUID
 
 import pytest
 
-from broker.coordination.decision import Decision
+from broker.coordination.result import CoordinatorResult
 from broker.groups import group_records, topic_patterns
 from broker.groups.consumer import STATIC_LEAVE_EPOCH, ConsumerGroup, by_name
 from broker.groups.consumer_records import CURRENT
@@ -78,7 +78,7 @@ class ConsumerHistory:
     def now(self) -> Now:
         return Now(ms=self.now_ms, topics=self.topics, limits=LIMITS)
 
-    def write(self, decision: Decision[Any]) -> bool:
+    def write(self, decision: CoordinatorResult[Any]) -> bool:
         """Write the records of a decision, and replay them. Clients get their response after
         that."""
         if decision.records and self.random.random() < self.failing:
@@ -367,7 +367,7 @@ def _given_away_too_early(patch: pytest.MonkeyPatch) -> None:
 
 def _gone_is_waited_for(patch: pytest.MonkeyPatch) -> None:
     """A planted bug: members without heartbeats stay in the group."""
-    patch.setattr(ConsumerGroup, "on_time", lambda self, now: Decision((), None))
+    patch.setattr(ConsumerGroup, "on_time", lambda self, now: CoordinatorResult((), None))
     patch.setattr(ConsumerGroup, "next_deadline_ms", 1 << 62)
 
 
@@ -387,7 +387,7 @@ def _told_before_it_is_stored(patch: pytest.MonkeyPatch) -> None:
 
     write = ConsumerHistory.write
 
-    def always(self: ConsumerHistory, decision: Decision[Any]) -> bool:
+    def always(self: ConsumerHistory, decision: CoordinatorResult[Any]) -> bool:
         write(self, decision)
         return True
 

@@ -6,7 +6,7 @@ from uuid import UUID
 
 import pytest
 
-from broker.coordination.decision import Decision
+from broker.coordination.result import CoordinatorResult
 from broker.groups import group_records
 from broker.groups.assignors import shared
 from broker.groups.group import Client, GroupLimits, GroupState, Now
@@ -36,7 +36,7 @@ class Coordinator:
     def now(self) -> Now:
         return Now(self.now_ms, topics=self.topics, limits=GroupLimits(share_size_max=3))
 
-    def carry_out(self, decision: Decision[Any]) -> Any:
+    def carry_out(self, decision: CoordinatorResult[Any]) -> Any:
         for record in decision.records:
             self.log.append(group_records.encode(record))
             self.group.replay(*record)

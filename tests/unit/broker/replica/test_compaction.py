@@ -17,7 +17,7 @@ from broker.replica.partition import Partition
 from klamm.common.config.topic import TopicConfig
 from klamm.common.errors import CorruptLogError, ErrorCode
 from klamm.common.ids import Epoch, Offset, OffsetAndEpoch, TopicPartition
-from klamm.common.log.log import Generation, Log
+from klamm.common.log.log import Log, LogStamp
 from klamm.common.log.record_batch import empty_batch, iter_batches, read_records
 from klamm.common.telemetry import metrics
 from tests.deadline import DEADLINE_S, wait_until
@@ -316,9 +316,9 @@ async def test_a_truncation_overtakes_the_checkpoint_of_a_pass(
     log = world.partition.log
     unless_truncated = log.unless_truncated
 
-    def truncate_first(generation: Generation, write: Callable[[], None]) -> None:
+    def truncate_first(stamp: LogStamp, write: Callable[[], None]) -> None:
         log.truncate_to(Offset(0))
-        unless_truncated(generation, write)
+        unless_truncated(stamp, write)
 
     monkeypatch.setattr(log, "unless_truncated", truncate_first)
     await world.compact()

@@ -1,4 +1,4 @@
-"""The directories of surviving controllers and a snapshot, from which a new generation begins."""
+"""The directories of surviving controllers and a snapshot, from which a new quorum begins."""
 
 from dataclasses import replace
 from pathlib import Path

@@ -94,7 +94,7 @@ def test_without_the_cluster_id_as_answer_nothing_changes(
     assert everything(three) == before
 
 
-def test_with_the_cluster_id_as_answer_a_new_generation_begins(
+def test_with_the_cluster_id_as_answer_a_new_quorum_begins(
     three: dict[int, Path], capsys: Told, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     others = {number: three[number] for number in (1, 2)}

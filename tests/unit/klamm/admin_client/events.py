@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from itertools import count
 
-from klamm.admin_client.history import Decision, History
+from klamm.admin_client.history import History, HistoryEntry
 from klamm.v1 import metadata_pb2 as pb
 from klamm.v1 import records_pb2 as records
 
@@ -56,6 +56,8 @@ def log(
             yield event
 
 
-def told(history: History, *decisions: tuple[str, str, list[records.MetadataRecord]]) -> Decision:
+def told(
+    history: History, *decisions: tuple[str, str, list[records.MetadataRecord]]
+) -> HistoryEntry:
     """The last of these decisions."""
     return list(history.decisions(log(*decisions)))[-1]

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from klamm.admin_client.controllers import Controllers
+from klamm.admin_client.controllers import ControllerApi
 from klamm.admin_client.reachable import check_access, check_controllers, check_listening
 from klamm.admin_client.same_cluster import Traits
 from klamm.cli.app import run
@@ -155,7 +155,7 @@ def test_the_command_does_not_wait_for_a_stopped_majority(
     asked: list[Sequence[str]] = []
     one_left = network(up=1)
 
-    def connect(addresses: Sequence[str]) -> Controllers:
+    def connect(addresses: Sequence[str]) -> ControllerApi:
         asked.append(addresses)
         return one_left.connect(addresses)
 

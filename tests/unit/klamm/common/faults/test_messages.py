@@ -22,7 +22,7 @@ EXAMPLES: list[messages.ToBroker | messages.ToService] = [
     messages.Rebalance(3, "", expels=True, fetched=("orders",)),
     messages.AdvanceTime(2, AddedTime().plus(10, 5), AddedTime(), None),
     messages.Look(3, "two\nlines"),
-    messages.Decision(4, happens=True),
+    messages.Proceed(4, happens=True),
     messages.Hello("broker-1"),
     messages.Done(3, (SHARED,)),
     messages.Matched(4, 3, [AFFECTED]),

@@ -1,6 +1,6 @@
 """The result of a coordinator's decision. Pure.
 
-    request ─▶ decide ─▶ Decision(records, response) ─▶ written ─▶ replayed ─▶ committed ─▶ response
+    request ─▶ decide ─▶ CoordinatorResult ─▶ written ─▶ replayed ─▶ committed ─▶ response
 
 A decision changes nothing that is in records: only replaying them does, after they were written.
 `CoordinatedPartition` does that.
@@ -19,7 +19,7 @@ Answers = Sequence[tuple[Ticket, object]]
 """Responses to requests that have waited."""
 
 
-class Decision(NamedTuple, Generic[Response]):
+class CoordinatorResult(NamedTuple, Generic[Response]):
     """Records to write as one batch, and the response to send once they are committed."""
 
     records: Sequence[Any]

@@ -1,4 +1,4 @@
-"""The log of one survivor begins a new generation, completely or not at all."""
+"""The log of one survivor begins a new quorum, completely or not at all."""
 
 from contextlib import suppress
 from dataclasses import replace
@@ -14,8 +14,8 @@ from controller.quorum.disk.store import LogStore
 from controller.raft.effects import AppendVoters
 from controller.raft.voters import ReplicaKey
 from controller.recovery.compare import common_end, compare
-from controller.recovery.generation import begin_generation
 from controller.recovery.inspection import inspect, records_from
+from controller.recovery.new_quorum import begin_new_quorum
 from klamm.common.errors import StartError
 from klamm.common.ids import EPOCH_JUMP, Epoch, NodeId, Offset, OffsetAndEpoch
 from klamm.common.log.checkpoint import write_atomically
@@ -76,7 +76,7 @@ async def test_a_log_that_begins_at_a_snapshot_can_be_chosen() -> None:
     assert compare((older, replace(one, path=one.path)), None).common_ends == {3: 21}
     alone = compare((two,), None)
     assert not alone.has_majority
-    await begin_generation(files, alone, FakeClock(), "somebody")
+    await begin_new_quorum(files, alone, FakeClock(), "somebody")
     store = LogStore.open(files, path(2), FakeClock(), LogConfig(), has_peers=no_peers)
     loaded = store.load()
     store.close()
@@ -113,7 +113,7 @@ async def test_damaged_records_are_reported_and_do_not_count() -> None:
     assert any(f"byte {batch.position}" in notice for notice in after.notices)
     compared = compare((after,), None)
     with pytest.raises(StartError):
-        await begin_generation(files, compared, FakeClock(), "somebody")
+        await begin_new_quorum(files, compared, FakeClock(), "somebody")
 
 
 @pytest.mark.parametrize("at", ["length", "body"])
@@ -138,10 +138,10 @@ async def test_an_incomplete_end_is_recognised_as_at_a_start(which: int, at: str
     said = "torn write" if which == -1 else "ignored everything after the damage"
     assert any(said in notice for notice in after.notices)
     if which == -1:
-        await begin_generation(files, compare((after,), None), FakeClock(), "somebody")
+        await begin_new_quorum(files, compare((after,), None), FakeClock(), "somebody")
         return
     with pytest.raises(StartError):
-        await begin_generation(files, compare((after,), None), FakeClock(), "somebody")
+        await begin_new_quorum(files, compare((after,), None), FakeClock(), "somebody")
 
 
 async def test_a_log_shorter_than_its_bounds_counts_as_damaged() -> None:
@@ -174,13 +174,13 @@ async def test_an_undamaged_log_is_chosen_before_a_longer_damaged_one() -> None:
     compared = compare((damaged,), None)
     assert compared.chosen is damaged
     with pytest.raises(StartError):
-        await begin_generation(files, compared, FakeClock(), "somebody")
+        await begin_new_quorum(files, compared, FakeClock(), "somebody")
     assert files.exists(snapshot), "the snapshot must not be moved, because no other voter has it"
     assert not inspect(files, path(2)).intact
 
 
 @pytest.mark.slow
-async def test_a_crash_leaves_the_old_or_the_new_generation() -> None:
+async def test_a_crash_leaves_the_old_or_the_new_quorum() -> None:
     operation = 0
     olds = 0
     news = 0
@@ -190,7 +190,7 @@ async def test_a_crash_leaves_the_old_or_the_new_generation() -> None:
         assert not compared.has_majority
         files.crash_at_operation = files.operations + operation
         try:
-            await begin_generation(files, compared, FakeClock(), "somebody")
+            await begin_new_quorum(files, compared, FakeClock(), "somebody")
             ended = True
         except PowerCutError:
             ended = False
@@ -227,7 +227,7 @@ async def test_a_recovery_can_be_repeated_after_a_disk_error(operation: str) -> 
         compared = compare((await node(files, 3, ((1, 4), (2, 2))),), None)
         files.fail(operation, after=after)
         with suppress(StartError):
-            await begin_generation(files, compared, FakeClock(), "somebody")
+            await begin_new_quorum(files, compared, FakeClock(), "somebody")
         has_failed = not files._faults
         files.heal()
         files.crash(Random(after))
@@ -235,7 +235,7 @@ async def test_a_recovery_can_be_repeated_after_a_disk_error(operation: str) -> 
         assert survivor.intact, after
         if survivor.end_offset == 7:
             assert has_failed
-            await begin_generation(files, compare((survivor,), None), FakeClock(), "somebody")
+            await begin_new_quorum(files, compare((survivor,), None), FakeClock(), "somebody")
         loaded = LogStore.open(files, path(3), FakeClock(), LogConfig(), has_peers=no_peers).load()
         assert loaded.log.start_offset == 7 + OFFSET_JUMP, after
         assert loaded.voters[-1][1] == compared.new_voters, after
@@ -258,7 +258,7 @@ async def test_a_survivor_without_a_vote_is_no_part_of_a_majority_but_can_be_cho
     write_atomically(files, path(2) / QUORUM_BOUNDS, bounds)
     compared = compare((other, inspect(files, path(2))), None)
     assert (compared.chosen.path, compared.has_majority) == (path(2), False)
-    await begin_generation(files, compared, FakeClock(), "somebody")
+    await begin_new_quorum(files, compared, FakeClock(), "somebody")
     loaded = LogStore.open(files, path(2), FakeClock(), LogConfig(), has_peers=no_peers).load()
     assert (loaded.recovery_reason, loaded.log.start_offset) == (None, 6 + OFFSET_JUMP)
 
@@ -281,5 +281,5 @@ async def test_a_log_that_has_grown_since_the_comparison_is_not_replaced() -> No
     store.append_control(AppendVoters(base_offset=Offset(6), epoch=Epoch(1), voters=VOTERS))
     store.close()
     with pytest.raises(StartError, match="now ends at 7"):
-        await begin_generation(files, compared, FakeClock(), "somebody")
+        await begin_new_quorum(files, compared, FakeClock(), "somebody")
     assert inspect(files, path(1)).end_offset == 7

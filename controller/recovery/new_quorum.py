@@ -1,4 +1,4 @@
-"""Makes a surviving controller the only voter of a new generation.
+"""Makes a surviving controller the only voter of a new quorum.
 
     1. Replay the log, and write the state to a snapshot with a temporary name: with raised epochs
        (`epoch_bump`), and with this controller as the only voter.
@@ -7,7 +7,7 @@
     4. Rename the snapshot.
 
 The snapshot's offset is after the log's end, so it replaces the log at the next start. A crash
-before the last step leaves the old generation, in which only some epochs are skipped.
+before the last step leaves the old quorum, in which only some epochs are skipped.
 """
 
 import json
@@ -35,7 +35,7 @@ READ_BYTES_MAX = 4 * 1024 * 1024
 """How much of the log is read at a time."""
 
 
-async def begin_generation(files: Files, compared: Comparison, clock: Clock, who: str) -> Path:
+async def begin_new_quorum(files: Files, compared: Comparison, clock: Clock, who: str) -> Path:
     """Make the chosen survivor the only voter. Durable once it returns.
 
     Args:
@@ -45,7 +45,7 @@ async def begin_generation(files: Files, compared: Comparison, clock: Clock, who
         The path of the report.
 
     Raises:
-        StartError: The disk failed, or the log is damaged. Either the old or the new generation is
+        StartError: The disk failed, or the log is damaged. Either the old or the new quorum is
             complete.
     """
     chosen = compared.chosen
@@ -62,7 +62,7 @@ async def begin_generation(files: Files, compared: Comparison, clock: Clock, who
         if not chosen.can_vote:
             await store.mark_recovered()
     except (OSError, StorageError, CorruptSnapshotError, OverflowError) as error:
-        raise StartError(f"The new generation could not be written: {error}.") from error
+        raise StartError(f"The new quorum could not be written: {error}.") from error
     finally:
         _close(store)
     return report
