@@ -9,7 +9,6 @@ mutation_quotas  limits how many partitions clients create and delete (KIP-599)
 feature_updates  changes feature levels, after asking the voters what they support
 voter_changes    adds, removes and replaces voters (KIP-853)
 voter_updater    records changed endpoints of voters
-incarnation_upgrade   gives an incarnation id to a cluster of an older version
 
 Also on standbys:
 

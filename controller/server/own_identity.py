@@ -1,20 +1,21 @@
 """The identity of this controller's cluster, and the refusal of calls that name another one.
 
 A controller that restarts without a majority does not know what is committed, so it replays
-nothing. It then takes the incarnation id from the records on its disk.
+nothing. It then takes the cluster uid from the records on its disk.
 """
 
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
+from uuid import UUID
 
 from controller.active.decisions import DecisionLog
 from controller.quorum.quorum import Quorum
 from klamm.common.errors import KlammError, UnreachableError
 from klamm.common.identity import HEADER, Identity, IdentityMismatchError
-from klamm.common.ids import LOG_START, Offset
+from klamm.common.ids import LOG_START, Offset, format_uuid
 from klamm.common.log.record_batch import iter_batches, read_records
-from klamm.common.metadata import incarnation
 from klamm.common.metadata.codec import decode
+from klamm.common.metadata.records import ClusterUidRecord
 from klamm.common.rpc.status import BadRequestError
 from klamm.common.turns import Turns
 
@@ -23,7 +24,7 @@ if TYPE_CHECKING:
 
     Context = grpc.aio.ServicerContext[Any, Any]
 
-READ_BYTES = 256 * 1024
+READ_BYTES = 32 * 1024
 """How much of the log is searched before other tasks may run."""
 
 SNAPSHOT_WAIT_MS = 500
@@ -37,8 +38,8 @@ class OwnIdentity:
     def __init__(self, quorum: Quorum, metadata: DecisionLog) -> None:
         self._quorum = quorum
         self._metadata = metadata
-        self._stored_id = ""
-        """The incarnation id in the records that have not been replayed."""
+        self._stored_uid: UUID | None = None
+        """The cluster uid in the records that have not been replayed; None until it is found."""
         self._searched = LOG_START
         """The offset up to which those records have been searched."""
         self._turns = Turns()
@@ -46,16 +47,16 @@ class OwnIdentity:
     @property
     def current(self) -> Identity:
         """The identity as far as it is known now; see `load`."""
-        incarnation_id = incarnation.of_image(self._metadata.image) or self._stored_id
-        return Identity(self._quorum.cluster_id, incarnation_id)
+        uid = self._metadata.image.cluster_uid or self._stored_uid
+        return Identity(self._quorum.cluster_id, "" if uid is None else format_uuid(uid))
 
     async def load(self) -> bool:
-        """Look for the incarnation id on the disk, unless it is known.
+        """Look for the cluster uid on the disk, unless it is known.
 
         Returns False if the disk cannot be searched now, because a snapshot is being loaded or the
         log is being replaced or repaired.
         """
-        while not self.current.incarnation_id:
+        while not self.current.cluster_uid:
             log = self._quorum.stored_log
             start = max(self._searched, self._metadata.image.provenance.offset)
             if log is None or start < log.start_offset:
@@ -71,10 +72,13 @@ class OwnIdentity:
 
     def _search(self, batches: bytes) -> None:
         for header, batch in iter_batches(batches):
-            if not header.is_control and incarnation.KEY.encode() in bytes(batch):
-                for record in read_records(batch, limit=len(batch)):
-                    self._stored_id = self._stored_id or incarnation.of_record(decode(record))
+            if not header.is_control:
+                for record in map(decode, read_records(batch, limit=len(batch))):
+                    if isinstance(record, ClusterUidRecord):
+                        self._stored_uid = record.cluster_uid
             self._searched = Offset(header.next_offset)
+            if self._stored_uid is not None:
+                return
 
     async def check(self, method: str, context: "Context") -> None:
         """Check the cluster that a call names in its header. Nodes send no such header.
@@ -94,8 +98,8 @@ class OwnIdentity:
         if not self.current.matches(named):
             raise IdentityMismatchError(self.current)
         # The call would wait for the first records, which may be those of a new cluster.
-        is_empty = not self.current.incarnation_id and not self._metadata.image.features
-        if named.incarnation_id and is_empty and not method.endswith(_WITHOUT_METADATA):
+        is_empty = not self.current.cluster_uid
+        if named.cluster_uid and is_empty and not method.endswith(_WITHOUT_METADATA):
             raise UnreachableError(f"controller {self._quorum.node_id} has no metadata yet")
 
 

@@ -2,7 +2,9 @@
 
 A page token has the offset of that state, so any controller can send the next page:
 
-    offset : checksum of the query [@ incarnation id] : key of the last item : checksum
+    offset : checksum of the query : cluster uid : key of the last item : checksum
+
+The uid is empty until the first leader of a new cluster has written it.
 """
 
 import re
@@ -19,7 +21,7 @@ from klamm.common.rpc.status import BadRequestError
 from klamm.v1 import metadata_pb2 as pb
 
 _TOKEN_BODY = re.compile(
-    r"(?P<offset>\d{1,18}):(?P<query>[0-9a-f]{8})(@(?P<incarnation_id>[\w-]+))?:(?P<after>[^:]+)",
+    r"(?P<offset>\d{1,18}):(?P<query>[0-9a-f]{8}):(?P<cluster_uid>[\w-]*):(?P<after>[^:]+)",
     re.ASCII,
 )
 
@@ -83,7 +85,7 @@ class Pages:
             image = await self._freshness.image(exact)
         except BadRequestError:
             raise _invalid(f"belongs to offset {offset}, beyond the end of the log") from None
-        # A controller that had an empty log has learned the incarnation id only now.
+        # A controller that had an empty log has learned the cluster uid only now.
         check_issuer("page_token", issuer, self._identity.current)
         return Page(image, after, offset, query)
 
@@ -93,9 +95,8 @@ class Pages:
         if not last:
             return ""
         self._freshness.past.keep(page.offset, page.image)
-        incarnation_id = self._identity.current.incarnation_id
-        issuer = f"@{incarnation_id}" if incarnation_id else ""
-        body = f"{page.offset}:{page.query}{issuer}:{quote(last)}"
+        cluster_uid = self._identity.current.cluster_uid
+        body = f"{page.offset}:{page.query}:{cluster_uid}:{quote(last)}"
         return f"{body}:{_checksum(body)}"
 
 
@@ -113,7 +114,7 @@ def _parse(token: str, query: str) -> tuple[Offset, str, Identity]:
         raise _invalid(
             "belongs to another query or cluster; only page_size may change between pages"
         )
-    issuer = Identity(incarnation_id=parts["incarnation_id"] or "")
+    issuer = Identity(cluster_uid=parts["cluster_uid"])
     return Offset(int(parts["offset"])), unquote(parts["after"]), issuer
 
 

@@ -1,8 +1,9 @@
 """How far a WatchPartitions call has got, and the token with which a caller resumes there.
 
-    cluster id : offset : phase : topic : sent : topics' checksum [@ incarnation id] : checksum
+    cluster id : cluster uid : offset : phase : topic : sent : topics' checksum : checksum
 
-All controllers make the same events in the same order, so a token is valid at any of them.
+All controllers make the same events in the same order, so a token is valid at any of them. The uid
+is empty until the first leader of a new cluster has written it.
 """
 
 import re
@@ -17,8 +18,8 @@ from klamm.common.ids import Offset
 from klamm.common.rpc.status import BadRequestError
 
 _TOKEN_BODY = re.compile(
-    r"(?P<cluster_id>.*):(?P<offset>\d{1,18}):(?P<phase>[012]):(?P<topic>[\w.-]*)"
-    r":(?P<sent>\d{1,9}):(?P<topics>[0-9a-f]{8})(@(?P<incarnation_id>[\w-]+))?",
+    r"(?P<cluster_id>.*):(?P<cluster_uid>[\w-]*):(?P<offset>\d{1,18}):(?P<phase>[012])"
+    r":(?P<topic>[\w.-]*):(?P<sent>\d{1,9}):(?P<topics>[0-9a-f]{8})",
     re.ASCII,
 )
 
@@ -57,7 +58,7 @@ class Tokens:
         """
         Args:
             identity: Returns the cluster's identity. A controller with an empty log learns the
-                incarnation id only after the watch has begun.
+                cluster uid only after the watch has begun.
             topics: The names of the watched topics, in any order.
         """
         self._identity = identity
@@ -72,11 +73,9 @@ class Tokens:
             BadRequestError: The token with which the watch began belongs to another cluster.
         """
         check_issuer("resume_token", self._issuer, self._identity())
-        cluster_id, incarnation_id = self._identity().completed_by(self._issuer)
+        cluster_id, cluster_uid = self._identity().completed_by(self._issuer)
         offset, phase, topic, sent = position
-        body = f"{cluster_id}:{offset}:{phase.value}:{topic}:{sent}:{self._topics}"
-        if incarnation_id:
-            body += f"@{incarnation_id}"
+        body = f"{cluster_id}:{cluster_uid}:{offset}:{phase.value}:{topic}:{sent}:{self._topics}"
         return f"{body}:{_checksum(body)}"
 
     def position(self, token: str) -> Position:
@@ -92,7 +91,7 @@ class Tokens:
         if parts is None or checksum != _checksum(body):
             reason = "is damaged or was not returned by WatchPartitions"
             raise BadRequestError({"resume_token": reason})
-        self._issuer = Identity(parts["cluster_id"], parts["incarnation_id"] or "")
+        self._issuer = Identity(parts["cluster_id"], parts["cluster_uid"])
         check_issuer("resume_token", self._issuer, self._identity())
         if parts["topics"] != self._topics:
             reason = (

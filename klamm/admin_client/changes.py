@@ -5,8 +5,9 @@ PartitionChangeRecord ──▶ orders-0: leader 2 -> 1, ISR 2,1,3 -> 1,3
 
 from collections.abc import Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, NamedTuple
+from uuid import UUID
 
-from klamm.common.metadata.topic_names import METADATA_TOPIC
+from klamm.common.ids import format_uuid
 
 if TYPE_CHECKING:  # Generated code takes a tenth of a second to import.
     from klamm.v1 import records_pb2 as pb
@@ -128,10 +129,13 @@ def values(record: "pb.MetadataRecord", topics: Mapping[bytes, str]) -> Iterator
             yield from _changed(record.partition_change, topics)
         case "remove_topic":
             yield Value(Key(topics.get(record.remove_topic.topic_id, "?")), PARTITIONS, "0")
-        case "config" if record.config.resource_name != METADATA_TOPIC:  # That has only ids.
+        case "config":
             yield Value(_resource(record.config), record.config.key, _shown(record.config))
         case "feature_level":
             yield Value(Key("features"), record.feature_level.name, str(record.feature_level.level))
+        case "cluster_uid":
+            uid = UUID(bytes=record.cluster_uid.cluster_uid)
+            yield Value(Key("the cluster"), "uid", format_uuid(uid))
         case "producer_ids":
             ids = record.producer_ids
             yield Value(broker(ids.broker_id), "producer ids below", str(ids.next_producer_id))

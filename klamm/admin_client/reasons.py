@@ -39,7 +39,6 @@ SENTENCES = {
     "AlterClientQuotas": Reason("{who} altered quotas"),
     "AlterPartitionReassignments": Reason("{who} reassigned partitions of {names}"),
     "AlterUserScramCredentials": Reason("{who} altered the password of {names}"),
-    "AssignIncarnationId": Reason("all voters were upgraded"),
     "Bootstrap": Reason("the cluster was created"),
     "ContinueFailover": Reason("a broker's state had changed", DIES),
     "ControlledShutdown": Reason("{who} was asked to shut down", STOPS),

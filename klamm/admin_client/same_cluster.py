@@ -1,7 +1,7 @@
 """Checks that a broker at a learned address belongs to the cluster that the user has named.
 
 Behind a tunnel or a published port, an advertised `localhost:9092` may lead to another cluster.
-Kafka's protocol has no incarnation id, so other random ids stand in for it: those of topics, and if
+Kafka's protocol has no cluster uid, so other random ids stand in for it: those of topics, and if
 no topic is shared, those of the voters' directories. See docs/decisions/070-cluster-identity.md.
 """
 

@@ -178,7 +178,7 @@ async def _ask_all(
     """
     outcomes = await asyncio.gather(*(_ask(network, address) for address in addresses))
     identities = {
-        address: Identity(outcome.header.cluster_id, outcome.header.cluster_incarnation_id)
+        address: Identity(outcome.header.cluster_id, outcome.header.cluster_uid)
         for address, outcome in zip(addresses, outcomes, strict=True)
         if not isinstance(outcome, str)
     }

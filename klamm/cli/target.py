@@ -278,7 +278,7 @@ async def _identify(
                 f"The brokers name a controller at {address}, but from here that address leads to "
                 f"another cluster: {why}. Set --controller to an address that leads to theirs."
             )
-        return Identity(header.cluster_id, header.cluster_incarnation_id)
+        return Identity(header.cluster_id, header.cluster_uid)
 
     timeout_ms = round(min(timeout_s, IDENTIFY_S) * 1_000)
     tasks = [asyncio.create_task(identify(address)) for address in addresses]

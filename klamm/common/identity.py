@@ -1,6 +1,6 @@
 """Tells clusters apart, also those with the same cluster id.
 
-A cluster id is configured, so all containers of one image may share it. The *incarnation id* is
+A cluster id is configured, so all containers of one image may share it. The *cluster uid* is
 random: the first leader writes it to the metadata log. See docs/decisions/070-cluster-identity.md.
 """
 
@@ -17,7 +17,7 @@ class Identity(NamedTuple):
     """The ids of a cluster. Each is empty if it is unknown."""
 
     cluster_id: str = ""
-    incarnation_id: str = ""
+    cluster_uid: str = ""
 
     def matches(self, other: "Identity") -> bool:
         """Whether both may be the same cluster: all ids that both have are equal."""
@@ -26,22 +26,20 @@ class Identity(NamedTuple):
 
     def completed_by(self, other: "Identity") -> "Identity":
         """This identity, with the ids of `other` in place of the unknown ones."""
-        return Identity(
-            self.cluster_id or other.cluster_id, self.incarnation_id or other.incarnation_id
-        )
+        return Identity(self.cluster_id or other.cluster_id, self.cluster_uid or other.cluster_uid)
 
     def to_header(self) -> str:
-        """The value of HEADER: `CLUSTER_ID/INCARNATION_ID`, percent-encoded."""
+        """The value of HEADER: `CLUSTER_ID/CLUSTER_UID`, percent-encoded."""
         return "/".join(quote(part, safe="") for part in self)
 
     @classmethod
     def from_header(cls, value: str) -> Self:
-        cluster_id, _, incarnation_id = value.partition("/")
-        return cls(unquote(cluster_id), unquote(incarnation_id))
+        cluster_id, _, cluster_uid = value.partition("/")
+        return cls(unquote(cluster_id), unquote(cluster_uid))
 
     def __str__(self) -> str:
-        incarnation = f" (incarnation {self.incarnation_id})" if self.incarnation_id else ""
-        return f"cluster {self.cluster_id}{incarnation}"
+        uid = f" (uid {self.cluster_uid})" if self.cluster_uid else ""
+        return f"cluster {self.cluster_id}{uid}"
 
 
 class IdentityMismatchError(WrongClusterError):

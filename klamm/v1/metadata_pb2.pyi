@@ -199,7 +199,7 @@ class ResponseHeader(_message.Message):
     LEADER_ID_FIELD_NUMBER: _builtins.int
     RESPONDER_ID_FIELD_NUMBER: _builtins.int
     CLUSTER_ID_FIELD_NUMBER: _builtins.int
-    CLUSTER_INCARNATION_ID_FIELD_NUMBER: _builtins.int
+    CLUSTER_UID_FIELD_NUMBER: _builtins.int
     offset: _builtins.int
     """End offset (exclusive) of the metadata in the response."""
     epoch: _builtins.int
@@ -210,10 +210,9 @@ class ResponseHeader(_message.Message):
     """node.id of the responder."""
     cluster_id: _builtins.str
     """Cluster id. It is configured, so several clusters may have the same."""
-    cluster_incarnation_id: _builtins.str
+    cluster_uid: _builtins.str
     """A random id that the cluster got when it was created. An offset is valid only for the cluster
-    with this id, so store both together. Empty if the responder has no metadata yet, and until all
-    voters of an older cluster have been upgraded.
+    with this uid, so store both together. Empty if the responder has no metadata yet.
     """
     def __init__(
         self,
@@ -223,11 +222,11 @@ class ResponseHeader(_message.Message):
         leader_id: _builtins.int = ...,
         responder_id: _builtins.int = ...,
         cluster_id: _builtins.str = ...,
-        cluster_incarnation_id: _builtins.str = ...,
+        cluster_uid: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "cluster_incarnation_id", b"cluster_incarnation_id", "epoch", b"epoch", "leader_id", b"leader_id", "offset", b"offset", "responder_id", b"responder_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "cluster_uid", b"cluster_uid", "epoch", b"epoch", "leader_id", b"leader_id", "offset", b"offset", "responder_id", b"responder_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

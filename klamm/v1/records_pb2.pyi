@@ -68,6 +68,8 @@ class MetadataRecord(_message.Message):
     PRODUCER_IDS_FIELD_NUMBER: _builtins.int
     FEATURE_LEVEL_FIELD_NUMBER: _builtins.int
     NO_OP_FIELD_NUMBER: _builtins.int
+    CLUSTER_UID_FIELD_NUMBER: _builtins.int
+    ASSIGNMENT_COUNTS_FIELD_NUMBER: _builtins.int
     CLIENT_QUOTA_FIELD_NUMBER: _builtins.int
     ACCESS_CONTROL_ENTRY_FIELD_NUMBER: _builtins.int
     USER_SCRAM_CREDENTIAL_FIELD_NUMBER: _builtins.int
@@ -116,6 +118,14 @@ class MetadataRecord(_message.Message):
         """Changes nothing; advances the high watermark."""
 
     @_builtins.property
+    def cluster_uid(self) -> Global___ClusterUidRecord:
+        """Gives a new cluster its uid."""
+
+    @_builtins.property
+    def assignment_counts(self) -> Global___AssignmentCountsRecord:
+        """Counts a decision that assigns replicas to brokers."""
+
+    @_builtins.property
     def client_quota(self) -> Global___ClientQuotaRecord:
         """Sets or removes a client quota."""
 
@@ -141,15 +151,17 @@ class MetadataRecord(_message.Message):
         producer_ids: Global___ProducerIdsRecord | None = ...,
         feature_level: Global___FeatureLevelRecord | None = ...,
         no_op: Global___NoOpRecord | None = ...,
+        cluster_uid: Global___ClusterUidRecord | None = ...,
+        assignment_counts: Global___AssignmentCountsRecord | None = ...,
         client_quota: Global___ClientQuotaRecord | None = ...,
         access_control_entry: Global___AccessControlEntryRecord | None = ...,
         user_scram_credential: Global___UserScramCredentialRecord | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["access_control_entry", b"access_control_entry", "broker_registration_change", b"broker_registration_change", "client_quota", b"client_quota", "config", b"config", "feature_level", b"feature_level", "no_op", b"no_op", "partition", b"partition", "partition_change", b"partition_change", "producer_ids", b"producer_ids", "record", b"record", "register_broker", b"register_broker", "remove_topic", b"remove_topic", "topic", b"topic", "unregister_broker", b"unregister_broker", "user_scram_credential", b"user_scram_credential"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["access_control_entry", b"access_control_entry", "assignment_counts", b"assignment_counts", "broker_registration_change", b"broker_registration_change", "client_quota", b"client_quota", "cluster_uid", b"cluster_uid", "config", b"config", "feature_level", b"feature_level", "no_op", b"no_op", "partition", b"partition", "partition_change", b"partition_change", "producer_ids", b"producer_ids", "record", b"record", "register_broker", b"register_broker", "remove_topic", b"remove_topic", "topic", b"topic", "unregister_broker", b"unregister_broker", "user_scram_credential", b"user_scram_credential"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["access_control_entry", b"access_control_entry", "broker_registration_change", b"broker_registration_change", "client_quota", b"client_quota", "config", b"config", "feature_level", b"feature_level", "no_op", b"no_op", "partition", b"partition", "partition_change", b"partition_change", "producer_ids", b"producer_ids", "record", b"record", "register_broker", b"register_broker", "remove_topic", b"remove_topic", "topic", b"topic", "unregister_broker", b"unregister_broker", "user_scram_credential", b"user_scram_credential"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["access_control_entry", b"access_control_entry", "assignment_counts", b"assignment_counts", "broker_registration_change", b"broker_registration_change", "client_quota", b"client_quota", "cluster_uid", b"cluster_uid", "config", b"config", "feature_level", b"feature_level", "no_op", b"no_op", "partition", b"partition", "partition_change", b"partition_change", "producer_ids", b"producer_ids", "record", b"record", "register_broker", b"register_broker", "remove_topic", b"remove_topic", "topic", b"topic", "unregister_broker", b"unregister_broker", "user_scram_credential", b"user_scram_credential"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_record: _TypeAlias = _typing.Literal["register_broker", "unregister_broker", "broker_registration_change", "topic", "partition", "partition_change", "remove_topic", "config", "producer_ids", "feature_level", "no_op", "client_quota", "access_control_entry", "user_scram_credential"]  # noqa: Y015
+    _WhichOneofReturnType_record: _TypeAlias = _typing.Literal["register_broker", "unregister_broker", "broker_registration_change", "topic", "partition", "partition_change", "remove_topic", "config", "producer_ids", "feature_level", "no_op", "cluster_uid", "assignment_counts", "client_quota", "access_control_entry", "user_scram_credential"]  # noqa: Y015
     _WhichOneofArgType_record: _TypeAlias = _typing.Literal["record", b"record"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_record) -> _WhichOneofReturnType_record | None: ...
 
@@ -1029,6 +1041,82 @@ class UserScramCredentialRecord(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___UserScramCredentialRecord: _TypeAlias = UserScramCredentialRecord  # noqa: Y015
+
+@_typing.final
+class ClusterUidRecord(_message.Message):
+    """Gives a new cluster its uid, which tells it from other clusters with the same cluster id."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CLUSTER_UID_FIELD_NUMBER: _builtins.int
+    cluster_uid: _builtins.bytes
+    """A random id; 16 bytes. ResponseHeader has it in URL-safe base64, without padding."""
+    def __init__(
+        self,
+        *,
+        cluster_uid: _builtins.bytes = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_uid", b"cluster_uid"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ClusterUidRecord: _TypeAlias = ClusterUidRecord  # noqa: Y015
+
+@_typing.final
+class AssignmentCount(_message.Message):
+    """How many decisions of one leadership of a controller have assigned replicas to brokers."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    LEADERSHIP_ID_FIELD_NUMBER: _builtins.int
+    DECISIONS_FIELD_NUMBER: _builtins.int
+    leadership_id: _builtins.int
+    """A random id of the leadership. Unlike an epoch, it is not used again by controllers that start
+    from an older copy of their disks.
+    """
+    decisions: _builtins.int
+    """The number of decisions."""
+    def __init__(
+        self,
+        *,
+        leadership_id: _builtins.int = ...,
+        decisions: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["decisions", b"decisions", "leadership_id", b"leadership_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___AssignmentCount: _TypeAlias = AssignmentCount  # noqa: Y015
+
+@_typing.final
+class AssignmentCountsRecord(_message.Message):
+    """Replaces all counts of assignments. It is the last record of each decision that assigns replicas.
+    A broker deletes partitions only if the counts include the latest one that it has seen.
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    COUNTS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def counts(self) -> _containers.RepeatedCompositeFieldContainer[Global___AssignmentCount]:
+        """The counts of the last 32 leaderships that have assigned replicas, the latest last."""
+
+    def __init__(
+        self,
+        *,
+        counts: _abc.Iterable[Global___AssignmentCount] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["counts", b"counts"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___AssignmentCountsRecord: _TypeAlias = AssignmentCountsRecord  # noqa: Y015
 
 @_typing.final
 class NoOpRecord(_message.Message):

@@ -23,7 +23,7 @@ from klamm.common.log import checkpoint
 from klamm.common.log.checksummed_text import decode_lines, encode_lines
 from klamm.common.log.files import Files
 from klamm.common.metadata import assignment_counts
-from klamm.common.metadata.assignment_counts import Count
+from klamm.common.metadata.records import AssignmentCount
 from klamm.common.telemetry.logs import logger
 
 _log = logger(__name__)
@@ -49,7 +49,7 @@ class FollowedHistory:
         self._has_write_failed = False
         self._count_files: list[str] = []
         """The names that end with ASSIGNMENTS_SUFFIX: one, or none before the first count."""
-        self._counts: list[Count] = []
+        self._counts: tuple[AssignmentCount, ...] = ()
         """The counts in the latest image."""
         self._adopted_id: UUID | None = None
         """The history that this process has adopted last."""
@@ -83,7 +83,7 @@ class FollowedHistory:
                 error=error,
             )
 
-    def compare(self, history_id: UUID, counts: list[Count]) -> None:
+    def compare(self, history_id: UUID, counts: tuple[AssignmentCount, ...]) -> None:
         """Stop following the history, unless an image continues it. Call this before the image's
         new partitions are created.
 
@@ -111,11 +111,10 @@ class FollowedHistory:
         )
         self._try_to_forget()
 
-    def _includes_seen(self, seen: list[Count]) -> bool:
+    def _includes_seen(self, seen: tuple[AssignmentCount, ...]) -> bool:
         """Whether the latest image has the count of the image before it; at first, the stored."""
-        texts = (name.removesuffix(ASSIGNMENTS_SUFFIX) for name in self._count_files)
         try:
-            seen = seen or [assignment_counts.parse(text) for text in texts]
+            seen = seen or tuple(map(_parse_count_file, self._count_files))
         except ValueError:
             return False
         return all(assignment_counts.includes(self._counts, each) for each in seen)
@@ -124,7 +123,7 @@ class FollowedHistory:
         """Let only the latest count have a file. A name needs no sync of its own: it is durable as
         soon as that of a new partition beside it is."""
         directory = self._path.parent
-        latest = [f"{each}{ASSIGNMENTS_SUFFIX}" for each in self._counts[-1:]]
+        latest = [_count_file(each) for each in self._counts[-1:]]
         former = [name for name in self._count_files if name not in latest]
         if latest and latest[0] not in self._count_files:
             if former and self._files.exists(directory / former[-1]):
@@ -175,6 +174,21 @@ class FollowedHistory:
             self._has_write_failed = True
         else:
             self._has_write_failed = False
+
+
+def _count_file(count: AssignmentCount) -> str:
+    """The name of the file that stores a count."""
+    return f"{count.leadership_id:016x}.{count.decisions}{ASSIGNMENTS_SUFFIX}"
+
+
+def _parse_count_file(name: str) -> AssignmentCount:
+    """The reverse of `_count_file`.
+
+    Raises:
+        ValueError: The name has no count.
+    """
+    leadership_id, _, decisions = name.removesuffix(ASSIGNMENTS_SUFFIX).partition(".")
+    return AssignmentCount(int(leadership_id, 16), int(decisions))
 
 
 class Strays:

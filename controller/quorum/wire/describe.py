@@ -10,7 +10,7 @@ from controller.raft.state import Leader, Learner, Progress, RaftState
 from klamm.common.clock import Clock
 from klamm.common.ids import NO_NODE, NodeId
 from klamm.common.metadata.codec import features_to_proto
-from klamm.common.metadata.features import of_controllers
+from klamm.common.metadata.features import supported
 from klamm.v1 import quorum_pb2 as pb
 
 
@@ -56,7 +56,7 @@ def describe(
         responder_voted_id=NO_NODE if state.voted_for is None else state.voted_for.node_id,
         responder_log_end_offset=state.log.end_offset,
         responder_recovering="" if state.recovering is None else state.recovering.reason,
-        responder_features=features_to_proto(of_controllers()),
+        responder_features=features_to_proto(supported()),
     )
 
 

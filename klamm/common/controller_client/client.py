@@ -589,7 +589,7 @@ class ControllerClient:
 
         The arguments are those of WatchRequest; the rest is as in `watch_partitions`. To resume in
         another process, pass the last `response.header.offset`, and check that the responses still
-        have the same `header.cluster_incarnation_id`.
+        have the same `header.cluster_uid`.
 
         With a `from_offset` of -1, the first response comes at once and has no events. The watch
         has every change that is requested after that response.

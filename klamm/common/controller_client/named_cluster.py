@@ -4,8 +4,8 @@ Nodes reach the controllers at their advertised addresses. A user may come throu
 a tunnel or a load balancer, and from there an advertised address may lead to another cluster, or
 nowhere. So this client differs from a node's in three ways:
 
-- It learns the cluster's identity at the given addresses, names it in each call, and checks it in
-  each response, because older controllers ignore it in calls.
+- It learns the cluster's identity at the given addresses, and names it in each call. It also checks
+  each response, because either side may learn the cluster uid only while a call is under way.
 - It sends a change only to an address at which the leader itself has responded.
 - It reconnects to a given address that leads to a standby, or to a controller that fails.
 
@@ -67,7 +67,7 @@ class NamedCluster(Controllers):
 
     def on_response(self, node: Node, header: pb.ResponseHeader) -> None:
         self.mark_reachable(node.address)
-        shown = Identity(header.cluster_id, header.cluster_incarnation_id)
+        shown = Identity(header.cluster_id, header.cluster_uid)
         if not self._identity.matches(shown):
             raise self._on_other_cluster(node.address, shown)
         self._foreign.discard(node.address)

@@ -9,7 +9,6 @@
     quotas         which quota applies to a client
     backup         reads backups
     strays         whether the controllers know nothing of a broker's log directory
-    incarnation    the cluster's random id
     assignment_counts  whether the metadata have all assignments that a broker has seen
     topic_names    which names topics can have
     snapshot_batches  writes a snapshot's records in batches, and reads them back

@@ -25,9 +25,12 @@ from klamm.common.metadata.records import (
     FIRST_HISTORY,
     NO_RECOVERY,
     AccessControlEntryRecord,
+    AssignmentCount,
+    AssignmentCountsRecord,
     BrokerRegistrationChangeRecord,
     Cause,
     ClientQuotaRecord,
+    ClusterUidRecord,
     ConfigRecord,
     Endpoint,
     FeatureLevelRecord,
@@ -199,6 +202,8 @@ def _small_to_proto(
     | ClientQuotaRecord
     | AccessControlEntryRecord
     | UserScramCredentialRecord
+    | ClusterUidRecord
+    | AssignmentCountsRecord
     | NoOpRecord,
 ) -> pb.MetadataRecord:
     match record:
@@ -212,6 +217,12 @@ def _small_to_proto(
             return access_codec.entry_to_proto(record)
         case UserScramCredentialRecord():
             return access_codec.credential_to_proto(record)
+        case ClusterUidRecord():
+            return pb.MetadataRecord(
+                cluster_uid=pb.ClusterUidRecord(cluster_uid=record.cluster_uid.bytes)
+            )
+        case AssignmentCountsRecord():
+            return pb.MetadataRecord(assignment_counts=_assignment_counts(record))
         case NoOpRecord():
             return pb.MetadataRecord(no_op=pb.NoOpRecord())
         case _:
@@ -255,6 +266,10 @@ def from_proto(message: pb.MetadataRecord) -> MetadataRecord:
             return access_codec.read_entry(message.access_control_entry)
         case "user_scram_credential":
             return access_codec.read_credential(message.user_scram_credential)
+        case "cluster_uid":
+            return ClusterUidRecord(UUID(bytes=message.cluster_uid.cluster_uid))
+        case "assignment_counts":
+            return _read_assignment_counts(message.assignment_counts)
         case "no_op":
             return NoOpRecord()
         case _:
@@ -524,6 +539,21 @@ def _producer_ids(record: ProducerIdsRecord) -> pb.MetadataRecord:
 def _read_producer_ids(message: pb.ProducerIdsRecord) -> ProducerIdsRecord:
     return ProducerIdsRecord(
         NodeId(message.broker_id), Offset(message.broker_epoch), message.next_producer_id
+    )
+
+
+def _assignment_counts(record: AssignmentCountsRecord) -> pb.AssignmentCountsRecord:
+    return pb.AssignmentCountsRecord(
+        counts=[
+            pb.AssignmentCount(leadership_id=count.leadership_id, decisions=count.decisions)
+            for count in record.counts
+        ]
+    )
+
+
+def _read_assignment_counts(message: pb.AssignmentCountsRecord) -> AssignmentCountsRecord:
+    return AssignmentCountsRecord(
+        tuple(AssignmentCount(count.leadership_id, count.decisions) for count in message.counts)
     )
 
 

@@ -24,8 +24,10 @@ from klamm.common.metadata.image import (
 from klamm.common.metadata.records import (
     NO_RECOVERY,
     AccessControlEntryRecord,
+    AssignmentCountsRecord,
     BrokerRegistrationChangeRecord,
     ClientQuotaRecord,
+    ClusterUidRecord,
     ConfigRecord,
     FeatureLevelRecord,
     MetadataRecord,
@@ -72,6 +74,8 @@ class MetadataDelta:
         self._acls = image.acls
         self._scram = image.scram
         self._next_producer_id = image.next_producer_id
+        self._cluster_uid = image.cluster_uid
+        self._assignment_counts = image.assignment_counts
 
     def replay(self, record: MetadataRecord, offset: Offset) -> None:
         """Apply a record, which is at `offset` in the log."""
@@ -107,6 +111,10 @@ class MetadataDelta:
                 self._set_acl(record)
             case UserScramCredentialRecord():
                 self._set_scram(record)
+            case ClusterUidRecord():
+                self._cluster_uid = record.cluster_uid
+            case AssignmentCountsRecord():
+                self._assignment_counts = record.counts
             case NoOpRecord():
                 pass
             case _:
@@ -118,6 +126,8 @@ class MetadataDelta:
         self._acls = image.acls
         self._scram = image.scram
         self._next_producer_id = image.next_producer_id
+        self._cluster_uid = image.cluster_uid
+        self._assignment_counts = image.assignment_counts
 
     def apply(self, provenance: OffsetAndEpoch) -> MetadataImage:
         """Return the next image, which includes the log up to `provenance`. The cost depends on the
@@ -129,6 +139,8 @@ class MetadataDelta:
             acls=self._acls,
             scram=self._scram,
             next_producer_id=self._next_producer_id,
+            cluster_uid=self._cluster_uid,
+            assignment_counts=self._assignment_counts,
         )
         if self._maps_unchanged:
             return image

@@ -61,9 +61,6 @@ VERSIONED_MARKERS = SupportedFeature("klamm.versioned.markers.version", 1, 1)
 """A broker that serves version 2 of WriteTxnMarkers has this in its registration. It is never
 finalized either: a transaction coordinator looks at the broker to which it sends a marker."""
 
-CLUSTER_INCARNATION = SupportedFeature("klamm.cluster.incarnation.version", 1, 1)
-"""A controller that reads incarnation ids in tokens reports this. It is never finalized either."""
-
 
 def supported() -> Supported:
     """The features that this version supports, by name."""
@@ -75,11 +72,6 @@ def supported() -> Supported:
 def of_brokers() -> Supported:
     """The features with which a broker of this version registers."""
     return (*supported(), UNCLEAN_RECOVERY, VERSIONED_MARKERS)
-
-
-def of_controllers() -> Supported:
-    """The features that a controller of this version reports to the leader."""
-    return (*supported(), CLUSTER_INCARNATION)
 
 
 def advertised() -> Supported:

@@ -10,6 +10,8 @@
       next_producer_id
       acls         a set of ACLs
       scram        (user, mechanism) → credential
+      cluster_uid
+      assignment_counts
 
 A changed copy shares most of its data with the original: see `klamm.common.persistent_map`.
 """
@@ -29,7 +31,13 @@ from klamm.common.ids import (
 )
 from klamm.common.metadata.access import AccessControlEntry, ScramCredential, ScramUser
 from klamm.common.metadata.features import Supported
-from klamm.common.metadata.records import FIRST_HISTORY, Endpoint, QuotaEntity, ResourceType
+from klamm.common.metadata.records import (
+    FIRST_HISTORY,
+    AssignmentCount,
+    Endpoint,
+    QuotaEntity,
+    ResourceType,
+)
 from klamm.common.metadata.records import PartitionImage as PartitionImage
 from klamm.common.persistent_map import Map
 
@@ -111,6 +119,10 @@ class MetadataImage:
     acls: Map[AccessControlEntry, None] = field(default_factory=Map)
     """Replaced by another object with each change."""
     scram: Map[ScramUser, ScramCredential] = field(default_factory=Map)
+    cluster_uid: UUID | None = None
+    """None until the first leader has written it."""
+    assignment_counts: tuple[AssignmentCount, ...] = ()
+    """From the earliest leadership to the latest."""
 
     def config(self, resource_type: ResourceType, name: str) -> Map[str, str]:
         """The configs of the resource itself, without defaults."""

@@ -271,6 +271,29 @@ class UserScramCredentialRecord(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
+class ClusterUidRecord:
+    """Gives a new cluster its random uid; see `klamm.common.identity`."""
+
+    cluster_uid: UUID
+
+
+class AssignmentCount(NamedTuple):
+    """How many decisions of one leadership of a controller have assigned replicas."""
+
+    leadership_id: int
+    """64 random bits."""
+    decisions: int
+
+
+@dataclass(frozen=True, slots=True)
+class AssignmentCountsRecord:
+    """Replaces all counts of assignments; see `assignment_counts`."""
+
+    counts: tuple[AssignmentCount, ...]
+    """From the earliest leadership to the latest."""
+
+
+@dataclass(frozen=True, slots=True)
 class NoOpRecord:
     """Has no effect. It only advances the high watermark."""
 
@@ -289,6 +312,8 @@ MetadataRecord = (
     | FeatureLevelRecord
     | AccessControlEntryRecord
     | UserScramCredentialRecord
+    | ClusterUidRecord
+    | AssignmentCountsRecord
     | NoOpRecord
 )
 

@@ -21,8 +21,10 @@ from klamm.common.metadata.image import (
 )
 from klamm.common.metadata.records import (
     AccessControlEntryRecord,
+    AssignmentCountsRecord,
     BrokerRegistrationChangeRecord,
     ClientQuotaRecord,
+    ClusterUidRecord,
     ConfigRecord,
     FeatureLevelRecord,
     MetadataRecord,
@@ -43,10 +45,14 @@ def records(image: MetadataImage) -> Iterator[MetadataRecord]:
     """The records for everything in `image` except its provenance."""
     for name in sorted(image.features):
         yield FeatureLevelRecord(name=name, level=image.features[name])
+    if image.cluster_uid is not None:
+        yield ClusterUidRecord(image.cluster_uid)
     for broker_id in sorted(image.brokers):
         yield from _broker_records(image.brokers[broker_id])
     for name in sorted(image.topics.by_name):
         yield from _topic_records(image.topics.by_id[image.topics.by_name[name]])
+    if image.assignment_counts:
+        yield AssignmentCountsRecord(image.assignment_counts)
     for resource in sorted(image.configs):
         config = image.configs[resource]
         for key in sorted(config):

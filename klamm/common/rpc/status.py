@@ -6,7 +6,7 @@
     BadRequestError      BAD_REQUEST          INVALID_ARGUMENT      violations in BadRequest
     OverloadedError      OVERLOADED           RESOURCE_EXHAUSTED
     CompactedError       COMPACTED            OUT_OF_RANGE          first_offset
-    IdentityMismatchError  WRONG_CLUSTER      FAILED_PRECONDITION   cluster_id, incarnation_id
+    IdentityMismatchError  WRONG_CLUSTER      FAILED_PRECONDITION   cluster_id, cluster_uid
     CommitUnknownError   COMMIT_UNKNOWN       DEADLINE_EXCEEDED
     (connection lost)    none                 UNAVAILABLE           definite if never connected
     (server stopped)     none                 CANCELLED             definite
@@ -238,7 +238,7 @@ def _of_reason(
         case "COMPACTED":
             return CompactedError(Offset(_number(metadata, "first_offset", 0)))
         case "WRONG_CLUSTER":
-            actual = Identity(metadata.get("cluster_id", ""), metadata.get("incarnation_id", ""))
+            actual = Identity(metadata.get("cluster_id", ""), metadata.get("cluster_uid", ""))
             return IdentityMismatchError(actual)
         case "UNREACHABLE":
             return UnreachableError(message)

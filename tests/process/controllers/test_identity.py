@@ -104,19 +104,19 @@ async def test_nothing_reaches_the_cluster_at_the_advertised_addresses(pair: Pai
         assert [topic.name for topic in left.topics] == ["orders", "own"]
 
 
-async def incarnation_at(address: str, *, is_current: bool) -> str:
+async def cluster_uid_at(address: str, *, is_current: bool) -> str:
     async with connect(address) as client:
         if is_current:
             await client.list_topics(pb.ListTopicsRequest(), CALL_MS)
         found = await client.find_controller(pb.FindControllerRequest(after_epoch=-1), CALL_MS)
-    return found.header.cluster_incarnation_id
+    return found.header.cluster_uid
 
 
 @pytest.mark.kills
 def test_the_identity_of_a_local_cluster(tmp_path: Path) -> None:
     with running(tmp_path / "dir", brokers=1, secure=False) as cluster:
         address = cluster.address("controller-1")
-        first = asyncio.run(incarnation_at(address, is_current=True))
+        first = asyncio.run(cluster_uid_at(address, is_current=True))
         assert first
 
         # The directory of another cluster that once had the same ports.
@@ -132,6 +132,6 @@ def test_the_identity_of_a_local_cluster(tmp_path: Path) -> None:
         for name in cluster.controllers:
             cluster.kill(name)
         cluster.do(cluster.cluster.node("controller-1").start())
-        assert asyncio.run(incarnation_at(address, is_current=False)) == first
+        assert asyncio.run(cluster_uid_at(address, is_current=False)) == first
         cluster.start_node("controller-2")
-        assert asyncio.run(incarnation_at(address, is_current=True)) == first
+        assert asyncio.run(cluster_uid_at(address, is_current=True)) == first

@@ -178,7 +178,7 @@ def test_a_rolling_upgrade_loses_nothing(tmp_path: Path, versions: Versions, fir
         versions.check(cluster)
         traffic.wait_for_progress()
         traffic.check()
-        until(lambda: "@" in resume_at_each_controller(cluster, token), "an incarnation id")
+        resume_at_each_controller(cluster, token)
 
 
 def resume_at_each_controller(cluster: Running, token: str) -> str:

@@ -20,7 +20,7 @@ from klamm.admin_client import groups, transactions
 from klamm.admin_client.kafka_client import KafkaClient
 from klamm.common.config.security import PLAIN_TEXT
 from klamm.common.log.files import SystemFiles
-from klamm.common.metadata import assignment_counts, backup
+from klamm.common.metadata import backup
 from klamm.common.metadata.image import MetadataImage
 from klamm.common.metadata.records import ResourceType
 from klamm.common.protocol.api import ApiKey
@@ -74,9 +74,8 @@ def metadata(directory: Path, to: Path) -> MetadataImage:
     status, _, said = klamm("metadata", "backup", str(to), "--force", "--dir", str(directory))
     assert status == 0, said
     image = backup.read(SystemFiles(), to).image
-    configs = image.configs.delete(assignment_counts.RESOURCE)
     return replace(
-        image, configs=configs, provenance=MetadataImage().provenance, next_producer_id=0
+        image, assignment_counts=(), provenance=MetadataImage().provenance, next_producer_id=0
     )
 
 

@@ -20,8 +20,7 @@ from klamm.common import node
 from klamm.common.errors import StartError
 from klamm.common.ids import EPOCH_JUMP, NO_NODE, Epoch, Offset
 from klamm.common.metadata import assignment_counts
-from klamm.common.metadata.records import FIRST_HISTORY
-from klamm.common.persistent_map import Map
+from klamm.common.metadata.records import FIRST_HISTORY, AssignmentCount
 from tests.deadline import wait_until
 from tests.sim.disk import SimFiles
 from tests.unit.broker.api.worlds import ME, TOPIC, TWO, Replicas, partition_image
@@ -79,14 +78,11 @@ async def test_a_new_history_takes_the_place_of_the_former_one(
 
 
 def set_assignments(replicas: Replicas, leaderships: Iterable[str]) -> None:
-    """Let the next image have these assignments, each by the id of its leadership."""
-    configs = replicas.image.configs
-    resource = assignment_counts.RESOURCE
-    replicas.image = replace(replicas.image, configs=configs.set(resource, Map()))
-    for leadership_id in leaderships:
-        record = assignment_counts.next_record(replicas.image, leadership_id)
-        config = Map({record.key: record.value or ""})
-        replicas.image = replace(replicas.image, configs=configs.set(resource, config))
+    """Let the next image have these assignments, each by its leadership's id in base 36."""
+    counts: tuple[AssignmentCount, ...] = ()
+    for leadership in leaderships:
+        counts = assignment_counts.next_record(counts, int(leadership, 36)).counts
+    replicas.image = replace(replicas.image, assignment_counts=counts)
 
 
 MANY = [str(number) for number in range(assignment_counts.LEADERSHIPS_MAX)]
@@ -98,7 +94,7 @@ MANY = [str(number) for number in range(assignment_counts.LEADERSHIPS_MAX)]
     [
         pytest.param("aab", "aab", [], id="the same"),
         pytest.param("aab", "aabbcd", [], id="continued"),
-        pytest.param("", "ab", [], id="upgraded"),
+        pytest.param("", "ab", [], id="the first ones"),
         pytest.param("a", ["a", *MANY[1:]], [], id="long ago"),
         pytest.param("a", ["a", *MANY], [STRAY], id="too long ago"),
         pytest.param("a", "", [STRAY], id="a copy from before all counts"),

@@ -364,6 +364,7 @@ async def test_the_first_leader_writes_the_metadata_version_once(world: ActiveWo
     image = world.active.log.image
     assert image.features["metadata.version"] == METADATA_VERSION_LEVEL
     assert dict(image.config(ResourceType.BROKER, "")) == {"min.insync.replicas": "1"}
+    assert image.cluster_uid is not None
     proposals = len(world.quorum.proposals)
     world.quorum.elect(2)
     world.lead()

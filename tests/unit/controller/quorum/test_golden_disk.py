@@ -46,9 +46,12 @@ from klamm.common.metadata.image import EMPTY, MetadataImage
 from klamm.common.metadata.loader import MetadataLoader
 from klamm.common.metadata.records import (
     AccessControlEntryRecord,
+    AssignmentCount,
+    AssignmentCountsRecord,
     BrokerRegistrationChangeRecord,
     Cause,
     ClientQuotaRecord,
+    ClusterUidRecord,
     ConfigRecord,
     Endpoint,
     FeatureLevelRecord,
@@ -120,6 +123,8 @@ FIRST: tuple[MetadataRecord, ...] = (
     ConfigRecord(
         resource_type=ResourceType.TOPIC, resource_name="kept", key="retention.ms", value="1"
     ),
+    ClusterUidRecord(UUID(int=0xD)),
+    AssignmentCountsRecord((AssignmentCount(0xE, 2), AssignmentCount(2**64 - 1, 1))),
 )
 SECOND: tuple[MetadataRecord, ...] = (
     PartitionChangeRecord(

@@ -7,7 +7,7 @@ import pytest
 
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import NodeId
-from klamm.common.metadata.features import of_controllers
+from klamm.common.metadata.features import supported
 from tests.unit.controller.quorum.nodes import members
 
 LONG_MS = 30_000
@@ -18,7 +18,7 @@ async def test_a_voter_returns_its_supported_levels(tmp_path: Path) -> None:
     async with members(tmp_path) as group:
         active = await group.active()
         for peer in active.node.peers:
-            assert await active.node.supported_by(peer, LONG_MS) == of_controllers()
+            assert await active.node.supported_by(peer, LONG_MS) == supported()
 
 
 @pytest.mark.slow

@@ -97,7 +97,7 @@ async def test_chunks_have_consecutive_positions(
     world: BackupSource, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(snapshot_batches, "BATCH_RECORDS_MAX", 5)
-    monkeypatch.setattr(backup_module, "CHUNK_BYTES", 1_000)
+    monkeypatch.setattr(backup_module, "CHUNK_BYTES", 500)
     world.commit(an_image())
     async with world.served() as stub:
         _, answers = await taken(stub, tmp_path / "chunks")

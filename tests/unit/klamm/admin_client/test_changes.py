@@ -13,6 +13,7 @@ from tests.unit.klamm.common.metadata.histories import history
 KINDS = list(records_pb2.MetadataRecord.DESCRIPTOR.fields_by_name)
 
 WITHOUT_VALUES = {
+    "assignment_counts",  # The other records of its decision show what was assigned.
     "no_op",  # It changes nothing.
     "topic",  # The partition record in the same batch shows the new topic.
 }

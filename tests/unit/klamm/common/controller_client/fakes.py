@@ -37,7 +37,6 @@ class Leadership:
         self.controllers: dict[NodeId, FakeController] = {}
         self.broker_epochs: dict[int, int] = {}
         self.identity = Identity()
-        """Without an incarnation id, the controllers ignore the header, as older versions do."""
         self.may_stop = False
         self._changed = asyncio.Event()
 
@@ -91,7 +90,7 @@ class FakeController(MetadataServiceServicer, AdminServiceServicer, ControllerSe
 
     async def _check(self, _method: str, context: Any, _request: Any) -> None:
         named = Identity.from_header(dict(context.invocation_metadata()).get(HEADER, ""))
-        if self.quorum.identity.incarnation_id and not self.quorum.identity.matches(named):
+        if not self.quorum.identity.matches(named):
             raise IdentityMismatchError(self.quorum.identity)
 
     async def FindController(self, request: Any, context: Any) -> Any:
@@ -190,7 +189,7 @@ class FakeController(MetadataServiceServicer, AdminServiceServicer, ControllerSe
             epoch=self.quorum.epoch,
             responder_id=self.node_id,
             cluster_id=self.quorum.identity.cluster_id,
-            cluster_incarnation_id=self.quorum.identity.incarnation_id,
+            cluster_uid=self.quorum.identity.cluster_uid,
         )
 
 

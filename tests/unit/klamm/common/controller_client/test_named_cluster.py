@@ -31,7 +31,7 @@ OURS = Identity("shared", "first")
 NOWHERE = "127.0.0.1:1"
 
 OTHERS = pytest.mark.parametrize(
-    "other", [Identity("shared", "second"), Identity("other")], ids=["same id", "older version"]
+    "other", [Identity("shared", "second"), Identity("other")], ids=["same id", "no uid yet"]
 )
 
 
@@ -106,7 +106,7 @@ async def test_a_new_cluster_at_a_given_address_fails_the_calls_under_way_and_is
         await client.create_topics(CreateTopicsRequest(), DEADLINE_MS)
 
 
-async def test_an_upgrade_is_no_new_cluster(ours: World) -> None:
+async def test_a_controller_without_metadata_is_no_new_cluster(ours: World) -> None:
     quorum, controllers = ours
     async with connect(controllers[1].address) as client:
         for identity in (Identity("shared"), OURS, Identity("shared"), OURS):

@@ -4,6 +4,7 @@ import random
 from uuid import UUID
 
 from klamm.common.ids import NO_NODE, DirectoryId, Epoch, NodeId, Offset, OffsetAndEpoch, TopicId
+from klamm.common.metadata import assignment_counts
 from klamm.common.metadata.access import (
     AccessControlEntry,
     AclOperation,
@@ -20,6 +21,7 @@ from klamm.common.metadata.records import (
     AccessControlEntryRecord,
     BrokerRegistrationChangeRecord,
     ClientQuotaRecord,
+    ClusterUidRecord,
     ConfigRecord,
     Endpoint,
     FeatureLevelRecord,
@@ -53,7 +55,7 @@ def history(
 
 
 def _next(rng: random.Random, image: MetadataImage) -> MetadataRecord:
-    match rng.randrange(12):
+    match rng.randrange(13):
         case 0:
             return _register(rng)
         case 1 if image.brokers:
@@ -103,6 +105,10 @@ def _next(rng: random.Random, image: MetadataImage) -> MetadataRecord:
             credential = ScramCredential(rng.randbytes(2), b"stored", b"server", 4_096)
             user = (rng.choice(["ada", "bob"]), rng.choice(list(ScramMechanism)))
             return UserScramCredentialRecord(user, rng.choice([None, credential]))
+        case 12 if image.cluster_uid is None:
+            return ClusterUidRecord(UUID(int=rng.getrandbits(128)))
+        case 12:
+            return assignment_counts.next_record(image.assignment_counts, 2**64 - rng.randint(1, 3))
     return NoOpRecord()
 
 
