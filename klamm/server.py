@@ -118,14 +118,18 @@ def commands(given: Sequence[Given], argv: Sequence[str] = ()) -> dict[str, Sequ
         argv: Their command line.
 
     Raises:
-        StartError: The configuration is invalid.
+        StartError: The configuration is invalid, or a directory has data of another format.
     """
-    roles = resolve(given, Problems()).members("process.roles")
+    from klamm.common.directory import check_roles  # Slow to import, and often not needed.
+
+    settings = resolve(given, Problems())
+    roles = settings.members("process.roles")
     if not roles:
         raise StartError("process.roles must be broker, controller, or broker,controller.")
     overrides: dict[str, list[str]] = {role: [] for role in BOTH if role in roles}
     if "controller" in roles:
         ControllerConfig.from_sources(given)
+    check_roles(settings)
     if "broker" in roles:
         config = BrokerConfig.from_sources(given)
         if "controller" in roles:

@@ -12,6 +12,7 @@ from typing import NamedTuple
 
 from controller.plan.decision import Decision
 from controller.plan.view import View
+from klamm.common.data_format import FORMAT_KEY
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import NodeId
 from klamm.common.metadata.features import (
@@ -115,7 +116,7 @@ def _check_direction(asked: FeatureUpdate, before: int) -> None:
         raise _invalid(
             f"{name} is at {before}: {level} would be a downgrade, but an upgrade was requested"
         )
-    if name == METADATA_VERSION:
+    if name in (METADATA_VERSION, FORMAT_KEY):
         raise _invalid(f"{name} remains at {before}: Klamm does not support downgrading it")
 
 

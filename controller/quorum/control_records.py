@@ -13,6 +13,7 @@ from google.protobuf.message import DecodeError
 from controller.raft.effects import AppendControl, AppendVoters
 from controller.raft.messages import FetchedBatch
 from controller.raft.voters import REMOVED_MAX, ReplicaKey, Voter, VoterHistory, VoterSet
+from klamm.common.data_format import FORMAT
 from klamm.common.ids import DirectoryId, Epoch, NodeId, Offset
 from klamm.common.log.record_batch import build_batch, iter_batches, read_records
 from klamm.common.log.records import ControlType, NewRecord, control_key, control_type
@@ -63,7 +64,7 @@ def build_snapshot_header(
         backup: Set for backups: the cluster and offset that it comes from.
     """
     header = pb.SnapshotHeaderRecord(
-        last_contained_log_timestamp_ms=last_timestamp_ms, backup=backup
+        version=FORMAT, last_contained_log_timestamp_ms=last_timestamp_ms, backup=backup
     )
     records = [
         _record(ControlType.SNAPSHOT_HEADER, header.SerializeToString()),

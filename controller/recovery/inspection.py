@@ -15,7 +15,7 @@ from controller.quorum.control_records import describe_batches
 from controller.quorum.disk.bounds import Bounds, read_bounds
 from controller.quorum.disk.installs import voters_of
 from controller.quorum.disk.quorum_state import QUORUM_STATE, parse_state
-from controller.quorum.disk.startup_recovery import METADATA_LOG
+from controller.quorum.disk.startup_recovery import METADATA_LOG, check_data_format
 from controller.raft.voters import VoterSet
 from klamm.common.config import both_roles
 from klamm.common.directory import META_PROPERTIES, MetaProperties, parse_meta
@@ -93,8 +93,9 @@ def read_meta(files: Files, path: Path) -> MetaProperties:
     """Read meta.properties.
 
     Raises:
-        StartError: It is missing, damaged, or has another version.
+        StartError: It is missing or damaged, or the directory has data of another format.
     """
+    check_data_format(files, path)
     try:
         data = read_whole(files, path / META_PROPERTIES)
     except (OSError, CorruptCheckpointError) as error:

@@ -17,6 +17,7 @@ from klamm.admin_client.controllers import ControllerApi
 from klamm.cli import output
 from klamm.cli.connection import Connection, pass_connection
 from klamm.cli.options import Output, OutputOption
+from klamm.common.data_format import FORMAT, FormatError
 from klamm.common.errors import CommandError
 from klamm.common.log.files import Files, SystemFiles
 
@@ -128,7 +129,7 @@ def _read(files: Files, part: Path) -> "Backup":
     """Read the backup from disk.
 
     Raises:
-        CommandError: The backup is damaged.
+        CommandError: The backup is damaged, or has another data format.
     """
     from klamm.common.log.snapshot import CorruptSnapshotError
     from klamm.common.metadata.backup import read
@@ -140,6 +141,11 @@ def _read(files: Files, part: Path) -> "Backup":
     except CorruptSnapshotError as error:
         raise CommandError(
             f"The downloaded backup was damaged and has been deleted: {error}."
+        ) from error
+    except FormatError as error:
+        raise CommandError(
+            f"The cluster has data format {error.found}, and this version reads only format "
+            f"{FORMAT}, so no backup was written. Use the version of Klamm that the cluster runs."
         ) from error
     return taken
 

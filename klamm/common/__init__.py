@@ -7,6 +7,7 @@ turns, event_loop   let long work share the event loop; measure its longest step
 metadata            the records of the metadata log, and the image that they add up to
 log                 record batches, segments and recovery, in Kafka's file formats
 directory           a node's data directory
+data_format         the number of the format of all data; refuses data of another format
 identity            tells clusters apart, also those with the same cluster id
 protocol            the messages of Kafka's protocol
 rpc, net            gRPC channels; sockets, and connections to brokers

@@ -2,24 +2,28 @@
 
     DIR/.lock             locked with flock until the process ends
     DIR/meta.properties   version=1, cluster.id, node.id, directory.id: as in Kafka, with a checksum
-                          (`kafka-storage format` may add initial.controllers, initial.users)
+                          and klamm.format (`kafka-storage format` may add initial.controllers,
+                          initial.users)
 
 An empty directory is formatted as soon as the cluster's id is known. A directory of another cluster
-or node is refused and not changed. `directory.id` is a random id from the formatting, by which the
-quorum recognises that a node has a new disk (KIP-853).
+or node, or with data of another format, is refused and not changed. `directory.id` is a random id
+from the formatting, by which the quorum recognises that a node has a new disk (KIP-853).
 """
 
 import fcntl
 import os
 from base64 import b64decode, b64encode
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from urllib.parse import quote, unquote
 from uuid import UUID
 
+from klamm.common.config import both_roles, node
 from klamm.common.config.listeners import QuorumVoter, parse_voters
+from klamm.common.config.settings import Settings
+from klamm.common.data_format import FORMAT, FORMAT_KEY, START_ANEW, UNNUMBERED, FormatError
 from klamm.common.errors import StartError
 from klamm.common.ids import DirectoryId, NodeId, format_uuid, parse_uuid, random_uuid
 from klamm.common.log.checkpoint import (
@@ -36,10 +40,8 @@ META_PROPERTIES = "meta.properties"
 LOCK = ".lock"
 
 _VERSION = "1"
-"""Covers all files of the directory. Before a later version of Klamm writes batches that this one
-cannot read, it must raise this number. A version in the batch itself proves nothing, because the
-byte may be damaged."""
-_NODE_ID_DIGITS_MAX = 10
+"""Kafka's version of meta.properties. Klamm's own format is in FORMAT_KEY."""
+_DIGITS_MAX = 10
 _KEYS = ("version", "cluster.id", "node.id", "directory.id")
 _INITIAL_CONTROLLERS = "initial.controllers"
 _INITIAL_USERS = "initial.users"
@@ -49,6 +51,8 @@ _IGNORED = frozenset(
     {LOCK, META_PROPERTIES + TMP_SUFFIX, QUORUM_BOUNDS, QUORUM_BOUNDS + TMP_SUFFIX, "lost+found"}
 )
 """Files in a directory that still counts as empty."""
+_NOT_DATA = _IGNORED | {META_PROPERTIES, "bootstrap.checkpoint"}
+"""Files in a directory that is only formatted, by Klamm's `kafka-storage` or by Kafka's."""
 
 InitialUsers = tuple[tuple[ScramUser, ScramCredential], ...]
 
@@ -69,6 +73,7 @@ class MetaProperties:
     def encode(self) -> bytes:
         values = (_VERSION, self.cluster_id, str(self.node_id), format_uuid(self.directory_id))
         text = "".join(f"{key}={value}\n" for key, value in zip(_KEYS, values, strict=True))
+        text += f"{FORMAT_KEY}={FORMAT}\n"
         if self.initial_controllers is not None:
             text += f"{_INITIAL_CONTROLLERS}={','.join(map(str, self.initial_controllers))}\n"
         if self.initial_users:
@@ -117,6 +122,7 @@ class DataDirectory:
             StartError: The directory cannot be used.
         """
         files = files or SystemFiles()
+        check_format(files, path)  # Before the lock file is created.
         try:
             files.make_directory(path)
         except OSError as error:
@@ -181,6 +187,52 @@ def is_new(files: Files, path: Path) -> bool:
         OSError.
     """
     return not files.exists(path) or not {*files.list(path)} - _IGNORED
+
+
+def check_format(files: Files, path: Path, start_anew: str = START_ANEW) -> None:
+    """Refuse a directory with data of another format, without writing anything. Other faults, such
+    as a damaged meta.properties, are reported when the directory is opened.
+
+    Args:
+        start_anew: See `FormatError`.
+
+    Raises:
+        FormatError: Another version of Klamm wrote the data.
+        StartError: Apache Kafka wrote them.
+    """
+    try:
+        data = read_whole(files, path / META_PROPERTIES)
+        if data is None:
+            return
+        found = _format_number(path / META_PROPERTIES, data)
+        names = files.list(path)
+    except (OSError, CorruptCheckpointError, StartError):
+        return
+    _refuse_other_format(path, data, found, names, start_anew)
+
+
+def check_roles(settings: Settings, start_anew: str = START_ANEW) -> None:
+    """`check_format` for all directories of a node, so that one role does not begin with an empty
+    directory beside the data of the other."""
+    paths = [Path(directory) for directory in node.data_directories(settings).values()]
+    base = Path(node.log_dirs(settings)[0])
+    if len(paths) > 1 and not both_roles.is_marked(base):
+        paths.append(base)  # The node may have had one role.
+    for path in paths:
+        check_format(SystemFiles(), path, start_anew)
+
+
+def _refuse_other_format(
+    path: Path, meta_data: bytes, found: int, names: Sequence[str], start_anew: str
+) -> None:
+    if found == FORMAT or (found < FORMAT and _NOT_DATA.issuperset(names)):
+        return
+    if found == UNNUMBERED and meta_data.startswith(b"#"):  # Java begins the file with the date.
+        raise StartError(
+            f"The data directory {path} holds data from Apache Kafka, which Klamm cannot import. "
+            f"It was not changed. To start anew, {start_anew}."
+        )
+    raise FormatError(f"The data directory {path}", found, start_anew)
 
 
 @contextmanager
@@ -264,9 +316,12 @@ def _load(
     except CorruptCheckpointError as error:
         raise _damaged(meta_path, str(error)) from error
     if data is not None:
+        found = _format_number(meta_path, data)
+        _refuse_other_format(path, data, found, names, START_ANEW)
         meta = parse_meta(meta_path, data)
         _check_owner(path, meta, cluster_id, node_id)
-        if not has_checksum_line(data):  # Kafka's tool or a person has written it.
+        # Kafka's tool, an earlier version or a person has written it.
+        if found != FORMAT or not has_checksum_line(data):
             _write(files, path, meta)
         return meta
     others = [name for name in names if name not in _IGNORED]
@@ -321,6 +376,30 @@ def parse_meta(meta_path: Path, data: bytes) -> MetaProperties:
     Raises:
         StartError: It is damaged, or has another version.
     """
+    values = _parse_values(meta_path, data)
+    missing = [key for key in _KEYS if not values.get(key)]
+    if missing:
+        raise _damaged(meta_path, f"{', '.join(missing)} is not set")
+    if values["version"] != _VERSION:
+        raise StartError(
+            f"{meta_path} has version {values['version']!r}, but this program supports only "
+            f"{_VERSION}. Run the version that wrote it, or choose another directory."
+        )
+    node_id = NodeId(_parse_number(meta_path, "node.id", values["node.id"]))
+    try:
+        directory_id = parse_uuid(values["directory.id"])
+    except ValueError as error:
+        raise _damaged(meta_path, f"directory.id: {error}") from error
+    return MetaProperties(
+        cluster_id=values["cluster.id"],
+        node_id=node_id,
+        directory_id=DirectoryId(directory_id),
+        initial_controllers=_parse_controllers(meta_path, values.get(_INITIAL_CONTROLLERS)),
+        initial_users=_parse_users(meta_path, values.get(_INITIAL_USERS, "")),
+    )
+
+
+def _parse_values(meta_path: Path, data: bytes) -> dict[str, str]:
     try:
         text = (decode_lines(data) if has_checksum_line(data) else data).decode()
     except UnicodeDecodeError as error:
@@ -337,28 +416,18 @@ def parse_meta(meta_path: Path, data: bytes) -> MetaProperties:
         if key.strip() in values:
             raise _damaged(meta_path, f"{key.strip()} is set twice")
         values[key.strip()] = value.strip()
-    missing = [key for key in _KEYS if not values.get(key)]
-    if missing:
-        raise _damaged(meta_path, f"{', '.join(missing)} is not set")
-    if values["version"] != _VERSION:
-        raise StartError(
-            f"{meta_path} has version {values['version']!r}, but this program supports only "
-            f"{_VERSION}. Run the version that wrote it, or choose another directory."
-        )
-    number = values["node.id"]
-    if not (number.isdigit() and number.isascii() and len(number) <= _NODE_ID_DIGITS_MAX):
-        raise _damaged(meta_path, f"node.id must be a number, got {number[:40]!r}")
-    try:
-        directory_id = parse_uuid(values["directory.id"])
-    except ValueError as error:
-        raise _damaged(meta_path, f"directory.id: {error}") from error
-    return MetaProperties(
-        cluster_id=values["cluster.id"],
-        node_id=NodeId(int(number)),
-        directory_id=DirectoryId(directory_id),
-        initial_controllers=_parse_controllers(meta_path, values.get(_INITIAL_CONTROLLERS)),
-        initial_users=_parse_users(meta_path, values.get(_INITIAL_USERS, "")),
-    )
+    return values
+
+
+def _format_number(meta_path: Path, data: bytes) -> int:
+    text = _parse_values(meta_path, data).get(FORMAT_KEY)
+    return UNNUMBERED if text is None else _parse_number(meta_path, FORMAT_KEY, text)
+
+
+def _parse_number(meta_path: Path, key: str, text: str) -> int:
+    if not (text.isdigit() and text.isascii() and len(text) <= _DIGITS_MAX):
+        raise _damaged(meta_path, f"{key} must be a number, got {text[:40]!r}")
+    return int(text)
 
 
 def _parse_controllers(meta_path: Path, text: str | None) -> tuple[QuorumVoter, ...] | None:

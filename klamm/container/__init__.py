@@ -16,6 +16,7 @@ With processes and sockets:
 
     __main__          chooses the program, and reports errors
     machine           looks at the real container
+    volumes           refuses data of another format
     nodes             runs a plan
     zookeeper_server  answers on ZooKeeper's port, and runs the controller behind it
     own_controller    what it asks that controller

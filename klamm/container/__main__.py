@@ -44,7 +44,7 @@ def _run(name: str, argv: Sequence[str]) -> int:
     from klamm.common.config.sources import from_environment
     from klamm.common.errors import StartError
     from klamm.common.telemetry import logs
-    from klamm.container import checks, ensemble, nodes, plan
+    from klamm.container import checks, ensemble, nodes, plan, volumes
     from klamm.container.machine import RealMachine
 
     machine = RealMachine()
@@ -70,6 +70,7 @@ def _run(name: str, argv: Sequence[str]) -> int:
             return 0
         case _:
             chosen = plan.plan(parse_arguments(argv), environment, machine)
+    volumes.check(chosen)
     if isinstance(chosen, plan.RunKlammUp):
         os.execvp(chosen.command[0], chosen.command)  # noqa: S606
     settings = resolve(from_environment(environment), Problems())

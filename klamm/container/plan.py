@@ -75,6 +75,7 @@ _COMMANDS = ("HOSTNAME_COMMAND", "PORT_COMMAND", "BROKER_ID_COMMAND", "RACK_COMM
 @dataclass(frozen=True, slots=True)
 class RunKlammUp:
     command: tuple[str, ...]
+    directory: str
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -205,7 +206,8 @@ def _local_cluster(environment: Mapping[str, str]) -> RunKlammUp:
             raise StartError(f"{name} must be a number, such as 3, got {options[option]!r}.")
     if environment.get("KLAMM_HTTP_TOKEN"):
         options["http-listen"] = "0.0.0.0:9099"
-    return RunKlammUp(("klamm", "up", *(f"--{name}={text}" for name, text in options.items())))
+    command = ("klamm", "up", *(f"--{name}={text}" for name, text in options.items()))
+    return RunKlammUp(command, options["dir"])
 
 
 def _read(

@@ -14,7 +14,7 @@ from klamm.common.config.controller import controller_listeners
 from klamm.common.config.listeners import QuorumVoter, parse_voters
 from klamm.common.config.load import META_PROPERTIES, read_file, with_former_directory
 from klamm.common.config.settings import Problems, Settings, resolve
-from klamm.common.directory import DataDirectory, InitialUsers, parse_meta
+from klamm.common.directory import DataDirectory, InitialUsers, check_roles, parse_meta
 from klamm.common.ids import parse_uuid, random_cluster_id
 from klamm.common.metadata.features import (
     ALWAYS_ON,
@@ -142,7 +142,7 @@ def _settings(options: argparse.Namespace) -> Settings:
     """The node's configuration.
 
     Raises:
-        StartError: It cannot be read, or is invalid.
+        StartError: It cannot be read or is invalid, or the node has data of another format.
     """
     problems = Problems()
     settings = resolve(with_former_directory(read_file(Path(options.config))), problems)
@@ -150,6 +150,7 @@ def _settings(options: argparse.Namespace) -> Settings:
         problems.add("process.roles is required.")
     node.node_id(settings, problems)
     problems.raise_if_any(f"The node of {options.config}")
+    check_roles(settings)
     return settings
 
 

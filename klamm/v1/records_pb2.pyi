@@ -1239,7 +1239,7 @@ class SnapshotHeaderRecord(_message.Message):
     LAST_CONTAINED_LOG_TIMESTAMP_MS_FIELD_NUMBER: _builtins.int
     BACKUP_FIELD_NUMBER: _builtins.int
     version: _builtins.int
-    """Version of the format; 0."""
+    """The data format, as in klamm.format of meta.properties. A snapshot of another one is refused."""
     last_contained_log_timestamp_ms: _builtins.int
     """Timestamp of the last record that the snapshot includes, in ms since the Unix epoch. Retention
     by age uses it.

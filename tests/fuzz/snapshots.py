@@ -11,6 +11,7 @@ from random import Random
 
 from controller.quorum.control_records import build_snapshot_footer, build_snapshot_header
 from controller.quorum.disk.installs import voters_of
+from klamm.common.data_format import FormatError
 from klamm.common.errors import UnknownRecordError
 from klamm.common.ids import Epoch, Offset, OffsetAndEpoch
 from klamm.common.log.record_batch import build_batch, iter_batches
@@ -107,7 +108,7 @@ def _check_backup(body: bytes) -> bool:
     files.replace_content(BACKUP, body)
     try:
         backup = read(files, BACKUP)
-    except CorruptSnapshotError as error:
+    except (CorruptSnapshotError, FormatError) as error:
         if str(BACKUP) not in str(error):
             raise AssertionError("it is refused by name") from error
         return False

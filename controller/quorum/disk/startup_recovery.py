@@ -20,6 +20,7 @@ writing them ("fsyncgate"). So the end of the log after the bound, and the small
 again before they are used.
 """
 
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import cached_property
 from pathlib import Path
@@ -29,6 +30,7 @@ from controller.quorum.disk.installs import Found, reconcile
 from controller.quorum.disk.known_voters import HasPeers, IsVoter, always_voter, latest_voters
 from controller.quorum.disk.quorum_state import QUORUM_STATE, format_state, parse_state
 from controller.raft.state import SavedState
+from klamm.common.directory import check_format
 from klamm.common.errors import CorruptLogError, StartError, StorageError
 from klamm.common.ids import EPOCH_MAX, LOG_START, Epoch, Offset
 from klamm.common.log.checkpoint import CorruptCheckpointError, read_whole, write_atomically
@@ -37,7 +39,8 @@ from klamm.common.log.epochs import EpochChain
 from klamm.common.log.files import Files
 from klamm.common.log.log import Log, LogConfig
 from klamm.common.log.log_config import OnCorruption
-from klamm.common.log.snapshot import SnapshotFiles
+from klamm.common.log.snapshot import VERIFY_BYTES, SnapshotFiles, format_name
+from klamm.common.metadata.snapshot_batches import check_file_format
 
 RESTORING = "restoring"
 """The name of a file that marks a restore in progress. While it exists, the node does not start."""
@@ -80,6 +83,22 @@ def refuse_incomplete_restore(files: Files, metadata_log_dir: Path) -> None:
             f"{metadata_log_dir / RESTORING} exists: a restore into this directory did not "
             "finish. Run it again."
         )
+
+
+def check_data_format(files: Files, metadata_log_dir: Path) -> None:
+    """Refuse data of another format, without writing anything. That includes a snapshot that was
+    copied into the directory. Damage is left to `open_disk`.
+
+    Raises:
+        StartError: See `check_format`.
+    """
+    check_format(files, metadata_log_dir)
+    directory = metadata_log_dir / METADATA_LOG
+    snapshots = SnapshotFiles(files, directory)
+    with suppress(OSError):
+        for snapshot_id in snapshots.list():
+            start = snapshots.read(snapshot_id, 0, VERIFY_BYTES)
+            check_file_format(directory / format_name(snapshot_id), start)
 
 
 def mark_new_disk(files: Files, metadata_log_dir: Path) -> None:

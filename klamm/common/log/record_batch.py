@@ -59,7 +59,7 @@ LENGTH_END = 12
 """The end of the field `batch_length`, which counts the bytes from here on."""
 MAGIC = 2
 """The version of the format. A batch with another one counts as damaged: nodes that write it must
-raise the version in `meta.properties` first (see `klamm.common.directory`)."""
+have a higher data format (see `klamm.common.data_format`)."""
 MAGIC_AT = 16
 """The position of this byte in a batch."""
 NO_PRODUCER_ID = -1

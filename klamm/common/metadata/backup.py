@@ -17,7 +17,7 @@ from klamm.common.log.record_batch import OFFSET_MAX, iter_batches
 from klamm.common.log.records import CorruptBatchError
 from klamm.common.log.snapshot import CorruptSnapshotError, parse_name, verify_file
 from klamm.common.metadata.image import MetadataImage
-from klamm.common.metadata.snapshot_batches import SnapshotReader, read_header
+from klamm.common.metadata.snapshot_batches import SnapshotReader, check_file_format, read_header
 from klamm.v1 import records_pb2 as pb
 
 
@@ -52,6 +52,7 @@ def read(files: Files, path: Path) -> Backup:
     Raises:
         CorruptSnapshotError: It is missing or damaged, or its header does not match its content.
             The message has the path.
+        FormatError: It has another data format.
         OSError: The disk failed.
     """
     verify_file(files, path)
@@ -60,6 +61,7 @@ def read(files: Files, path: Path) -> Backup:
         data = file.read_at(0, file.size)
     finally:
         file.close()
+    check_file_format(path, data)
     try:
         return read_data(data, path.name)
     except (CorruptSnapshotError, CorruptBatchError, UnknownRecordError) as error:

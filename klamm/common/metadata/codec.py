@@ -14,13 +14,20 @@ from uuid import UUID
 
 from google.protobuf.message import DecodeError
 
+from klamm.common.data_format import FORMAT_KEY, UNNUMBERED, ClusterFormatError
 from klamm.common.errors import UnknownRecordError
 from klamm.common.ids import NO_EPOCH, NO_NODE, DirectoryId, Epoch, NodeId, Offset, TopicId
 from klamm.common.log.record_batch import read_records
 from klamm.common.log.records import ControlType, Header, NewRecord, Record, control_type
 from klamm.common.metadata import access_codec
 from klamm.common.metadata.delta import MetadataDelta
-from klamm.common.metadata.features import Supported, SupportedFeature, lacking, supported
+from klamm.common.metadata.features import (
+    METADATA_VERSION,
+    Supported,
+    SupportedFeature,
+    lacking,
+    supported,
+)
 from klamm.common.metadata.records import (
     FIRST_HISTORY,
     NO_RECOVERY,
@@ -121,8 +128,8 @@ def replay_record(delta: MetadataDelta, record: Record) -> None:
     """Decode a record and replay it into `delta`.
 
     Raises:
-        UnknownRecordError: It cannot be decoded, contradicts the records before it, or raises a
-            feature to a level that this version does not support.
+        UnknownRecordError: It cannot be decoded, contradicts the records before it, or shows a
+            feature level or a data format that this version does not support.
     """
     try:
         decoded = decode(record)
@@ -133,12 +140,19 @@ def replay_record(delta: MetadataDelta, record: Record) -> None:
             f"{type(error).__name__} {error}"
         ) from error
     if isinstance(decoded, FeatureLevelRecord) and decoded.level > 0:
-        why = lacking(supported(), decoded.name, decoded.level)
-        if why is not None:
-            raise UnknownRecordError(
-                f"the metadata log finalizes {decoded.name} {decoded.level} at offset "
-                f"{record.offset}, but this version {why}: run the version that wrote it"
-            )
+        _check_feature(delta, decoded, record.offset)
+
+
+def _check_feature(delta: MetadataDelta, record: FeatureLevelRecord, offset: Offset) -> None:
+    why = lacking(supported(), record.name, record.level)
+    if why is not None:
+        raise UnknownRecordError(
+            f"the metadata log finalizes {record.name} {record.level} at offset {offset}, but "
+            f"this version {why}: run the version that wrote it"
+        )
+    # Logs and snapshots name their format before their metadata.version.
+    if record.name == METADATA_VERSION and not delta.has_feature(FORMAT_KEY):
+        raise ClusterFormatError(UNNUMBERED)
 
 
 def check_controls(batch: memoryview, known: frozenset[ControlType]) -> None:

@@ -120,6 +120,10 @@ class MetadataDelta:
             case _:
                 assert_never(record)
 
+    def has_feature(self, name: str) -> bool:
+        """Whether the feature is finalized, after the records so far."""
+        return name in self._features
+
     def set_other_fields(self, image: MetadataImage) -> None:
         """Take from `image` everything that has no dict of changes."""
         self._features = image.features

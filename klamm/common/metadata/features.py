@@ -9,6 +9,8 @@ KIP-778.
 from collections.abc import Iterable
 from typing import NamedTuple
 
+from klamm.common.data_format import FORMAT, FORMAT_KEY
+
 METADATA_VERSION = "metadata.version"
 METADATA_VERSION_MIN = 24
 """The lowest level that this version supports."""
@@ -63,10 +65,10 @@ finalized either: a transaction coordinator looks at the broker to which it send
 
 
 def supported() -> Supported:
-    """The features that this version supports, by name."""
-    return tuple(
-        SupportedFeature(name, _LOWEST.get(name, 1), most) for name, most in sorted(KNOWN.items())
-    )
+    """The features that this version supports, by name. One of them is the data format, so that
+    nodes of different formats do not form a cluster."""
+    known = (SupportedFeature(name, _LOWEST.get(name, 1), most) for name, most in KNOWN.items())
+    return tuple(sorted((SupportedFeature(FORMAT_KEY, FORMAT, FORMAT), *known)))
 
 
 def of_brokers() -> Supported:

@@ -8,9 +8,11 @@ Header and footer are control batches. The header contains the voters (KIP-630).
 """
 
 from collections.abc import Iterator
+from pathlib import Path
 
 from google.protobuf.message import DecodeError
 
+from klamm.common.data_format import FORMAT, ClusterFormatError, FormatError
 from klamm.common.errors import UnknownRecordError
 from klamm.common.ids import Epoch, Offset, OffsetAndEpoch
 from klamm.common.log.record_batch import (
@@ -95,7 +97,8 @@ class SnapshotReader:
 
         Raises:
             CorruptSnapshotError: It is damaged, or not the next one.
-            UnknownRecordError: A record cannot be read, or contradicts those before it.
+            UnknownRecordError: A record cannot be read, or contradicts those before it; or the
+                snapshot has another data format.
         """
         try:
             self._take(batch)
@@ -147,11 +150,8 @@ class SnapshotReader:
             raise CorruptBatchError("a snapshot must begin with a header")
         if kind == ControlType.SNAPSHOT_HEADER:
             header = pb.SnapshotHeaderRecord.FromString(first.value or b"")
-            if header.version:
-                raise UnknownRecordError(
-                    f"{format_name(self._id)} has format version {header.version}, which this "
-                    "version does not support: run a newer version"
-                )
+            if header.version != FORMAT:
+                raise ClusterFormatError(header.version)
             self.header = header
             self.last_timestamp_ms = header.last_contained_log_timestamp_ms
         self._complete = kind == ControlType.SNAPSHOT_FOOTER
@@ -165,6 +165,21 @@ def last_timestamp_ms(first_batch: bytes | memoryview) -> int:
         CorruptBatchError: This is not a batch.
     """
     return read_header(first_batch).last_contained_log_timestamp_ms
+
+
+def check_file_format(path: Path, first_batch: bytes) -> None:
+    """Refuse a snapshot or a backup of another data format. Damage is left to its reader.
+
+    Raises:
+        FormatError.
+    """
+    try:
+        read_header(first_batch)
+    except ClusterFormatError as error:
+        start_anew = "create a new cluster without it"
+        raise FormatError(f"The file {path}", error.found, start_anew) from error
+    except (CorruptSnapshotError, CorruptBatchError, UnknownRecordError):
+        return
 
 
 def read_header(first_batch: bytes | memoryview) -> pb.SnapshotHeaderRecord:

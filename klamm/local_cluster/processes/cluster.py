@@ -14,6 +14,7 @@ Long because all operations on a cluster are methods of one object.
 import asyncio
 import fcntl
 import os
+import shlex
 import time
 from collections import deque
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
@@ -28,9 +29,10 @@ from klamm.common.config import initial_topics
 from klamm.common.config.broker import BrokerConfig
 from klamm.common.config.controller import ControllerConfig
 from klamm.common.config.sources import from_file, from_overrides, variable_of_key
-from klamm.common.directory import DataDirectory
+from klamm.common.directory import DataDirectory, check_format
 from klamm.common.errors import CommandError, StartError
 from klamm.common.ids import random_cluster_id
+from klamm.common.log.files import SystemFiles
 from klamm.local_cluster.processes import cluster_file, credentials, ports
 from klamm.local_cluster.processes.fault_service import FaultService
 from klamm.local_cluster.processes.fork_server import fork_server
@@ -402,12 +404,29 @@ def _first_start_error(errors: ExceptionGroup) -> Exception:
     return first
 
 
+def check_data_format(directory: Path, start_anew: str) -> None:
+    """Refuse a cluster in which a node has data of another format, without writing anything.
+
+    Raises:
+        StartError: See `check_format`.
+    """
+    for kind in NodeKind:
+        for path in sorted(directory.glob(f"{kind.value}-*/data")):
+            check_format(SystemFiles(), path, start_anew)
+
+
 def make_directory(directory: Path) -> None:
     """Create the directory, and one for logs in it.
 
     Raises:
-        StartError.
+        StartError: That fails, or the directory has a cluster with data of another format.
     """
+    quoted = shlex.quote(str(directory))
+    check_data_format(
+        directory,
+        "choose another directory with `klamm up --dir DIR`, or delete this cluster with "
+        f"`klamm down --dir {quoted} && rm -r {quoted}`",
+    )
     try:
         (directory / "logs").mkdir(parents=True, exist_ok=True)
     except OSError as error:

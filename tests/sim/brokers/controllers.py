@@ -22,6 +22,7 @@ from controller.plan.losses import LostReplica, ReportedEnd
 from controller.plan.more_partitions import MorePartitions
 from controller.plan.reassignment import Reassignment
 from controller.plan.view import View
+from klamm.common.data_format import FORMAT, FORMAT_KEY
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import Epoch, NodeId, Offset, OffsetAndEpoch, TopicId
 from klamm.common.metadata import snapshot
@@ -70,6 +71,7 @@ class SimulatedControllers:
         self._view = View()
         self._failover = failover.Progress()
         self._topics = 0
+        self._write(FeatureLevelRecord(name=FORMAT_KEY, level=FORMAT))
         self._write(FeatureLevelRecord(name=METADATA_VERSION, level=METADATA_VERSION_LEVEL))
 
     @property

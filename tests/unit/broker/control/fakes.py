@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -11,6 +12,7 @@ from broker.app import serve
 from controller.server.grpc_server import GrpcServer
 from klamm.common.config.broker import BrokerConfig
 from klamm.common.config.sources import from_file
+from klamm.common.data_format import FORMAT, FORMAT_KEY
 from klamm.common.directory import DataDirectory
 from klamm.common.ids import NO_NODE, Epoch, NodeId, Offset
 from klamm.common.log.record_batch import build_batch, iter_batches
@@ -34,7 +36,8 @@ from tests.unit.klamm.common.metadata.files import snapshot_of
 CLUSTER = "abc"
 
 ME = NodeId(1)
-FORMER = with_topic(cluster([ME]), ((ME,), (ME,), ME)).image
+_IMAGE = with_topic(cluster([ME]), ((ME,), (ME,), ME)).image
+FORMER = replace(_IMAGE, features=_IMAGE.features.set(FORMAT_KEY, FORMAT))
 
 
 class FakeLog:

@@ -12,6 +12,7 @@ from controller.plan.brokers import Registration
 from controller.plan.isr import IsrChange, IsrMember
 from controller.plan.topics import NewTopic
 from controller.quorum.ports import LogMovedError
+from klamm.common.data_format import FORMAT, FORMAT_KEY
 from klamm.common.errors import (
     CommitUnknownError,
     ErrorCode,
@@ -363,6 +364,7 @@ async def test_the_first_leader_writes_the_metadata_version_once(world: ActiveWo
     await run_until(world, lambda: "metadata.version" in world.active.log.image.features)
     image = world.active.log.image
     assert image.features["metadata.version"] == METADATA_VERSION_LEVEL
+    assert image.features[FORMAT_KEY] == FORMAT
     assert dict(image.config(ResourceType.BROKER, "")) == {"min.insync.replicas": "1"}
     assert image.cluster_uid is not None
     proposals = len(world.quorum.proposals)

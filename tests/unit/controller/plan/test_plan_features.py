@@ -9,6 +9,7 @@ from controller.plan import brokers, features
 from controller.plan.brokers import Registration
 from controller.plan.features import FeatureChange, FeatureUpdate, Support, UpgradeType
 from controller.plan.view import View
+from klamm.common.data_format import FORMAT, FORMAT_KEY
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import NodeId, Offset
 from klamm.common.metadata.features import (
@@ -144,6 +145,12 @@ def test_a_feature_without_records_can_be_downgraded(level: int) -> None:
     decision = features.update(AT_23, (FeatureUpdate(OTHER, level, SAFE),), ALL)
     image = replayed(AT_23, decision.records).image
     assert image.features.get(OTHER, 0) == level
+
+
+def test_the_data_format_cannot_be_removed() -> None:
+    """No node could read the next snapshot."""
+    view = replayed(AT_23, [FeatureLevelRecord(name=FORMAT_KEY, level=FORMAT)])
+    assert f"remains at {FORMAT}" in refused(view, FeatureUpdate(FORMAT_KEY, 0, SAFE))[1]
 
 
 def test_levels_below_the_minimum_are_refused() -> None:

@@ -23,6 +23,7 @@ from controller.raft.effects import AppendControl
 from controller.raft.state import SavedState
 from controller.raft.voters import ReplicaKey, Voter, VoterSet
 from klamm.common.clock import SystemClock
+from klamm.common.data_format import FORMAT, FORMAT_KEY
 from klamm.common.directory import META_PROPERTIES, DataDirectory, MetaProperties
 from klamm.common.ids import NO_NODE, DirectoryId, Epoch, NodeId, Offset, OffsetAndEpoch, TopicId
 from klamm.common.log.files import SystemFiles
@@ -114,7 +115,7 @@ def partitions(topic: TopicId) -> PartitionRecord:
 
 FIRST: tuple[MetadataRecord, ...] = (
     BrokerRegistrationChangeRecord(
-        broker_id=NodeId(101), broker_epoch=Offset(3), fenced=False, in_controlled_shutdown=None
+        broker_id=NodeId(101), broker_epoch=Offset(4), fenced=False, in_controlled_shutdown=None
     ),
     TopicRecord(topic_id=KEPT, name="kept"),
     partitions(KEPT),
@@ -133,8 +134,8 @@ SECOND: tuple[MetadataRecord, ...] = (
     ),
     RemoveTopicRecord(topic_id=GONE),
     ConfigRecord(resource_type=ResourceType.BROKER, resource_name="", key="k", value=""),
-    ProducerIdsRecord(broker_id=NodeId(101), broker_epoch=Offset(3), next_producer_id=1_000),
-    UnregisterBrokerRecord(broker_id=NodeId(102), broker_epoch=Offset(4)),
+    ProducerIdsRecord(broker_id=NodeId(101), broker_epoch=Offset(4), next_producer_id=1_000),
+    UnregisterBrokerRecord(broker_id=NodeId(102), broker_epoch=Offset(5)),
     NoOpRecord(),
 )
 ELECTIONS = (
@@ -216,7 +217,13 @@ def history() -> History:
     begun = MetadataDelta(EMPTY).apply(OffsetAndEpoch(EPOCH, Offset(2)))
     supported = (SupportedFeature("metadata.version", 22, 24),)
     begins = FeatureLevelRecord(name="metadata.version", level=24)
-    first = (begins, register(101, supported), register(102), *FIRST)
+    first = (
+        FeatureLevelRecord(name=FORMAT_KEY, level=FORMAT),
+        begins,
+        register(101, supported),
+        register(102),
+        *FIRST,
+    )
     middle = replayed(begun, first)
     second = (*SECOND, *ELECTIONS, *MOVES, *QUOTAS_AND_ACLS)
     return History(first, second, middle, replayed(middle, second))

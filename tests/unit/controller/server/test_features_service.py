@@ -15,6 +15,7 @@ from controller.server.error_responder import ErrorResponder
 from controller.server.metadata_service import NAME as METADATA
 from controller.server.metadata_service import MetadataService
 from klamm.common.clock import SystemClock
+from klamm.common.data_format import FORMAT, FORMAT_KEY
 from klamm.common.errors import ApiError, ErrorCode, KlammError
 from klamm.common.ids import NodeId, Offset
 from klamm.common.metadata.features import (
@@ -198,6 +199,7 @@ async def test_describe_features_returns_finalized_and_supported_levels() -> Non
     assert rows == [
         ("eligible.leader.replicas.version", 1, 1, 1),
         ("group.version", 1, 1, 1),
+        (FORMAT_KEY, 0, FORMAT, FORMAT),
         ("kraft.version", 1, 1, 1),
         ("later.version", 3, 0, 0),
         (METADATA_VERSION, 22, METADATA_VERSION_MIN, METADATA_VERSION_LEVEL),

@@ -7,6 +7,7 @@ from uuid import UUID
 
 import pytest
 
+from klamm.common.data_format import FORMAT
 from klamm.common.directory import LOCK, META_PROPERTIES, DataDirectory, held
 from klamm.common.errors import StartError
 from klamm.common.ids import NodeId, format_uuid
@@ -41,6 +42,7 @@ def test_an_empty_directory_is_formatted_once(tmp_path: Path) -> None:
         f"cluster.id={CLUSTER}",
         "node.id=3",
         f"directory.id={format_uuid(ID)}",
+        f"klamm.format={FORMAT}",
     ]
     assert text.splitlines()[-1].startswith("checksum.crc32c=")
     again = DataDirectory.open(path, None, NODE)
@@ -118,6 +120,7 @@ def test_a_directory_in_place_of_meta_properties_is_refused(tmp_path: Path) -> N
 
 
 WHOLE = f"version=1\ncluster.id={CLUSTER}\nnode.id=3\ndirectory.id={format_uuid(ID)}\n"
+OWN_KEY = f"klamm.format={FORMAT}\n"
 
 
 @pytest.mark.parametrize(
@@ -129,6 +132,7 @@ WHOLE = f"version=1\ncluster.id={CLUSTER}\nnode.id=3\ndirectory.id={format_uuid(
         (WHOLE.replace("node.id=3", "node.id=x"), "node.id must be a number, got 'x'"),
         (WHOLE.replace("node.id=3", "node.id=-3"), "node.id must be a number, got '-3'"),
         (WHOLE.replace("node.id=3", "node.id"), "'node.id' is not key=value"),
+        (WHOLE + "klamm.format=x\n", "klamm.format must be a number, got 'x'"),
         (WHOLE + "node.id=3\n", "node.id is set twice"),
         (WHOLE[:-4] + "\n", "22 characters"),
         (WHOLE.replace("version=1", "version=2"), "has version '2'"),
@@ -147,7 +151,9 @@ def test_a_meta_properties_written_by_kafka_can_be_read(tmp_path: Path) -> None:
     opened = open_directory(tmp_path)
     assert opened.directory_id == ID
     opened.close()
-    assert (tmp_path / META_PROPERTIES).read_bytes().startswith(f"{WHOLE}checksum.".encode())
+    assert (
+        (tmp_path / META_PROPERTIES).read_bytes().startswith(f"{WHOLE}{OWN_KEY}checksum.".encode())
+    )
 
 
 @pytest.mark.slow
@@ -185,7 +191,7 @@ def test_holding_an_unused_directory_creates_no_lock_file(tmp_path: Path) -> Non
 
 def test_keys_of_a_later_version_are_kept(tmp_path: Path) -> None:
     """That version may be started again."""
-    later = encode_lines(f"{WHOLE}later.key=1\n".encode())
+    later = encode_lines(f"{WHOLE}{OWN_KEY}later.key=1\n".encode())
     (tmp_path / META_PROPERTIES).write_bytes(later)
     open_directory(tmp_path).close()
     assert (tmp_path / META_PROPERTIES).read_bytes() == later

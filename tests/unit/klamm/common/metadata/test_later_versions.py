@@ -2,6 +2,7 @@
 
 import pytest
 
+from klamm.common.data_format import FORMAT, FORMAT_KEY
 from klamm.common.errors import UnknownRecordError
 from klamm.common.ids import Epoch, Offset, OffsetAndEpoch
 from klamm.common.log.record_batch import build_batch
@@ -71,6 +72,7 @@ def test_an_unknown_record_stops_the_node() -> None:
     [
         (METADATA_VERSION, METADATA_VERSION_LEVEL + 1, f"to {METADATA_VERSION_LEVEL}: run"),
         (METADATA_VERSION, METADATA_VERSION_MIN - 1, f"from {METADATA_VERSION_MIN} to"),
+        (FORMAT_KEY, FORMAT + 1, f"from {FORMAT} to {FORMAT}"),
         ("later.version", 1, "does not support the feature"),
     ],
 )
@@ -83,8 +85,15 @@ def test_an_unknown_finalized_feature_stops_the_node(name: str, level: int, said
     ("name", "level"), [("later.version", 0), *((name, most) for name, most in KNOWN.items())]
 )
 def test_known_levels_and_removed_features_are_accepted(name: str, level: int) -> None:
-    image = loaded(batch(*written(FeatureLevelRecord(name=name, level=level))))
+    own_format = FeatureLevelRecord(name=FORMAT_KEY, level=FORMAT)
+    image = loaded(batch(*written(own_format, FeatureLevelRecord(name=name, level=level))))
     assert image.features.get(name, 0) == level
+
+
+def test_a_log_that_does_not_name_its_format_stops_the_node() -> None:
+    first = FeatureLevelRecord(name=METADATA_VERSION, level=METADATA_VERSION_LEVEL)
+    with pytest.raises(UnknownRecordError, match="have data format 0"):
+        loaded(batch(*written(first)))
 
 
 def test_an_unknown_control_record_stops_the_node() -> None:
@@ -104,9 +113,9 @@ def header(version: int, *more: NewRecord) -> memoryview:
 def test_a_snapshot_of_a_later_format_does_not_count_as_damaged() -> None:
     """Otherwise, it would be set aside and fetched again forever."""
     snapshot_id = OffsetAndEpoch(Epoch(1), Offset(9))
-    SnapshotReader(snapshot_id).take(header(0))
-    with pytest.raises(UnknownRecordError, match="format version 1"):
-        SnapshotReader(snapshot_id).take(header(1))
+    SnapshotReader(snapshot_id).take(header(FORMAT))
+    with pytest.raises(UnknownRecordError, match=f"data format {FORMAT + 1}"):
+        SnapshotReader(snapshot_id).take(header(FORMAT + 1))
     key = control_key(ControlType.LEADER_CHANGE)[:2] + RAFT_OFFSETS_CONTROL.to_bytes(2)
     with pytest.raises(UnknownRecordError, match="type 99"):
-        SnapshotReader(snapshot_id).take(header(0, NewRecord(key=key, value=b"")))
+        SnapshotReader(snapshot_id).take(header(FORMAT, NewRecord(key=key, value=b"")))

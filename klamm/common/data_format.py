@@ -1,0 +1,63 @@
+"""The number of Klamm's data format, and the errors for data of another format.
+
+    a data directory         the key `klamm.format` in meta.properties
+    a snapshot or a backup   `version` in its header
+    a running cluster        the level of the feature `klamm.format`, which nodes must support
+
+Data from before the number was introduced have format 0. Nothing converts between formats, so data
+of another format are refused before anything is written to them.
+"""
+
+from klamm.common.errors import StartError, UnknownRecordError
+
+FORMAT = 1
+"""Covers all files of a node, and all records. Raise it when a change makes older data unreadable,
+or writes data that older versions would take for damage, such as batches with another magic
+byte."""
+
+FORMAT_KEY = "klamm.format"
+"""The name of the key in meta.properties, and of the feature."""
+
+UNNUMBERED = 0
+"""The format of data that do not name one."""
+
+START_ANEW = "delete the data directories of all nodes of its cluster, or choose other ones"
+"""The advice for a node that is started by hand."""
+
+
+class FormatError(StartError):
+    """A directory or a file has another format than FORMAT. It has not been changed."""
+
+    def __init__(self, subject: str, found: int, start_anew: str) -> None:
+        """
+        Args:
+            subject: What has the data, as the start of a sentence.
+            found: Their format.
+            start_anew: What to do without older data, as the end of a sentence.
+        """
+        self.found = found
+        formats = f"it has data format {found}, and this version reads only format {FORMAT}"
+        if found > FORMAT:
+            super().__init__(
+                f"{subject} was written by a later version of Klamm: {formats}. It was not "
+                "changed. Run the version that wrote it, or a later one."
+            )
+        else:
+            super().__init__(
+                f"{subject} was written by an earlier version of Klamm: {formats}. It was not "
+                "changed, and cannot be converted. To keep its data, run the version that wrote "
+                "it, and copy the topics to a new cluster with a Kafka client. To start anew, "
+                f"{start_anew}."
+            )
+
+
+class ClusterFormatError(UnknownRecordError):
+    """A metadata log or its snapshot, which a node is reading, has another format than FORMAT."""
+
+    def __init__(self, found: int) -> None:
+        self.found = found
+        super().__init__(
+            f"the cluster's metadata have data format {found}, and this version reads only format "
+            f"{FORMAT}: run the controllers' version of Klamm on this node, or create a new "
+            "cluster with this version"
+        )

@@ -1,0 +1,33 @@
+"""Refuses volumes with data of another format, before the container writes or asks anything."""
+
+from pathlib import Path
+
+from klamm.common.config.load import with_former_directory
+from klamm.common.config.settings import Problems, resolve
+from klamm.common.directory import check_format, check_roles
+from klamm.common.log.files import SystemFiles
+from klamm.container.plan import Node, Plan, RunKlammUp, Undecided, ZooKeeper
+
+START_ANEW = (
+    "remove the volumes of all its nodes: `docker compose down -v` with Compose, or delete the "
+    "PersistentVolumeClaims after `helm uninstall`"
+)
+
+
+def check(plan: Plan) -> None:
+    """Check the format of the data that the plan would use.
+
+    Raises:
+        StartError: See `check_format`.
+    """
+    match plan:
+        case RunKlammUp():
+            from klamm.local_cluster.processes.cluster import check_data_format  # Slow to import.
+
+            check_data_format(Path(plan.directory), START_ANEW)
+        case Node():
+            check_roles(resolve(with_former_directory(plan.settings), Problems()), START_ANEW)
+        case Undecided():
+            check(plan.node)  # The controller in ZooKeeper's place has no directory yet.
+        case ZooKeeper():
+            check_format(SystemFiles(), Path(plan.ensemble.directory, "controller"), START_ANEW)
