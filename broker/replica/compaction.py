@@ -290,7 +290,7 @@ async def save_producers_up_to(partition: Partition, offset: Offset) -> None:
     """Let the snapshot of the producer state cover the records before `offset`, which are about to
     be removed. A disk error is passed to the partition: a full disk must not prevent a removal."""
     log = partition.log
-    if partition.usable and partition.producers.has_state and log.snapshot_end <= offset:
+    if partition.usable and partition.producers.has_state and log.snapshot_end < offset:
         try:
             await asyncio.to_thread(producers_saver(log, partition.producers))
         except (OSError, StorageError) as error:

@@ -117,7 +117,8 @@ class Directory(NamedTuple):
     end_offset: Offset = LOG_START
     """The end offset of its log, if that is open."""
     last_epoch: Epoch = NO_EPOCH
-    """The leader epoch of its last record; NO_EPOCH if its log is empty or not open."""
+    """The leader epoch of its last record, even if that is deleted; NO_EPOCH if that is unknown, or
+    if its log is not open."""
 
 
 class Assignment(NamedTuple):

@@ -38,7 +38,7 @@ from broker.replica.producer_state import (
     expired,
 )
 from klamm.common.errors import CorruptLogError
-from klamm.common.ids import LOG_START, Offset
+from klamm.common.ids import LOG_START, NO_EPOCH, Offset, OffsetAndEpoch
 from klamm.common.log.checksummed_text import decode_json, encode_json
 from klamm.common.log.epochs import EpochChain
 from klamm.common.log.log import Log
@@ -321,8 +321,8 @@ class ProducerStateManager:
         try:
             read: Any = decode_json(data)
             end_offset = Offset(_number(read["end_offset"]))
-            epoch = read["epoch"]
-            if read["version"] != SNAPSHOT_VERSION or not _has(log, end_offset, epoch):
+            end = OffsetAndEpoch(epoch=_number(read["epoch"]), offset=end_offset)
+            if read["version"] != SNAPSHOT_VERSION or not _fits(log, end):
                 return log.start_offset
             table = {
                 int(id_): Producer(
@@ -362,13 +362,10 @@ def _encoded(table: Producers, aborted: list[Aborted], end: Mapping[str, int]) -
     )
 
 
-def _has(log: EpochChain, end_offset: Offset, epoch: int) -> bool:
-    """Whether the log had this end once, and was not truncated below it since: then its last epoch
-    there is the same."""
-    if end_offset == log.end_offset:
-        return epoch == log.last_epoch
-    inside = log.start_offset < end_offset < log.end_offset
-    return inside and log.epoch_at(Offset(end_offset - 1)) == epoch
+def _fits(log: EpochChain, end: OffsetAndEpoch) -> bool:
+    """Whether a snapshot with this end is of the log's history: its last record is in the log, or
+    just before its start. Without an epoch, nothing shows that (Raft, section 5.3)."""
+    return end.epoch != NO_EPOCH and log.holds(end)
 
 
 _BATCH = ("first_sequence", "last_sequence", "base_offset", "last_offset")

@@ -139,15 +139,15 @@ def with_current_ends(recovery: UncleanRecovery, brokers: Brokers) -> UncleanRec
 def lengths(recovery: UncleanRecovery) -> dict[NodeId, Length]:
     """The length of each log whose end was reported.
 
-    A log whose records have all expired has no epoch. If it is awaited, it has followed the last
-    leader, so it is compared by its end offset alone.
+    A log that was reset to its leader's start, and has had no record since, has no epoch. If it is
+    awaited, it has followed the last leader, so it is compared by its end offset alone.
     """
     ends = recovery.ends
     newest = max((end.last_epoch for end in ends), default=NO_EPOCH)
     found: dict[NodeId, Length] = {}
     for end in ends:
-        has_expired = end.last_epoch == NO_EPOCH and end.offset > LOG_START
-        is_current = has_expired and end.replica in recovery.awaited
+        was_reset = end.last_epoch == NO_EPOCH and end.offset > LOG_START
+        is_current = was_reset and end.replica in recovery.awaited
         found[end.replica] = newest if is_current else end.last_epoch, end.offset
     return found
 

@@ -295,7 +295,9 @@ def _read_log_starts(directory: Path) -> dict[TopicPartition, Offset]:
 def _first_segment_kept(directory: Path, default: Offset) -> Offset:
     """Where the log began after the broker had last deleted segments, or `default` if that is not
     known. The broker writes it before it removes their files."""
-    with suppress(OSError, checkpoint.CorruptCheckpointError):
+    with suppress(OSError):
         data = (directory / epoch_checkpoint.LEADER_EPOCH_CHECKPOINT).read_bytes()
-        return epoch_checkpoint.decode(data).log_start_offset
+        contents = epoch_checkpoint.decode(data)
+        if not contents.is_damaged:
+            return contents.log_start_offset
     return default

@@ -22,7 +22,15 @@ from controller.raft.state import SavedState
 from controller.raft.voters import ReplicaKey
 from klamm.common.directory import META_PROPERTIES, MetaProperties, parse_meta
 from klamm.common.errors import StartError
-from klamm.common.ids import DirectoryId, Epoch, NodeId, Offset, TopicPartition
+from klamm.common.ids import (
+    NO_EPOCH,
+    DirectoryId,
+    Epoch,
+    NodeId,
+    Offset,
+    OffsetAndEpoch,
+    TopicPartition,
+)
 from klamm.common.log import epoch_checkpoint
 from klamm.common.log.checkpoint import (
     REPLICATION_OFFSET_CHECKPOINT,
@@ -30,7 +38,7 @@ from klamm.common.log.checkpoint import (
     read_offsets,
     write_offsets,
 )
-from klamm.common.log.epochs import EpochChain
+from klamm.common.log.epochs import NOTHING_BEFORE, EpochChain
 from tests.fuzz.target import Choice, Target
 from tests.sim.disk import SimFiles
 
@@ -70,12 +78,11 @@ def _files(path: Path, data: bytes) -> SimFiles:
 
 
 def check_epochs(data: bytes) -> bool:
-    try:
-        contents = epoch_checkpoint.decode(data)
-    except CorruptCheckpointError:
-        return False
-    assert epoch_checkpoint.decode(epoch_checkpoint.encode(*contents[:2]))[:2] == contents[:2]
-    return True
+    contents = epoch_checkpoint.decode(data)
+    start = OffsetAndEpoch(epoch=NO_EPOCH, offset=contents.log_start_offset)
+    again = epoch_checkpoint.decode(epoch_checkpoint.encode(start, contents.starts))
+    assert (again.log_start_offset, again.starts) == (start.offset, contents.starts)
+    return not contents.is_damaged
 
 
 def check_offsets(data: bytes) -> bool:
@@ -145,7 +152,7 @@ FILES: tuple[Callable[[bytes], bool], ...] = (
 
 def _grow_epochs(random: Random) -> bytes:
     rows = sorted({random.choice((0, 1, 5, 2**31 - 1)) for _ in range(3)})
-    return epoch_checkpoint.encode(Offset(0), [(Epoch(row), Offset(row * 7)) for row in rows])
+    return epoch_checkpoint.encode(NOTHING_BEFORE, [(Epoch(row), Offset(row * 7)) for row in rows])
 
 
 def _grow_offsets(random: Random) -> bytes:

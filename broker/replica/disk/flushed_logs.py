@@ -4,7 +4,7 @@ The next start, also after a crash, reads it instead of several files for each p
 is valid as long as the files of its log are unchanged, see `FlushedLog`.
 
     {"version":1,"logs":[
-    ["orders-0","52a0…",false,1766534400000000000,[[0,69,1766534400000000000,null]],[[0,0]],1],
+    ["orders-0","52a0…",false,1766534400000000000,[[0,69,1766534400000000000,null]],-1,[[0,0]],1],
     …
     null],"crc32c":"89ab01cd"}
 """
@@ -49,21 +49,17 @@ def decode(data: bytes) -> dict[str, tuple[FlushedPartition, bytes]]:
     if not data.startswith(_HEAD):
         raise ValueError("unsupported version")
     lines = data.splitlines(keepends=True)[1:-1]
-    return {
-        name: (
-            FlushedPartition(
-                TopicId(UUID(topic_id)),
-                has_producers,
-                FlushedLog(
-                    modified_ns,
-                    tuple(FlushedSegment(*segment) for segment in segments),
-                    tuple((Epoch(epoch), Offset(start)) for epoch, start in epochs),
-                    Offset(end),
-                ),
-            ),
-            line,
-        )
-        for line, (name, topic_id, has_producers, modified_ns, segments, epochs, end) in zip(
-            lines, read["logs"][:-1], strict=True
-        )
-    }
+    rows = zip(lines, read["logs"][:-1], strict=True)
+    return {row[0]: (_partition(row), line) for line, row in rows}
+
+
+def _partition(row: list[Any]) -> FlushedPartition:
+    _, topic_id, has_producers, modified_ns, segments, epoch_before_start, epochs, end = row
+    log = FlushedLog(
+        modified_ns,
+        tuple(FlushedSegment(*segment) for segment in segments),
+        Epoch(epoch_before_start),
+        tuple((Epoch(epoch), Offset(start)) for epoch, start in epochs),
+        Offset(end),
+    )
+    return FlushedPartition(TopicId(UUID(topic_id)), has_producers, log)

@@ -447,9 +447,7 @@ class LocalPartitions:
 
 
 def _with_log(state: State, topic_id: TopicId, log: Log) -> Directory:
-    has_records = log.end_offset > log.log_start_offset
-    last_epoch = log.epochs.last_epoch if has_records else NO_EPOCH
-    return Directory(state, topic_id, log.end_offset, last_epoch)
+    return Directory(state, topic_id, log.end_offset, log.epochs.last_epoch)
 
 
 def _state_after(error: OSError | StorageError) -> State:

@@ -12,6 +12,10 @@ flushed. So a change of the leader needs no fsync, and the file covers every bat
 and after `kill -9` all others, too. A line replaces earlier lines with the same or a higher offset,
 so a truncation of the log does not change the file.
 
+The lines of deleted records stay, so they also give the epoch before the log's start, and deleting
+needs no room for it. Once a `start` line is written, no later line changes the epochs before it: a
+log that gives up its past begins with an empty file.
+
 Kafka's file has the same purpose, but no checksum, and is replaced as a whole.
 """
 
@@ -23,7 +27,7 @@ from typing import NamedTuple
 
 from crc32c import crc32c
 
-from klamm.common.ids import LOG_START, Epoch, Offset
+from klamm.common.ids import LOG_START, NO_EPOCH, Epoch, Offset, OffsetAndEpoch
 from klamm.common.log.checkpoint import (
     CorruptCheckpointError,
     EpochStart,
@@ -42,23 +46,32 @@ _START = "start"
 
 
 class Contents(NamedTuple):
-    """What the file says."""
+    """What the file says, up to its first damaged line."""
 
     log_start_offset: Offset = LOG_START
     """Where the log began when segments were last deleted on purpose."""
     starts: tuple[EpochStart, ...] = ()
     """Each epoch with its first offset. They may begin before the log, or after its end."""
     lines: int = 0
+    is_damaged: bool = False
+    """Whether a damaged line follows, or the file has Kafka's format, which has no checksums."""
+
+    def epoch_before(self, offset: Offset) -> Epoch:
+        """The epoch of the record before a log that begins at `offset`; NO_EPOCH if it is unknown.
+
+        Only the lines before a `start` line are certain to be complete. Later ones may be damaged,
+        or may not have been synced when the power failed.
+        """
+        if offset > self.log_start_offset:
+            return NO_EPOCH
+        earlier = (epoch for epoch, first in reversed(self.starts) if first < offset)
+        return next(earlier, NO_EPOCH)
 
 
 def decode(data: bytes) -> Contents:
-    """Decode the file. An unfinished last line is ignored.
-
-    Raises:
-        CorruptCheckpointError: A line is damaged, or the file has Kafka's format.
-    """
+    """Decode the file. An unfinished last line is ignored."""
     if data.startswith(b"0\n"):
-        raise CorruptCheckpointError("it has no checksums")
+        return Contents(is_damaged=True)
     log_start = LOG_START
     starts = list[EpochStart]()
     count = len(data) // LINE_BYTES
@@ -68,7 +81,7 @@ def decode(data: bytes) -> Contents:
         number = line[11:30]
         is_known = name == _START or (name.isascii() and name.isdigit())
         if not (is_known and number.isdigit() and line == _with_checksum(line[:31])):
-            raise CorruptCheckpointError(f"line {at // LINE_BYTES + 1} is damaged")
+            return Contents(log_start, tuple(starts), at // LINE_BYTES, is_damaged=True)
         if name == _START:
             log_start = Offset(int(number))
             continue
@@ -81,9 +94,10 @@ def decode(data: bytes) -> Contents:
     return Contents(log_start, tuple(starts), count)
 
 
-def encode(log_start_offset: Offset, starts: Iterable[EpochStart]) -> bytes:
-    """The shortest file that says where a log and its epochs begin."""
-    return _start_line(log_start_offset) + b"".join(_epoch_line(*start) for start in starts)
+def encode(start: OffsetAndEpoch, starts: Iterable[EpochStart]) -> bytes:
+    """A file that says only where a log and its epochs begin. `start` is as in `EpochChain`."""
+    before = b"" if start.epoch == NO_EPOCH else _epoch_line(start.epoch, Offset(start.offset - 1))
+    return before + _start_line(start.offset) + b"".join(_epoch_line(*one) for one in starts)
 
 
 class EpochCheckpoint:
@@ -106,19 +120,29 @@ class EpochCheckpoint:
         self.is_name_synced = False
         self._appending = threading.Lock()
 
-    def read(self) -> Contents | None:
-        """Returns None if the file is damaged. A missing file counts as empty."""
+    def read(self) -> Contents:
+        """Read the file. A missing file counts as empty."""
         try:
             contents = decode(read_whole(self._files, self._path) or b"")
         except CorruptCheckpointError:
-            return None
-        self.log_start_offset = contents.log_start_offset
+            contents = Contents(is_damaged=True)
+        if not contents.is_damaged:
+            self.log_start_offset = contents.log_start_offset
         return contents
 
-    def replace(self, log_start_offset: Offset, starts: Iterable[EpochStart]) -> None:
+    def replace(self, start: OffsetAndEpoch, starts: Iterable[EpochStart]) -> None:
         """Write the file anew, durably."""
-        write_atomically(self._files, self._path, encode(log_start_offset, starts))
-        self.log_start_offset = log_start_offset
+        write_atomically(self._files, self._path, encode(start, starts))
+        self.log_start_offset = start.offset
+
+    def clear(self) -> None:
+        """Remove all lines, which needs no room. That is durable after the next `sync`."""
+        self._last = None
+        self.log_start_offset = LOG_START
+        self.is_synced = False
+        if (file := self._files.open_existing(self._path)) is not None:
+            with closing(file):
+                file.truncate(0)
 
     def rewrite(self) -> None:
         """Write all lines again, so that `sync` includes those that a failed sync has dropped."""

@@ -36,14 +36,14 @@ class EpochChain:
 
     @classmethod
     def from_entries(
-        cls, start: Offset, entries: Iterable[tuple[Epoch, Offset]], end: Offset
+        cls, start: OffsetAndEpoch, entries: Iterable[tuple[Epoch, Offset]], end: Offset
     ) -> "EpochChain":
         """The epochs of a log between two offsets; see `entries`. Epochs without records between
         these offsets are omitted."""
-        first_offsets = {max(offset, start): epoch for epoch, offset in entries}
+        first_offsets = {max(offset, start.offset): epoch for epoch, offset in entries}
         starts = tuple(offset for offset in first_offsets if offset < end)
         epochs = tuple(first_offsets[offset] for offset in starts)
-        return cls(OffsetAndEpoch(epoch=NO_EPOCH, offset=start), epochs, starts, end)
+        return cls(start, epochs, starts, end)
 
     @property
     def entries(self) -> tuple[tuple[Epoch, Offset], ...]:

@@ -5,7 +5,7 @@ from itertools import pairwise
 from pathlib import Path
 from typing import NamedTuple
 
-from klamm.common.ids import Offset
+from klamm.common.ids import Epoch, Offset, OffsetAndEpoch
 from klamm.common.log.checkpoint import EpochStart
 from klamm.common.log.epoch_checkpoint import EpochCheckpoint
 from klamm.common.log.epochs import EpochChain
@@ -32,6 +32,8 @@ class FlushedLog(NamedTuple):
     """Of the directory. It changes when a file is created, renamed or removed there."""
     segments: tuple[FlushedSegment, ...]
     """The oldest first."""
+    epoch_before_start: Epoch
+    """NO_EPOCH if it is unknown."""
     epochs: tuple[EpochStart, ...]
     end_offset: Offset
 
@@ -56,7 +58,9 @@ def describe(
         return None
     if sum(base_offset_of(name) is not None for name in files.list(directory)) != len(states):
         return None
-    return FlushedLog(found[1], tuple(states), epochs.entries, epochs.end_offset)
+    return FlushedLog(
+        found[1], tuple(states), epochs.start.epoch, epochs.entries, epochs.end_offset
+    )
 
 
 def reopen(
@@ -87,12 +91,12 @@ def reopen(
         segments.append(segment)
     for segment, following in pairwise(segments):
         segment.end_offset = following.base_offset
-    start = segments[0].base_offset
+    start = OffsetAndEpoch(epoch=flushed.epoch_before_start, offset=segments[0].base_offset)
     end = flushed.end_offset
     segments[-1].end_offset = end
     checkpoint = EpochCheckpoint(files, directory, recovery_point=end)
-    checkpoint.log_start_offset = start
+    checkpoint.log_start_offset = start.offset
     checkpoint.is_synced = True
-    checkpoint.is_name_synced = end > start
+    checkpoint.is_name_synced = end > start.offset
     epochs = EpochChain.from_entries(start, flushed.epochs, end)
     return Recovered(segments, epochs, Recovery(), checkpoint)

@@ -608,7 +608,8 @@ class Log:
     # Truncations and deletions.
 
     def truncate_to(self, offset: Offset) -> Offset:
-        """Delete all records from `offset` on. Durable once it returns.
+        """Delete all records from `offset` on. Durable once it returns. If `offset` is below the
+        log's start, the log continues at its start, and the epoch before that becomes unknown.
 
         Returns:
             The new end offset. It is less than `offset` if that is within a batch, which is deleted
@@ -625,7 +626,8 @@ class Log:
         if offset >= self.end_offset:
             return self.end_offset
         if offset <= self.log_start_offset:
-            self.truncate_fully_and_start_at(self.log_start_offset)
+            epoch = self.epochs.start.epoch if offset == self.log_start_offset else NO_EPOCH
+            self.truncate_fully_and_start_at(self.log_start_offset, epoch)
             return self.end_offset
         segment = self._segments.find(Offset(offset - 1))
         with self._disk, self._failure.writing("truncate"):
@@ -650,7 +652,7 @@ class Log:
 
         Args:
             epoch: The epoch of the record before `offset`, if it is known, for instance from a
-                snapshot's id.
+                snapshot's id. The log of a partition accepts only the one before its present start.
         """
         self.undo_failed_append()
         self._check()
@@ -659,6 +661,8 @@ class Log:
             self._segments.remove_replaced()
             self._segments.remove_all()
             if self._checkpoint is not None:  # First, or recovery would miss earlier segments.
+                if epoch == NO_EPOCH:
+                    self._checkpoint.clear()
                 with unless_disk_is_full():
                     self._checkpoint.note_log_start(offset)
                 self._checkpoint.sync()

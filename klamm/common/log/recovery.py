@@ -14,7 +14,8 @@ found, the log is truncated, and reports that.
 
 The leader epochs of a partition's batches come from its checkpoint (`epoch_checkpoint`), and a
 batch with another epoch is damaged. Only if the checkpoint is damaged or missing do they come from
-the batches, and the checkpoint is written anew.
+the batches, and the checkpoint is written anew. The epoch before the log's start comes only from
+the checkpoint.
 
 Unsynced data reaches the disk in any order. So in the last segment, and
 after the offset up to which the log is known to be durable, missing sectors are a torn tail even if
@@ -35,7 +36,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from klamm.common.errors import CorruptLogError
-from klamm.common.ids import LOG_START, NO_EPOCH, Epoch, Offset
+from klamm.common.ids import LOG_START, NO_EPOCH, Epoch, Offset, OffsetAndEpoch
 from klamm.common.log import checkpoint
 from klamm.common.log.checkpoint import EpochStart
 from klamm.common.log.damage import append_damaged, find_extent, let_readers_skip
@@ -151,6 +152,7 @@ class Recoverer:
         """The epochs in the checkpoint, without an end; None if they come from the batches."""
         self._starts: list[EpochStart] = []
         """The epochs of the batches that were scanned so far."""
+        self._epoch_before_start = NO_EPOCH
         self._end = self._segments[0].base_offset
         """The end offset of these batches."""
         self._bytes_scanned = 0
@@ -169,10 +171,12 @@ class Recoverer:
 
     def _recover(self, clean_shutdown: bool) -> Recovered:
         segments = self._segments
-        start = self._segments[0].base_offset
-        written = None if self._checkpoint is None else self._checkpoint.read()
+        base = segments[0].base_offset
+        written = Contents(base) if self._checkpoint is None else self._checkpoint.read()
+        self._epoch_before_start = written.epoch_before(base)
+        start = OffsetAndEpoch(epoch=self._epoch_before_start, offset=base)
         accepted = 0
-        if written is not None and written.starts and written.starts[0][1] <= start:
+        if not written.is_damaged and written.starts and written.starts[0][1] <= base:
             self._known = EpochChain.from_entries(start, written.starts, Offset(OFFSET_MAX))
             flushed = sum(segment.base_offset <= self._recovery_point for segment in segments) - 1
             count = len(segments) if clean_shutdown else max(flushed, 0)
@@ -183,21 +187,25 @@ class Recoverer:
         starts = self._starts if self._known is None else self._known.entries
         epochs = EpochChain.from_entries(start, starts, self._end)
         # Whoever removes the first segments on purpose writes the new start first.
-        former_start = start if written is None else min(start, written.log_start_offset)
+        former_start = base if written.is_damaged else min(base, written.log_start_offset)
         self._rewrite_checkpoint(written, former_start, epochs)
         report = Recovery(
             bytes_checked=self._tails.bytes_checked + self._bytes_scanned,
             cuts=tuple(self._cuts),
-            missing_from=former_start if former_start < start else None,
+            missing_from=former_start if former_start < base else None,
             damaged=tuple(self._damaged),
         )
         return Recovered(segments, epochs, report, self._checkpoint)
 
-    def _rewrite_checkpoint(self, old: Contents | None, start: Offset, epochs: EpochChain) -> None:
-        """Write the checkpoint anew if it is damaged, lacks epochs, or has many obsolete lines."""
-        is_usable = old is not None and (self._known is not None or not epochs.epochs)
-        is_long = old is not None and old.lines > len(epochs.epochs) + OBSOLETE_LINES_MAX
-        if self._checkpoint is not None and (is_long or not is_usable):
+    def _rewrite_checkpoint(self, old: Contents, former_start: Offset, epochs: EpochChain) -> None:
+        """Write the checkpoint anew if it is damaged, lacks epochs, or has many obsolete lines.
+        Also if it has another start than the log, or its lines could later pass for the log's past.
+        """
+        has_epochs = self._known is not None or not epochs.epochs
+        fits = not old.is_damaged and has_epochs and old.log_start_offset == epochs.start_offset
+        is_long = old.lines > len(epochs.epochs) + OBSOLETE_LINES_MAX
+        if self._checkpoint is not None and (is_long or not fits):
+            start = OffsetAndEpoch(epoch=epochs.start.epoch, offset=former_start)
             with unless_disk_is_full():
                 self._checkpoint.replace(start, epochs.entries)
 
@@ -328,10 +336,10 @@ class Recoverer:
 
     @property
     def _last_epoch(self) -> Epoch:
-        return self._starts[-1][0] if self._starts else NO_EPOCH
+        return self._starts[-1][0] if self._starts else self._epoch_before_start
 
     def _note_epoch(self, header: BatchHeader) -> None:
-        if header.leader_epoch != self._last_epoch:
+        if not self._starts or header.leader_epoch != self._last_epoch:
             self._starts.append((Epoch(header.leader_epoch), Offset(header.base_offset)))
 
     def _scan_at(self, segment: Segment, start: int) -> Damage | None:

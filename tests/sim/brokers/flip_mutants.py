@@ -12,7 +12,7 @@ from broker.replica.partition_log import _whole_batches
 from klamm.common.errors import CorruptLogError
 from klamm.common.ids import Offset
 from klamm.common.log import checkpoint, damage
-from klamm.common.log.epoch_checkpoint import EpochCheckpoint
+from klamm.common.log.epoch_checkpoint import Contents, EpochCheckpoint
 from klamm.common.log.index import OffsetEntry
 from klamm.common.log.log import Log
 from klamm.common.log.record_batch import BatchHeader, iter_batches
@@ -75,7 +75,7 @@ MUTANTS = (
     Mutant(
         "epochs come from the batches",
         "a follower with a damaged epoch reports that whole leaders have lost records",
-        _patches((EpochCheckpoint, "read", _nothing)),
+        _patches((EpochCheckpoint, "read", lambda _: Contents(is_damaged=True))),
         "killed/follower/last epoch",
     ),
     Mutant(

@@ -59,16 +59,16 @@ class Record(NamedTuple):
 @dataclass(frozen=True, slots=True)
 class Contents:
     """The records of some logs. Those before a log's start count, since they were deleted on
-    purpose. So do later records at these offsets, because a log keeps no epochs from before its
-    start."""
+    purpose; but not those with a later epoch than the log had there, if it knows that epoch."""
 
     logs: tuple[EpochChain, ...]
 
     def __contains__(self, record: object) -> bool:
         assert isinstance(record, Record)
         return any(
-            record.offset < log.start_offset
-            or (record.offset < log.end_offset and log.latest_at(record.offset) == record.epoch)
+            log.start.epoch == NO_EPOCH or record.epoch <= log.start.epoch
+            if record.offset < log.start_offset
+            else record.offset < log.end_offset and log.latest_at(record.offset) == record.epoch
             for log in self.logs
         )
 

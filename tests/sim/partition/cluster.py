@@ -2,10 +2,8 @@
 
 from dataclasses import replace
 
-from broker.replica.context import FetchRow
-from broker.replica.follower import FetchAnswer
 from broker.replica.isr import IsrAnswer
-from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.errors import ErrorCode
 from klamm.common.ids import Epoch, NodeId, Offset
 from klamm.common.metadata.image import MetadataImage, PartitionImage, TopicImage, TopicsImage
 from klamm.common.metadata.records import ResourceType
@@ -15,6 +13,7 @@ from tests.sim.partition.consumer import ALL_BYTES
 from tests.sim.partition.model import Model, Settings
 from tests.sim.partition.node import Node, SteppedLoop
 from tests.unit.broker.api.worlds import TOPIC, TOPIC_ID, Delta, broker, publish
+from tests.unit.broker.replica.brokers import response_to_fetch
 
 NODE_IDS = NodeId(1), NodeId(2), NodeId(3)
 FETCHES_MAX = 500
@@ -100,36 +99,9 @@ class Cluster:
 
     def fetch(self, node: Node, max_bytes: int = ALL_BYTES) -> None:
         """One fetch of a follower, and the change of the ISR that it may lead to."""
-        leader = self.leader.partition
-        position = node.partition.fetch_position()
-        assert position is not None, f"broker {node.id} does not fetch: {node.partition.offline}"
-        row = FetchRow(
-            fetch_offset=position.fetch_offset,
-            max_bytes=max_bytes,
-            current_leader_epoch=position.current_leader_epoch,
-            last_fetched_epoch=position.last_fetched_epoch,
-            replica_id=node.id,
-            replica_epoch=node.broker_epoch,
-            log_start_offset=node.partition.log_start_offset,
+        answer, records = response_to_fetch(
+            self.leader.partition, node.partition, node.id, node.broker_epoch, max_bytes
         )
-        records = b""
-        try:
-            fetched = leader.read(row, at_least_one_batch=True)
-        except ApiError as error:
-            if error.code is not ErrorCode.OFFSET_OUT_OF_RANGE:
-                raise
-            start = leader.log_start_offset
-            answer = FetchAnswer(position=position, error=error.code, log_start_offset=start)
-        else:
-            assert isinstance(fetched.records, bytes)
-            records = fetched.records
-            answer = FetchAnswer(
-                position=position,
-                high_watermark=fetched.high_watermark,
-                log_start_offset=fetched.log_start_offset,
-                diverging=fetched.diverging,
-                has_records=bool(records),
-            )
         self.note_committed()
         code = node.partition.on_fetch_answered(answer, records)
         assert code is ErrorCode.NONE, f"broker {node.id} cannot apply {answer}: {code.name}"

@@ -209,8 +209,8 @@ class Node:
 
     @contextmanager
     def _snapshots(self) -> Iterator[None]:
-        """Broker 1 writes a snapshot with each checkpoint, but none before a removal. The baseline
-        leaves such files, and so does a full disk."""
+        """Broker 1 writes a snapshot with each checkpoint, but none before a removal, as on a
+        full disk."""
         with ExitStack() as stack:
             if self.id == 1:
                 stack.enter_context(mock.patch.object(maintenance, "_is_tail_short", _never))

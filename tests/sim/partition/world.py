@@ -14,7 +14,7 @@ from broker.replica import admission, upkeep
 from broker.replica.context import Appended
 from broker.replica.producer_state import Marker, last_end
 from klamm.common.errors import ApiError, ErrorCode
-from klamm.common.ids import Epoch, NodeId, Offset
+from klamm.common.ids import NO_EPOCH, Epoch, NodeId, Offset
 from klamm.common.log.record_batch import build_batch
 from klamm.common.log.records import NewRecord
 from tests.clock import FakeClock
@@ -89,6 +89,9 @@ class World:
             state = partition, partition.log.version, offsets, self.model.deleted_before
             if self._checked.get(node_id) != state:
                 consumer.check_reads(self.model, partition)
+                start = partition.log.epochs.start
+                if start.epoch != NO_EPOCH:
+                    assert start.epoch == self.model.entries[start.offset - 1].leader_epoch, start
                 self._checked[node_id] = state
 
     def is_away(self, broker: int) -> bool:

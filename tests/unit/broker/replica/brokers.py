@@ -9,8 +9,12 @@ from uuid import UUID
 
 from broker.api import fetch
 from broker.replica import leader
+from broker.replica.context import FetchRow
+from broker.replica.follower import FetchAnswer
 from broker.replica.leader import LeaderState
 from broker.replica.link import Link
+from broker.replica.partition import Partition
+from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import Epoch, NodeId, Offset, TopicId
 from klamm.common.metadata.image import PartitionImage
 from klamm.common.protocol.api import ApiKey
@@ -56,6 +60,40 @@ async def started(replicas: Replicas) -> Replicas:
     again = Replicas(replicas.directory)
     await again.manager.load()
     return again
+
+
+def response_to_fetch(
+    leader: Partition, follower: Partition, broker_id: NodeId, broker_epoch: int, max_bytes: int
+) -> tuple[FetchAnswer, bytes]:
+    """Let a leader respond to a follower's next fetch. Returns the arguments for the follower's
+    `on_fetch_answered`."""
+    position = follower.fetch_position()
+    assert position is not None, f"broker {broker_id} does not fetch: {follower.offline}"
+    row = FetchRow(
+        fetch_offset=position.fetch_offset,
+        max_bytes=max_bytes,
+        current_leader_epoch=position.current_leader_epoch,
+        last_fetched_epoch=position.last_fetched_epoch,
+        replica_id=broker_id,
+        replica_epoch=broker_epoch,
+        log_start_offset=follower.log_start_offset,
+    )
+    try:
+        fetched = leader.read(row, at_least_one_batch=True)
+    except ApiError as error:
+        if error.code is not ErrorCode.OFFSET_OUT_OF_RANGE:
+            raise
+        start = leader.log_start_offset
+        return FetchAnswer(position=position, error=error.code, log_start_offset=start), b""
+    assert isinstance(fetched.records, bytes)
+    response = FetchAnswer(
+        position=position,
+        high_watermark=fetched.high_watermark,
+        log_start_offset=fetched.log_start_offset,
+        diverging=fetched.diverging,
+        has_records=bool(fetched.records),
+    )
+    return response, fetched.records
 
 
 class LocalLink:

@@ -7,7 +7,7 @@ from crc32c import crc32c
 
 from klamm.cli.partition_files import PartitionFiles
 from klamm.common.errors import CommandError
-from klamm.common.ids import Epoch, Offset, TopicPartition
+from klamm.common.ids import NO_EPOCH, Epoch, Offset, OffsetAndEpoch, TopicPartition
 from klamm.common.log import checkpoint, epoch_checkpoint
 from klamm.common.log.damaged_batch import lost_batch, missing_batch
 from klamm.common.log.files import SystemFiles
@@ -126,13 +126,15 @@ def test_a_segment_that_compaction_has_replaced_is_not_read(tmp_path: Path) -> N
 def test_an_expired_segment_that_is_still_on_the_disk_is_left_out(tmp_path: Path) -> None:
     write(tmp_path, {0: data(0, b"expired"), 1: data(1, b"a")})
     path = tmp_path / epoch_checkpoint.LEADER_EPOCH_CHECKPOINT
-    path.write_bytes(epoch_checkpoint.encode(Offset(1), [(Epoch(0), Offset(1))]))
+    path.write_bytes(
+        epoch_checkpoint.encode(OffsetAndEpoch(NO_EPOCH, Offset(1)), [(Epoch(0), Offset(1))])
+    )
     assert read(tmp_path) == ([b"a"], [])
 
 
 def test_a_missing_first_segment_is_told_from_an_expired_one(tmp_path: Path) -> None:
     epochs = write(tmp_path, {9: data(9, b"a")}) / epoch_checkpoint.LEADER_EPOCH_CHECKPOINT
-    epochs.write_bytes(epoch_checkpoint.encode(Offset(4), ()))
+    epochs.write_bytes(epoch_checkpoint.encode(OffsetAndEpoch(NO_EPOCH, Offset(4)), ()))
     assert read(tmp_path) == ([b"a"], [(4, 9)])
 
 
