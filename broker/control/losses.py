@@ -14,7 +14,7 @@ from tenacity import AsyncRetrying, retry_if_exception_type, wait_random
 
 from broker.control.isr import ATTEMPT_MS_MAX, RETRY_PAUSE_S, ROWS_MAX, BrokerEpochSource
 from klamm.common.errors import KlammError
-from klamm.common.ids import Epoch, NodeId, TopicId
+from klamm.common.ids import NO_EPOCH, Epoch, NodeId, TopicId
 from klamm.common.metadata.codec import log_end_to_proto
 from klamm.common.metadata.records import LogEnd
 from klamm.common.telemetry.logs import RetryLog, logger
@@ -30,7 +30,7 @@ class _Loss(NamedTuple):
     leader_epoch: Epoch | None
     perhaps: bool
     power_failure: tuple[NodeId, ...] | None
-    last_epoch: Epoch | None
+    last_epoch: Epoch
 
 
 class _End(NamedTuple):
@@ -83,7 +83,7 @@ class LossReports:
         *,
         perhaps: bool = False,
         power_failure: tuple[NodeId, ...] | None = None,
-        last_epoch: Epoch | None = None,
+        last_epoch: Epoch = NO_EPOCH,
     ) -> None:
         loss = _Loss(topic_id, partition, leader_epoch, perhaps, power_failure, last_epoch)
         self._waiting[loss] = None

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from klamm.common.errors import ErrorCode
-from klamm.common.ids import Epoch, NodeId, TopicId
+from klamm.common.ids import NO_EPOCH, Epoch, NodeId, TopicId
 from klamm.common.metadata.records import LogEnd
 
 BROKER_EPOCH_UNKNOWN = -1
@@ -86,7 +86,7 @@ class LossReports(Protocol):
         *,
         perhaps: bool = False,
         power_failure: tuple[NodeId, ...] | None = None,
-        last_epoch: Epoch | None = None,
+        last_epoch: Epoch = NO_EPOCH,
     ) -> None:
         """Report that a replica lacks committed records. Repeated until a controller has received
         it.

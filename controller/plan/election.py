@@ -13,7 +13,7 @@ the order of the partition's replicas is elected.
      3  an unclean election is allowed (U), and any replica is active   UNCLEAN
      4  a replica is in the ISR, or is eligible                         WAITS_FOR_COMPLETE_REPLICA
      5  the power has failed, and an awaited or active replica has not  WAITS_FOR_ENDS
-        reported the end of its log since its broker registered (B)
+        reported the end of its log since its broker registered
      6  the recovery applies (R), and the longest log is active         LONGEST_LOG
      7  the recovery applies                                            WAITS_FOR_LONGEST_LOG
      8  the last known leader may return (L), and is active             LAST_LEADER
@@ -27,8 +27,6 @@ the order of the partition's replicas is elected.
         replica, is back with damage or with an older or another disk. See `unclean_recovery`.
     (L) Nothing shows that it has lost records: neither its own report, nor a follower's, nor an
         older or another disk, nor another replica's longer log after a power failure.
-    (B) If a replica's broker is too old to report ends, the recovery does not apply, and only the
-        awaited replicas that have never reported an end count.
 
 An election is *unclean* in row 3; in row 6 if the log is known to lack committed records; and in
 row 8 if the partition's only replica has got another log directory.
@@ -96,8 +94,7 @@ def elect(
         return Election(Outcome.WAITS_FOR_COMPLETE_REPLICA, waits_for=complete)
     if missing := unclean_recovery.missing_ends(partition, brokers, may_lead):
         return Election(Outcome.WAITS_FOR_ENDS, waits_for=missing)
-    longest = unclean_recovery.longest_logs(partition)
-    if longest and unclean_recovery.is_supported(partition, brokers):
+    if longest := unclean_recovery.longest_logs(partition):
         leader = next(filter(may_lead, longest), NO_NODE)
         if leader == NO_NODE:
             return Election(Outcome.WAITS_FOR_LONGEST_LOG, waits_for=longest)

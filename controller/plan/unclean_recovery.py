@@ -12,8 +12,7 @@ broker that was down does not win by its epoch alone, and `best_of` ranks logs f
 election counts as unclean if the longest log lacks records that are known to have been committed.
 
 The recovery does not apply if a replica is damaged or has another disk, since that one may have had
-more than all others; nor beside brokers that are too old to report. `election` has the table that
-says which rule decides.
+more than all others. `election` has the table that says which rule decides.
 
 All its state is in the metadata (`PartitionImage.recovery`), so it needs no timer, and a new active
 controller goes on with it. See docs/decisions/033-eligible-leader-replicas.md.
@@ -23,7 +22,6 @@ from collections.abc import Callable, Collection, Iterable
 
 from controller.plan.assignment import excluding
 from klamm.common.ids import LOG_START, NO_EPOCH, NO_NODE, Epoch, NodeId, Offset
-from klamm.common.metadata.features import UNCLEAN_RECOVERY
 from klamm.common.metadata.image import BrokerImage, PartitionImage
 from klamm.common.metadata.records import LogEnd, UncleanRecovery
 from klamm.common.persistent_map import Map
@@ -91,12 +89,6 @@ def without(recovery: UncleanRecovery, removed: Collection[NodeId]) -> UncleanRe
 # Decisions.
 
 
-def is_supported(partition: PartitionImage, brokers: Brokers) -> bool:
-    """Whether the brokers of all replicas report the ends of their logs."""
-    registered = (brokers[replica] for replica in partition.replicas if replica in brokers)
-    return all(UNCLEAN_RECOVERY in broker.features for broker in registered)
-
-
 def is_under_way(partition: PartitionImage) -> bool:
     """Whether the recovery chooses the next leader, because nothing but power failures has left the
     partition without a complete replica."""
@@ -157,10 +149,10 @@ def missing_ends(
 ) -> tuple[NodeId, ...]:
     """The awaited or active replicas that have yet to report their ends after a power failure."""
     recovery = partition.recovery
-    if recovery.awaited and is_supported(partition, brokers):
-        active = filter(is_active, partition.replicas)
-        return silent(awaiting(with_current_ends(recovery, brokers), active))
-    return silent(recovery)
+    if not recovery.awaited:
+        return ()
+    active = filter(is_active, partition.replicas)
+    return silent(awaiting(with_current_ends(recovery, brokers), active))
 
 
 def longest_logs(partition: PartitionImage) -> tuple[NodeId, ...]:

@@ -612,7 +612,7 @@ class LostReplica(_message.Message):
     again if it was the last leader and no other replica has more records.
     """
     last_leader_epoch: _builtins.int
-    """With leader_epoch: the leader epoch of the last batch in the caller's log, or -1 if it has none."""
+    """With leader_epoch: the leader epoch of the last batch in the caller's log; -1 if it is unknown."""
     @_builtins.property
     def power_failure(self) -> _records_pb2.BrokerList:
         """Present: the caller's machine has lost power, and its log lacks at most what was not flushed.
@@ -627,20 +627,16 @@ class LostReplica(_message.Message):
         leader_epoch: _builtins.int | None = ...,
         perhaps: _builtins.bool = ...,
         power_failure: _records_pb2.BrokerList | None = ...,
-        last_leader_epoch: _builtins.int | None = ...,
+        last_leader_epoch: _builtins.int = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_last_leader_epoch", b"_last_leader_epoch", "_leader_epoch", b"_leader_epoch", "_power_failure", b"_power_failure", "last_leader_epoch", b"last_leader_epoch", "leader_epoch", b"leader_epoch", "power_failure", b"power_failure"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_leader_epoch", b"_leader_epoch", "_power_failure", b"_power_failure", "leader_epoch", b"leader_epoch", "power_failure", b"power_failure"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_last_leader_epoch", b"_last_leader_epoch", "_leader_epoch", b"_leader_epoch", "_power_failure", b"_power_failure", "last_leader_epoch", b"last_leader_epoch", "leader_epoch", b"leader_epoch", "partition", b"partition", "perhaps", b"perhaps", "power_failure", b"power_failure", "topic_id", b"topic_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_leader_epoch", b"_leader_epoch", "_power_failure", b"_power_failure", "last_leader_epoch", b"last_leader_epoch", "leader_epoch", b"leader_epoch", "partition", b"partition", "perhaps", b"perhaps", "power_failure", b"power_failure", "topic_id", b"topic_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType__last_leader_epoch: _TypeAlias = _typing.Literal["last_leader_epoch"]  # noqa: Y015
-    _WhichOneofArgType__last_leader_epoch: _TypeAlias = _typing.Literal["_last_leader_epoch", b"_last_leader_epoch"]  # noqa: Y015
     _WhichOneofReturnType__leader_epoch: _TypeAlias = _typing.Literal["leader_epoch"]  # noqa: Y015
     _WhichOneofArgType__leader_epoch: _TypeAlias = _typing.Literal["_leader_epoch", b"_leader_epoch"]  # noqa: Y015
     _WhichOneofReturnType__power_failure: _TypeAlias = _typing.Literal["power_failure"]  # noqa: Y015
     _WhichOneofArgType__power_failure: _TypeAlias = _typing.Literal["_power_failure", b"_power_failure"]  # noqa: Y015
-    @_typing.overload
-    def WhichOneof(self, oneof_group: _WhichOneofArgType__last_leader_epoch) -> _WhichOneofReturnType__last_leader_epoch | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__leader_epoch) -> _WhichOneofReturnType__leader_epoch | None: ...
     @_typing.overload

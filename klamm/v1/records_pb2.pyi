@@ -516,7 +516,7 @@ class LogEnd(_message.Message):
     broker_epoch: _builtins.int
     """The broker epoch in which it has reported this. The end does not count in a later one."""
     last_leader_epoch: _builtins.int
-    """The leader epoch of the log's last batch, or -1 if it has none."""
+    """The leader epoch of the log's last batch, even if that is deleted; -1 if it is unknown."""
     end_offset: _builtins.int
     """The log end offset."""
     high_watermark: _builtins.int

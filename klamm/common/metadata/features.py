@@ -55,10 +55,6 @@ class SupportedFeature(NamedTuple):
 Supported = tuple[SupportedFeature, ...]
 """The features that a node supports."""
 
-UNCLEAN_RECOVERY = SupportedFeature("klamm.unclean.recovery.version", 1, 1)
-"""A broker that reports the ends of its logs has this in its registration. It is never finalized:
-the controllers look at the brokers of each partition, so an upgrade needs no further step."""
-
 VERSIONED_MARKERS = SupportedFeature("klamm.versioned.markers.version", 1, 1)
 """A broker that serves version 2 of WriteTxnMarkers has this in its registration. It is never
 finalized either: a transaction coordinator looks at the broker to which it sends a marker."""
@@ -73,7 +69,7 @@ def supported() -> Supported:
 
 def of_brokers() -> Supported:
     """The features with which a broker of this version registers."""
-    return (*supported(), UNCLEAN_RECOVERY, VERSIONED_MARKERS)
+    return (*supported(), VERSIONED_MARKERS)
 
 
 def advertised() -> Supported:

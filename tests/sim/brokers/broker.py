@@ -37,7 +37,7 @@ from klamm.common.clock import Clock, RunningClock
 from klamm.common.config.broker import BrokerConfig
 from klamm.common.directory import DataDirectory, identify
 from klamm.common.errors import ApiError, StartError
-from klamm.common.ids import Epoch, NodeId, Offset, TopicId
+from klamm.common.ids import NO_EPOCH, Epoch, NodeId, Offset, TopicId
 from klamm.common.metadata.delta import MetadataDelta
 from klamm.common.metadata.image import EMPTY, BrokerImage, MetadataImage
 from klamm.common.metadata.records import Endpoint, LogEnd
@@ -554,7 +554,7 @@ class SimBroker:
         *,
         perhaps: bool = False,
         power_failure: tuple[NodeId, ...] | None = None,
-        last_epoch: Epoch | None = None,
+        last_epoch: Epoch = NO_EPOCH,
     ) -> None:
         row = LostReplica(topic_id, partition, leader_epoch, perhaps, power_failure, last_epoch)
         self._lost.append(row)

@@ -11,7 +11,7 @@ from broker.replica.manager import ReplicaManager
 from controller.plan import brokers, losses, unclean_recovery
 from controller.plan.losses import LostReplica
 from controller.plan.unclean_recovery import Length
-from klamm.common.ids import NO_EPOCH, NodeId
+from klamm.common.ids import NO_EPOCH, Epoch, NodeId
 from klamm.common.metadata.records import UncleanRecovery
 from tests.sim.planting import Mutant, Patch
 
@@ -34,7 +34,7 @@ def _by_offset(recovery: UncleanRecovery) -> dict[NodeId, Length]:
 
 
 def _whenever(changes: Any, row: LostReplica, *more: Any) -> None:
-    _on_leaders_loss(changes, row._replace(last_epoch=None), *more)
+    _on_leaders_loss(changes, row._replace(last_epoch=Epoch(2**31 - 1)), *more)
 
 
 def _with_power(self: LastUse, *arguments: Any, **named: Any) -> None:

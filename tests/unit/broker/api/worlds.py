@@ -14,7 +14,7 @@ from broker.replica.isr import IsrAnswer, IsrChange
 from broker.replica.manager import ReplicaManager, TopicsDelta
 from broker.replica.partition import Partition
 from klamm.common.config.broker import BrokerConfig
-from klamm.common.ids import Epoch, NodeId, Offset, TopicId
+from klamm.common.ids import NO_EPOCH, Epoch, NodeId, Offset, TopicId
 from klamm.common.log.files import SystemFiles
 from klamm.common.log.record_batch import build_batch
 from klamm.common.log.records import NewRecord
@@ -72,7 +72,7 @@ class Losses:
         *,
         perhaps: bool = False,
         power_failure: tuple[NodeId, ...] | None = None,
-        last_epoch: Epoch | None = None,
+        last_epoch: Epoch = NO_EPOCH,
     ) -> None:
         self.reported.append((partition, leader_epoch, perhaps))
         if power_failure is not None:

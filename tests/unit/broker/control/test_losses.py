@@ -83,7 +83,7 @@ async def test_a_power_failure_and_an_end_arrive_together(world: SilentControlle
         await world.settled.wait()
     (request,) = world.requests
     assert requests.lost_replicas(request) == (
-        (TOPIC, 3, None, False, (1, 2), None),
+        (TOPIC, 3, None, False, (1, 2), -1),
         (TOPIC, 4, 7, False, None, 0),
     )
     assert requests.log_ends(request) == ((TOPIC, 3, 2, end),)

@@ -11,7 +11,6 @@ from controller.plan.election import Election, Outcome
 from controller.plan.offline_reasons import lasting_offline_reason, offline_reason
 from controller.plan.unclean_recovery import Brokers
 from klamm.common.ids import NO_NODE, Epoch, NodeId, Offset
-from klamm.common.metadata import features
 from klamm.common.metadata.records import LogEnd, PartitionImage, UncleanRecovery
 from klamm.common.persistent_map import Map
 from tests.unit.controller.plan.views import cluster, nodes
@@ -52,7 +51,6 @@ class Case(NamedTuple):
     is_unclean: bool = False
     allows_unclean: bool = False
     restarted: tuple[int, ...] = ()
-    too_old: tuple[int, ...] = ()
     words: str = ""
 
     def brokers(self) -> Brokers:
@@ -62,7 +60,6 @@ class Case(NamedTuple):
                 broker,
                 fenced=node not in self.active,
                 broker_epoch=Offset(BROKER_EPOCH + (node in self.restarted)),
-                features=features.supported() if node in self.too_old else features.of_brokers(),
             )
             brokers = brokers.set(node, changed)
         return brokers
@@ -83,14 +80,12 @@ CASES = [
     Case(5, after_blackout({1: 5}), (1, 2), waits_for=(2, 3), words="Start broker 3."),
     Case(5, FIRST_WAS_DOWN, ALL, waits_for=(2,), words="reports only after a restart"),
     Case(5, SECOND_IS_LONGEST, (2, 3), waits_for=(1,), restarted=(1,)),
-    Case(5, after_blackout({3: 5}, awaited=(2, 3)), ALL, waits_for=(2,), too_old=(1,)),
     Case(6, SECOND_IS_LONGEST, (2,), leader=2),
     Case(6, after_blackout({1: 9, 2: 9, 3: 9}, committed=10), (2, 3), leader=2, is_unclean=True),
     Case(7, after_blackout({1: 9, 2: 9, 3: 5}), (3,), waits_for=(1, 2), words="broker 1 or 2."),
     Case(7, FIRST_WAS_DOWN, (3,), waits_for=(1,), restarted=(1,), words="Start broker 1."),
     Case(8, OFFLINE, ALL, leader=3),
     Case(8, OFFLINE._replace(unclean_epoch=OFFLINE.leader_epoch), ALL, leader=3, is_unclean=True),
-    Case(8, after_blackout({1: 5, 2: 5, 3: 5}), ALL, leader=3, too_old=(1,)),
     Case(8, after_blackout({2: 5, 3: 5}, awaited=(2, 3), unfit=(1,)), (2, 3), leader=3),
     Case(9, OFFLINE, (1, 2), waits_for=(3,), words="the last leader is not active. Start broker 3"),
     Case(10, OFFLINE._replace(lost=(THREE,)), ALL, lost=(3,), words="broker 3 lost some"),

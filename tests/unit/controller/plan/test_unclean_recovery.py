@@ -12,7 +12,7 @@ from controller.plan.offline_reasons import offline_reason
 from controller.plan.reassignment import Reassignment
 from controller.plan.view import View
 from klamm.common.errors import ErrorCode
-from klamm.common.ids import NO_EPOCH, NO_NODE, DirectoryId, Epoch, NodeId, Offset
+from klamm.common.ids import NO_NODE, DirectoryId, Epoch, NodeId, Offset
 from klamm.common.metadata import codec, features, snapshot
 from klamm.common.metadata.records import (
     NO_RECOVERY,
@@ -57,9 +57,7 @@ class Cluster:
         restored = _through_codec(tuple(snapshot.records(image)))
         self.view = View().replay(restored, image.provenance)
 
-    def register(
-        self, broker: int, *, disk: int = 90, is_old: bool = False, previous_epoch: int = 0
-    ) -> None:
+    def register(self, broker: int, *, disk: int = 90, previous_epoch: int = 0) -> None:
         end = self.view.image.provenance.offset
         asked = Registration(
             broker_id=NodeId(broker),
@@ -67,7 +65,7 @@ class Cluster:
             endpoints=self.view.image.brokers[NodeId(broker)].endpoints,
             rack=None,
             log_dirs=(DirectoryId(UUID(int=disk + broker)),),
-            features=features.supported() if is_old else features.of_brokers(),
+            features=features.supported(),
             previous_broker_epoch=Offset(previous_epoch) or self.epoch_of(broker),
         )
         self.write(brokers.register(self.view, asked, end, session_alive=False).records)
@@ -307,15 +305,6 @@ def test_the_end_of_a_log_that_is_no_replica_does_not_count() -> None:
     world.register(3)
     world.report(3, ends=(world.end(3, (0, 99), committed=99),))
     assert partition(world.view) == before
-
-
-def test_beside_an_old_broker_the_last_known_leader_leads() -> None:
-    world = blackout()
-    world.register(2, is_old=True)
-    world.boot(1, (0, 20))
-    world.boot(3, (0, 5))
-    assert world.leader == 3
-    assert partition(world.view).unclean_epoch == NO_EPOCH
 
 
 def test_damage_of_an_eligible_replica_counts_although_its_broker_was_down() -> None:
