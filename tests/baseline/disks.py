@@ -4,7 +4,7 @@
     plain       0 "deleted", before the log's start; 1 "one"; 2 "two"; 3 "three"
     compacted   0 "old", removed by compaction; 1 "new", with the same key; 2 "last"
     idempotent  0 "once", of an idempotent producer
-    trimmed     2 "later"; the segment before it, with records of an idempotent producer, is gone
+    trimmed     none; the segment with two records of an idempotent producer is gone
     payments    0 "committed"; 2 "aborted"; 4 "open", each in a transaction of that name;
                 5 "after", in none
 
@@ -148,7 +148,6 @@ def _write_records(cluster: Running) -> None:
     _delete_records(cluster, "trimmed", before=2)
     segment = data_directory(cluster.cluster, BROKER) / "trimmed-0" / f"{0:020}.log"
     until(lambda: not segment.exists(), "the segment to be deleted")
-    _send(Producer(cluster.client_settings), "trimmed", "later")
 
 
 def _delete_records(cluster: Running, topic: str, before: int) -> None:

@@ -103,7 +103,8 @@ def test_an_idempotent_producers_retry_is_recognized(cluster: Running) -> None:
 
 @pytest.mark.smoke
 def test_a_producer_whose_records_were_deleted_is_known(cluster: Running) -> None:
-    """Only `producers.snapshot` has it. A broker that cannot read this file replays the log."""
+    """Only `producers.snapshot` has it, and only `leader-epoch-checkpoint` confirms that file. A
+    broker that cannot read one of them goes on without the producer."""
     request = DescribeProducersRequest(topics=[TopicRequest(name="trimmed", partition_indexes=[0])])
     with RawBroker(cluster.address(BROKER)) as broker:
         (topic,) = broker.ask(ApiKey.DESCRIBE_PRODUCERS, 0, request).topics
