@@ -111,7 +111,7 @@ class Marker(NamedTuple):
     coordinator_epoch: int
     transaction_version: int = 0
     """From TRANSACTION_V2 on, the marker's epoch is one higher than that of its transaction. The
-    log does not store this, and older coordinators do not send it."""
+    log does not store this, and admin clients do not send it."""
 
 
 @dataclass(frozen=True, slots=True)

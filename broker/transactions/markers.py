@@ -16,7 +16,6 @@ from broker.transactions.marker_log import MarkerLog, Outcomes
 from broker.transactions.state import by_topic
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import NO_NODE, NodeId, TopicPartition
-from klamm.common.metadata.features import VERSIONED_MARKERS
 from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.write_txn_markers import (
     WritableTxnMarker,
@@ -29,8 +28,7 @@ from klamm.common.telemetry.logs import RetryLog, logger
 _log = logger(__name__)
 
 VERSION = 2
-OLD_VERSION = 1
-"""Versions of WriteTxnMarkers. The old one lacks the transaction version."""
+"""The version of WriteTxnMarkers that has the transaction version."""
 
 AGAIN_S = 0.02
 AGAIN_S_MAX = 1.0
@@ -123,7 +121,7 @@ class MarkerSender:
             del self._waiting[leader][:MARKERS_MAX]
             try:
                 response = await self._peers.ask(
-                    leader, ApiKey.WRITE_TXN_MARKERS, self._version_for(leader), _request(waiting)
+                    leader, ApiKey.WRITE_TXN_MARKERS, VERSION, _request(waiting)
                 )
                 answers = {marker.producer_id: _outcomes(marker) for marker in response.markers}
             except OSError:  # `Peers` has logged it.
@@ -135,12 +133,6 @@ class MarkerSender:
                 ):  # Cancelled if this broker is no longer the coordinator.
                     answer = answers.get(marker.marker.producer_id, {})
                     marker.outcomes.set_result(lost | answer)
-
-    def _version_for(self, leader: NodeId) -> int:
-        """A broker closes the connection after a version that it does not know."""
-        broker = self._replicas.image.brokers.get(leader)
-        is_known = broker is not None and VERSIONED_MARKERS in broker.features
-        return VERSION if is_known else OLD_VERSION
 
     async def close(self) -> None:
         tasks = list(self._sending.values())

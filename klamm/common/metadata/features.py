@@ -55,21 +55,12 @@ class SupportedFeature(NamedTuple):
 Supported = tuple[SupportedFeature, ...]
 """The features that a node supports."""
 
-VERSIONED_MARKERS = SupportedFeature("klamm.versioned.markers.version", 1, 1)
-"""A broker that serves version 2 of WriteTxnMarkers has this in its registration. It is never
-finalized either: a transaction coordinator looks at the broker to which it sends a marker."""
-
 
 def supported() -> Supported:
     """The features that this version supports, by name. One of them is the data format, so that
     nodes of different formats do not form a cluster."""
     known = (SupportedFeature(name, _LOWEST.get(name, 1), most) for name, most in KNOWN.items())
     return tuple(sorted((SupportedFeature(FORMAT_KEY, FORMAT, FORMAT), *known)))
-
-
-def of_brokers() -> Supported:
-    """The features with which a broker of this version registers."""
-    return (*supported(), VERSIONED_MARKERS)
 
 
 def advertised() -> Supported:

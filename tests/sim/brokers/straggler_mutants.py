@@ -8,7 +8,7 @@ from broker.api import produce, transactions
 from broker.api.context import BrokerServices
 from broker.api.group_offsets import check_commit
 from broker.groups.pending_offsets import PendingOffsets
-from broker.transactions.markers import OLD_VERSION, MarkerSender
+from broker.transactions import markers
 from tests.sim.offsets.mutants import in_order_of_markers
 from tests.sim.planting import Mutant, Patch
 
@@ -33,7 +33,7 @@ MUTANTS = (
     Mutant(
         "late marker commits",
         "a marker that was given up commits the producer's next transaction (KIP-1228)",
-        _patch(MarkerSender, "_version_for", lambda *_: OLD_VERSION),
+        _patch(markers, "VERSION", 1),
         "commit then abort",
     ),
     Mutant(

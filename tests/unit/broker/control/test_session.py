@@ -15,7 +15,7 @@ from klamm.common.controller_client.client import ControllerClient
 from klamm.common.errors import ApiError, ErrorCode, KlammError, StartError
 from klamm.common.ids import DirectoryId, NodeId, Offset
 from klamm.common.metadata.codec import features_from_proto
-from klamm.common.metadata.features import of_brokers
+from klamm.common.metadata.features import supported
 from tests.clock import FakeClock
 from tests.deadline import DEADLINE_MS, DEADLINE_S, wait_until
 from tests.unit.klamm.common.controller_client.fakes import (
@@ -121,7 +121,7 @@ async def test_the_registration_has_the_supported_features() -> None:
     async with started() as world:
         await world.session.register()
         (request,) = world.controllers[1].registrations
-        assert features_from_proto(request.features) == of_brokers()
+        assert features_from_proto(request.features) == supported()
 
 
 async def test_a_broken_stream_is_opened_again_with_the_same_epoch() -> None:

@@ -3,16 +3,11 @@
 import asyncio
 from pathlib import Path
 from typing import Any
-from uuid import UUID
-
-import pytest
 
 from broker.peers import Peers
 from broker.replica.producer_state import Marker
 from broker.transactions.markers import MarkerSender
 from klamm.common.ids import NodeId, TopicPartition
-from klamm.common.metadata import features
-from klamm.common.metadata.records import Endpoint, PartitionImage, RegisterBrokerRecord
 from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.write_txn_markers import (
     WritableTxnMarkerPartitionResult,
@@ -23,7 +18,7 @@ from klamm.common.protocol.messages.write_txn_markers import (
 )
 from klamm.v1 import admin_pb2 as pb
 from tests.deadline import DEADLINE_S
-from tests.unit.broker.api.one_broker import OneBroker, write_topic
+from tests.unit.broker.api.one_broker import OneBroker
 
 COORDINATOR = NodeId(9)
 """Not the leader of the partition, so that markers are sent over a connection."""
@@ -35,11 +30,10 @@ class SlowLeader:
     def __init__(self) -> None:
         self.is_asked = asyncio.Event()
         self.answers = asyncio.Event()
-        self.versions: list[int] = []
 
     async def ask(self, key: ApiKey, version: int, request: object, timeout_ms: int) -> Any:
         assert isinstance(request, WriteTxnMarkersRequest)
-        self.versions.append(version)
+        assert version >= 2, "earlier ones lack the transaction version"
         self.is_asked.set()
         await self.answers.wait()
         return WriteTxnMarkersResponse(
@@ -65,9 +59,8 @@ class SlowLeader:
         return
 
 
-async def send_two(one: OneBroker, steps: int) -> list[int]:
-    """Send a marker `steps` steps of the event loop before the response for another arrives.
-    Returns the versions of the requests."""
+async def send_two(one: OneBroker, steps: int) -> None:
+    """Send a marker `steps` steps of the event loop before the response for another arrives."""
     leader = SlowLeader()
 
     async def connect(host: str, port: int) -> SlowLeader:
@@ -88,7 +81,6 @@ async def send_two(one: OneBroker, steps: int) -> list[int]:
     leader.answers.set()
     await asyncio.gather(first, second)
     await sender.close()
-    return leader.versions
 
 
 async def test_no_marker_is_lost_when_others_have_been_sent(tmp_path: Path) -> None:
@@ -99,27 +91,3 @@ async def test_no_marker_is_lost_when_others_have_been_sent(tmp_path: Path) -> N
         await one.controllers.create_topics(pb.CreateTopicsRequest(topics=[topic]))
         for steps in range(5):
             await send_two(one, steps)
-
-
-@pytest.mark.parametrize(
-    ("supported", "version"), [(features.supported(), 1), (features.of_brokers(), 2)]
-)
-async def test_a_leader_gets_only_a_version_that_it_serves(
-    tmp_path: Path, supported: features.Supported, version: int
-) -> None:
-    one = OneBroker(tmp_path)
-    leader = NodeId(2)
-    async with one.serving(), asyncio.timeout(DEADLINE_S):
-        endpoints = (Endpoint(name="PLAINTEXT", host="127.0.0.1", port=1),)
-        one.metadata.write(
-            RegisterBrokerRecord(
-                broker_id=leader,
-                incarnation_id=UUID(int=2),
-                endpoints=endpoints,
-                features=supported,
-            )
-        )
-        write_topic(
-            one, "t", PartitionImage(partition=0, replicas=(leader,), isr=(leader,), leader=leader)
-        )
-        assert set(await send_two(one, 0)) == {version}
