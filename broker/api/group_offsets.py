@@ -29,7 +29,7 @@ from broker.groups.group_records import NO_EXPIRY, Committed, SeenTopic
 from broker.groups.share import ShareGroup
 from klamm.common.config.keys import LONG_MAX
 from klamm.common.errors import ApiError, ErrorCode
-from klamm.common.ids import TopicId
+from klamm.common.ids import LOG_START, TopicId
 from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.offset_commit import (
     OffsetCommitRequest,
@@ -72,9 +72,10 @@ GROUP_ID_NOT_FOUND."""
 TOPIC_IDS_VERSION = 10
 """From this version on, OffsetCommit and OffsetFetch have topic ids in place of names (KIP-848)."""
 
-NOTHING = Committed(NOTHING_COMMITTED, -1, "", -1)
+_NO_TOPIC = SeenTopic(TopicId(ZERO_UUID), LOG_START)
+NOTHING = Committed(NOTHING_COMMITTED, -1, "", -1, _NO_TOPIC)
 
-PENDING = Committed(NOTHING_COMMITTED, -1, "", -1)
+PENDING = Committed(NOTHING_COMMITTED, -1, "", -1, _NO_TOPIC)
 """Stands for an offset that an open transaction may change (KIP-447)."""
 
 Wanted = Sequence[tuple[str, Sequence[int]]] | None
@@ -94,7 +95,7 @@ def commit(
         seen = seen_topic(services, name)
         for row in topic.partitions:
             code = commit_error(services, name, row)
-            if name is not None and code is ErrorCode.NONE:
+            if name is not None and seen is not None and code is ErrorCode.NONE:
                 offset = committed(row, seen, now_ms, request.retention_time_ms)
                 taken[name, row.partition_index] = offset
             answered.append(
@@ -197,7 +198,7 @@ def seen_topic(services: BrokerServices, name: str | None) -> SeenTopic | None:
 
 def committed(
     row: OffsetCommitRequestPartition | TxnOffsetCommitRequestPartition,
-    topic: SeenTopic | None,
+    topic: SeenTopic,
     now_ms: int,
     retention_ms: int = NO_EXPIRY,
 ) -> Committed:
@@ -284,7 +285,7 @@ def _fetched_group(
 
 def _of_topic(offset: Committed, topic_id: TopicId) -> Committed:
     """The offset, unless it is for a later topic that has the same name."""
-    return offset if offset.topic is None or offset.topic.topic_id == topic_id else NOTHING
+    return offset if offset is PENDING or offset.topic.topic_id == topic_id else NOTHING
 
 
 def _fetched_topics(

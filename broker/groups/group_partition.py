@@ -26,7 +26,7 @@ from broker.groups.consumer import ConsumerGroup
 from broker.groups.conversion import to_classic, to_consumer
 from broker.groups.group import GroupKey, GroupLimits, GroupRecord, GroupState, Now
 from broker.groups.group_records import Committed, TopicOffset
-from broker.groups.offset_topics import OffsetTopics, Place, check_not_older
+from broker.groups.offset_topics import Place, check_not_older
 from broker.groups.pending_offsets import PendingOffsets, TransactionalOffset, UncommittedChanges
 from broker.groups.share import ShareGroup
 from broker.groups.topic_patterns import EVERYTHING, VisibleTopics
@@ -36,7 +36,7 @@ from broker.replica.partition import Partition
 from broker.replica.producer_state import Marker, ProducerEpoch
 from klamm.common.clock import Clock
 from klamm.common.errors import ApiError, ErrorCode
-from klamm.common.ids import Offset
+from klamm.common.ids import LOG_START, Offset
 from klamm.common.log.record_batch import BatchHeader, read_records
 from klamm.common.log.records import NewRecord, Record
 from klamm.common.metadata.image import MetadataImage
@@ -109,9 +109,9 @@ class GroupPartition(CoordinatedPartition[Change]):
         self.groups: dict[str, GroupEntry] = {}
         self._pending = PendingOffsets()
         self._uncommitted = UncommittedChanges()
-        self._topics = OffsetTopics()
+        self._metadata_offset = LOG_START
+        """The latest metadata with which an offset was stored."""
         self._replicas = replicas
-        self._first_metadata = replicas.image.provenance
         self._limits = limits
         self._deleted: set[str] = set()
         """Groups that were deleted, while the partition is loaded. They may have offsets."""
@@ -265,7 +265,7 @@ class GroupPartition(CoordinatedPartition[Change]):
         return {
             place: offset
             for place in (offsets if places is None else places)
-            if (offset := offsets.get(place)) and not self._topics.is_stale(place, offset, image)
+            if (offset := offsets.get(place)) and not offset.topic.is_deleted(image)
         }
 
     def unstable(self, group_id: str, image: MetadataImage) -> set[Place]:
@@ -274,8 +274,7 @@ class GroupPartition(CoordinatedPartition[Change]):
         return {
             change.offset[1:]
             for change in (*self._pending.of(group_id), *self._uncommitted.of(group_id))
-            if isinstance(change, TransactionalOffset)
-            and not self._topics.is_stale(change.offset[1:], change.value, image)
+            if isinstance(change, TransactionalOffset) and not change.value.topic.is_deleted(image)
         }
 
     def changing(self, group_id: str) -> list[tuple[Place, Committed]]:
@@ -295,22 +294,12 @@ class GroupPartition(CoordinatedPartition[Change]):
 
     # Deleted topics.
 
-    def on_topics_deleted(self, names: set[str]) -> None:
-        """Offsets without a topic id are no longer valid for topics with these names."""
-        image = self._replicas.image
-        if image.provenance == self._first_metadata:
-            # The former coordinator may have seen this, and stored offsets for the next topics.
-            names = {name for name in names if name not in image.topics.by_name}
-        self._topics.on_deleted(names, is_loaded=self.loaded)
-
     def stale(self, entry: GroupEntry) -> set[Place]:
         """Topics and partitions for which the group has only offsets of deleted topics, so that a
         tombstone would remove nothing else."""
         image = self._replicas.image
         offsets = self._all_offsets(entry)
-        needed = {
-            place for place, offset in offsets if not self._topics.is_stale(place, offset, image)
-        }
+        needed = {place for place, offset in offsets if not offset.topic.is_deleted(image)}
         return {place for place, _ in offsets} - needed
 
     def check_topics(
@@ -321,7 +310,7 @@ class GroupPartition(CoordinatedPartition[Change]):
         Raises:
             ApiError: COORDINATOR_LOAD_IN_PROGRESS.
         """
-        if self._topics.is_behind(image):
+        if image.provenance.offset < self._metadata_offset:  # A former coordinator was further.
             check_not_older(offsets, self._all_offsets(entry), image)
 
     # Changing offsets.
@@ -460,7 +449,7 @@ class GroupPartition(CoordinatedPartition[Change]):
             elif isinstance(change, TransactionalOffset):
                 self.entry(key.group_id)  # Exists even if the transaction is aborted.
                 self._pending.add(*change)
-                self._topics.on_replayed(key.topic, value)
+                self._note_topic(value)
             else:
                 self._replay_group(key, value)
 
@@ -480,9 +469,12 @@ class GroupPartition(CoordinatedPartition[Change]):
     def _replay_offset(self, key: TopicOffset, value: Committed | None) -> None:
         if value is not None:
             self.entry(key.group_id).offsets[key.topic, key.partition] = value
-            self._topics.on_replayed(key.topic, value)
+            self._note_topic(value)
         elif key.group_id in self.groups:
             self.groups[key.group_id].offsets.pop((key.topic, key.partition), None)
+
+    def _note_topic(self, offset: Committed) -> None:
+        self._metadata_offset = max(self._metadata_offset, offset.topic.metadata_offset)
 
     def _on_ended(self, marker: Marker) -> None:
         if marker.is_commit:

@@ -11,7 +11,7 @@ offsets), 2 (keys of groups) and 3 (both values), and reads earlier ones, too. S
 group-coordinator schemas.
 
 The id of an offset's topic is in a header of its record, which other readers ignore. Kafka has it
-in version 4 of the value, but older brokers of Klamm would skip such a record (decision 64).
+in version 4 of the value, which has no place for the rest of a `SeenTopic` (decision 64).
 """
 
 import struct
@@ -79,10 +79,9 @@ class Committed(NamedTuple):
     metadata: str
     commit_ms: int
     """In milliseconds since 1970."""
+    topic: SeenTopic
     expire_ms: int = NO_EXPIRY
     """When it expires, if the client has set that."""
-    topic: SeenTopic | None = None
-    """None if an older broker has stored the offset."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -144,8 +143,6 @@ def offset_record(key: TopicOffset, value: Committed | None) -> NewRecord:
     else:
         head = struct.pack(">hqi", VALUE_VERSION, value.offset, value.leader_epoch)
         data = head + _string(value.metadata) + struct.pack(">q", value.commit_ms)
-    if value.topic is None:
-        return NewRecord(data, _offset_key(key))
     topic_id, metadata_offset = value.topic
     return NewRecord(data, _offset_key(key), _headers(topic_id.int, metadata_offset))
 
@@ -178,7 +175,7 @@ def read(key: bytes | None, value: bytes | None, headers: tuple[Header, ...] = (
     """Decode a record. None: it has a version that is not known here.
 
     Raises:
-        CorruptGroupRecordError: It is cut short, or has invalid text.
+        CorruptGroupRecordError: It is cut short, has invalid text, or lacks a header.
     """
     try:
         keys = _Reader(key or b"")
@@ -230,14 +227,18 @@ def _committed(value: _Reader, headers: tuple[Header, ...]) -> Committed:
     metadata = value.text()
     commit_ms = value.number(">q")
     expire_ms = value.number(">q") if version == 1 else NO_EXPIRY
-    return Committed(offset, leader_epoch, metadata, commit_ms, expire_ms, _seen_topic(headers))
+    return Committed(offset, leader_epoch, metadata, commit_ms, _seen_topic(headers), expire_ms)
 
 
 @lru_cache(maxsize=KEYS_REMEMBERED_MAX)
-def _seen_topic(headers: tuple[Header, ...]) -> SeenTopic | None:
-    """Cached, so that the offsets of a topic share one object."""
+def _seen_topic(headers: tuple[Header, ...]) -> SeenTopic:
+    """Cached, so that the offsets of a topic share one object.
+
+    Raises:
+        CorruptGroupRecordError: The header is missing.
+    """
     for name, value in headers:
         if name == TOPIC_HEADER:
             topic_id, metadata_offset = _SEEN_TOPIC.unpack_from(value or b"")
             return SeenTopic(TopicId(UUID(bytes=topic_id)), metadata_offset)
-    return None
+    raise CorruptGroupRecordError(f"an offset must have the header {TOPIC_HEADER!r}")

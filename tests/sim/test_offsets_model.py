@@ -75,12 +75,6 @@ def take_over_with_old_metadata(world: World) -> None:
     world.hear()
 
 
-def delete_the_topic_of_an_older_broker(world: World) -> None:
-    world.new_coordinator(stored=[KEY])
-    world.create_again(KEY.topic)
-    world.hear()
-
-
 def expire_during_a_transaction(world: World) -> None:
     world.commit(KEY)
     world.commit(KEY, 1)
@@ -96,7 +90,6 @@ SCENARIOS: dict[str, Callable[[World], None]] = {
     "topic id is not loaded": miss_a_deletion,
     "unknown topic counts as deleted": take_over_with_old_metadata,
     "former topic replaces an offset": take_over_with_old_metadata,
-    "offsets without an id stay": delete_the_topic_of_an_older_broker,
     "uncommitted offsets show": commit_for_a_new_topic,
     "changing offsets expire": expire_during_a_transaction,
 }
@@ -117,16 +110,6 @@ def test_steps_fail_only_with_their_planted_bug(mutant: Mutant) -> None:
     run = partial(run_steps, SCENARIOS[mutant.name])
     run()
     assert is_found(mutant, run)
-
-
-@pytest.mark.parametrize("lag", [0, 1], ids=["created again", "only deleted"])
-def test_a_coordinator_learns_of_a_deletion_together_with_its_election(lag: int) -> None:
-    """An older broker may have stored its offset for the next topic with that name."""
-    with closing(World()) as world:
-        world.create_again(KEY.topic)
-        world.new_coordinator(lag, stored=[KEY])
-        world.replicate()
-        world.reload()
 
 
 def test_compaction_removes_records_in_this_world() -> None:

@@ -5,7 +5,6 @@ Skipped if git does not have the baseline.
 """
 
 import json
-import shutil
 import subprocess
 import sys
 from collections.abc import Iterator, Sequence
@@ -14,8 +13,7 @@ from functools import partial
 from pathlib import Path
 
 import pytest
-from confluent_kafka import OFFSET_INVALID, Consumer, KafkaException, Producer, TopicPartition
-from confluent_kafka.admin import AdminClient
+from confluent_kafka import Consumer, KafkaException, TopicPartition
 
 from klamm.admin_client.kafka_client import KafkaClient
 from klamm.common.config.security import PLAIN_TEXT
@@ -32,7 +30,7 @@ from tests.deadline import PROCESSES_S, until
 from tests.process.commands import klamm, run_kafka_command
 from tests.process.kill_scenarios import EXACTLY_ONCE
 from tests.process.running import Running, running
-from tests.process.workload import ATTEMPT_S, Placed, Workload, read_back, read_to_the_end
+from tests.process.workload import ATTEMPT_S, Placed, Workload, read_back
 
 pytestmark = [pytest.mark.long, pytest.mark.process]
 
@@ -240,102 +238,3 @@ def kill_while_it_leads(cluster: Running, traffic: Traffic, node: str) -> None:
     start_and_wait(cluster, node)
     cluster.produce(f"before-{node}", "written")
     assert cluster.records(f"before-{node}") == ["written"]
-
-
-def test_a_log_that_the_baseline_has_compacted_goes_on(tmp_path: Path, versions: Versions) -> None:
-    """It has fillers, a tombstone and markers with horizons, and a checkpoint in the old format."""
-    prepare = partial(source.format_with, versions.baseline)
-    overrides = {"log.cleaner.backoff.ms": "100", "transaction.state.log.num.partitions": "1"}
-    with running(
-        tmp_path / "cluster", overrides, prepare, versions.command, secure=False, controllers=1
-    ) as cluster:
-        cluster.fresh_topic(
-            "table",
-            1,
-            cleanup_policy="compact",
-            segment_ms="1",
-            min_cleanable_dirty_ratio="0",
-            delete_retention_ms="3000",
-        )
-        producer = Producer({**cluster.client_settings, "transactional.id": "writer"})
-        producer.init_transactions(PROCESSES_S)
-
-        def write(key: str, value: str | None, *, is_committed: bool = True) -> None:
-            producer.begin_transaction()
-            producer.produce("table", value, key)
-            producer.flush(PROCESSES_S)
-            (producer.commit_transaction if is_committed else producer.abort_transaction)()
-
-        def is_compacted_to(*expected: tuple[bytes, bytes | None]) -> bool:
-            write("latest", "value")
-            messages = read_to_the_end(cluster.client_settings, "table")
-            rows = [(message.key(), message.value()) for message in messages]
-            return [row for row in rows if row[0] != b"latest"] == [*expected]
-
-        write("deleted", "old")
-        write("kept", "old")
-        write("kept", "new")
-        write("kept", "aborted", is_committed=False)
-        write("deleted", None)
-        until(partial(is_compacted_to, (b"kept", b"new"), (b"deleted", None)), "the baseline")
-        for node in cluster.brokers:
-            cluster.kill(node)
-            versions.upgraded.add(node)
-        shutil.rmtree(source.data_directory(cluster.cluster, "broker-3") / "table-0")
-        for node in cluster.brokers:
-            cluster.start_node(node)
-        for _ in cluster.brokers:
-            cluster.wait_in_sync(PROCESSES_S)
-            until(partial(is_compacted_to, (b"kept", b"new")), "the tombstone to expire")
-            leader = cluster.leader("table", 0)
-            cluster.stop(leader)
-            cluster.start_node(leader)
-
-
-def test_offsets_and_open_transactions_of_the_baseline_go_on(
-    tmp_path: Path, versions: Versions
-) -> None:
-    """Those offsets have no topic id. They are valid until their topic is deleted."""
-    prepare = partial(source.format_with, versions.baseline)
-    overrides = {"transaction.state.log.num.partitions": "1", "offsets.topic.num.partitions": "1"}
-    with (
-        running(
-            tmp_path / "cluster", overrides, prepare, versions.command, secure=False, controllers=1
-        ) as cluster,
-        closing(Consumer({**cluster.client_settings, "group.id": "readers"})) as consumer,
-    ):
-        cluster.fresh_topic("input", 2)
-        cluster.fresh_topic("output", 1)
-
-        def has_offsets(*expected: int) -> bool:
-            partitions = [TopicPartition("input", index) for index in range(2)]
-            try:
-                committed = consumer.committed(partitions, timeout=ATTEMPT_S)
-            except KafkaException:
-                return False  # The group's coordinator is still loading.
-            return tuple(partition.offset for partition in committed) == expected
-
-        settings = {"transactional.id": "writer", "transaction.timeout.ms": "900000"}
-        producer = Producer({**cluster.client_settings, **settings})
-        producer.init_transactions(PROCESSES_S)
-        group = consumer.consumer_group_metadata()
-        for index, offset in enumerate((5, 7)):
-            producer.begin_transaction()
-            producer.produce("output", str(offset))
-            producer.send_offsets_to_transaction(
-                [TopicPartition("input", index, offset)], group, PROCESSES_S
-            )
-            producer.flush(PROCESSES_S)
-            if index == 0:
-                producer.commit_transaction(PROCESSES_S)
-        for node in cluster.brokers:
-            cluster.stop(node)
-            versions.upgraded.add(node)
-            start_and_wait(cluster, node)
-        producer.commit_transaction(PROCESSES_S)
-        until(partial(has_offsets, 5, 7), "both offsets")
-        until(lambda: cluster.records("output") == ["5", "7"], "both records")
-        admin = AdminClient({**cluster.client_settings})
-        admin.delete_topics(["input"])["input"].result(PROCESSES_S)
-        cluster.fresh_topic("input", 2)
-        until(partial(has_offsets, OFFSET_INVALID, OFFSET_INVALID), "a topic without offsets")

@@ -121,6 +121,6 @@ class OffsetsMachine(RuleBasedStateMachine):
             self.world.compact()
         self.world.reload()
 
-    @rule(lag=st.integers(0, 3), stored=st.lists(ANY_KEY, max_size=2))
-    def new_coordinator(self, lag: int, stored: list[Key]) -> None:
-        self.world.new_coordinator(lag, stored)
+    @rule(lag=st.integers(0, 3))
+    def new_coordinator(self, lag: int) -> None:
+        self.world.new_coordinator(lag)

@@ -47,7 +47,7 @@ class Write:
     """NOTHING deletes the offset."""
     commit_ms: int = 0
     topic: Topic | None = None
-    """None in deletions, and in the offsets of older brokers."""
+    """None in deletions."""
     transaction: Transaction | None = None
     is_hidden: bool = False
     """The present coordinator knows that its topic was deleted."""
@@ -91,19 +91,11 @@ class Model:
             return {UNSTABLE}
         return allowed | {UNSTABLE} if pending else allowed
 
-    def on_metadata(self, version: int, deleted_names: set[str]) -> None:
-        """The coordinator has this version of the metadata now, and has seen these deletions."""
+    def on_metadata(self, version: int) -> None:
+        """The coordinator, which may be a new one, has this version of the metadata now."""
         for write in self.writes:
-            if write.topic is None:
-                write.is_hidden |= write.key.topic in deleted_names
-            else:
-                write.is_hidden = write.topic.is_deleted_in(version)
+            write.is_hidden = write.topic is not None and write.topic.is_deleted_in(version)
             write.may_be_gone |= write.is_hidden
-
-    def on_new_coordinator(self, version: int, deleted_names: set[str]) -> None:
-        for write in self.writes:
-            write.is_hidden = False
-        self.on_metadata(version, deleted_names)
 
     def _has_ended(self, write: Write) -> bool:
         marker_end = None if write.transaction is None else write.transaction.marker_end

@@ -6,17 +6,21 @@ from typing import Any
 
 from broker.coordination.record_writer import Outcome
 from broker.groups import group_records
+from broker.groups.coordinator import GroupCoordinator
 from broker.groups.group_partition import GroupPartition
 from broker.groups.group_records import Committed, SeenTopic, TopicOffset
-from broker.groups.offset_topics import OffsetTopics, Place
+from broker.groups.offset_topics import Place
 from broker.groups.pending_offsets import PendingOffsets, UncommittedChanges
+from broker.replica.manager import TopicsDelta
 from klamm.common.errors import ApiError
-from klamm.common.ids import Offset
+from klamm.common.ids import Offset, TopicId
 from klamm.common.log.record_batch import OFFSET_MAX
 from klamm.common.metadata.image import MetadataImage
+from klamm.common.protocol.schema import ZERO_UUID
 from tests.sim.planting import Mutant, Patch
 
 _commit = GroupPartition.commit
+_publish = GroupCoordinator.publish
 _take = UncommittedChanges.take
 
 
@@ -38,10 +42,18 @@ def _void_at_once(
     _commit(self, group_id, offsets, outcome)
 
 
-def _delete_by_name(self: GroupPartition, names: set[str]) -> None:
-    for entry in list(self.groups.values()):
-        with suppress(ApiError):
-            self.delete(entry, [place for place in self.places(entry) if place[0] in names])
+def _delete_by_name(self: GroupCoordinator, delta: TopicsDelta, image: MetadataImage) -> None:
+    _publish(self, delta, image)
+    names = {topic.name for topic in delta.topics_removed.values()}
+    for partition in self.partitions:
+        for entry in list(partition.groups.values()):
+            if places := [place for place in partition.places(entry) if place[0] in names]:
+                with suppress(ApiError):
+                    partition.delete(entry, places)
+
+
+def _never_deleted(_: object) -> SeenTopic:
+    return SeenTopic(TopicId(ZERO_UUID), Offset(OFFSET_MAX))
 
 
 def _is_unknown(self: SeenTopic, image: MetadataImage) -> bool:
@@ -66,12 +78,12 @@ MUTANTS = (
     Mutant(
         "offsets are deleted by name",
         "the deletion of a topic also removes an offset of the next topic with that name",
-        _patch(GroupPartition, "on_topics_deleted", _delete_by_name),
+        _patch(GroupCoordinator, "publish", _delete_by_name),
     ),
     Mutant(
         "topic id is not loaded",
         "a topic that is created again while its groups have no coordinator inherits offsets",
-        _patch(group_records, "_seen_topic", _nothing),
+        _patch(group_records, "_seen_topic", _never_deleted),
     ),
     Mutant(
         "unknown topic counts as deleted",
@@ -82,11 +94,6 @@ MUTANTS = (
         "former topic replaces an offset",
         "a coordinator whose metadata lag overwrites the offset of a new topic",
         _patch(GroupPartition, "check_topics", _nothing),
-    ),
-    Mutant(
-        "offsets without an id stay",
-        "the offsets of an older broker outlive their topic",
-        _patch(OffsetTopics, "on_deleted", _nothing),
     ),
     Mutant(
         "uncommitted offsets show",

@@ -12,11 +12,9 @@ from typing import Any, Concatenate, ParamSpec
 
 from broker.coordination.record_writer import COMMIT_MS_MAX
 from broker.groups.coordinator import MINUTE_MS, OFFSETS_TOPIC
-from broker.groups.group_records import Committed, TopicOffset, offset_record
 from broker.replica.producer_state import TRANSACTION_V2, Marker
 from klamm.common.errors import ErrorCode
-from klamm.common.ids import Offset, TopicPartition
-from klamm.common.log.record_batch import build_batch
+from klamm.common.ids import TopicPartition
 from klamm.common.protocol.api import ApiKey
 from tests.clock import FakeClock
 from tests.sim.offsets.broker import PARTITIONS, Broker
@@ -226,7 +224,7 @@ class World:
         self._seen = min(self._seen + changes, self._version)
         topics = self._topics_in(self._seen)
         deleted = [topic for topic in before if topic not in topics]
-        self.model.on_metadata(self._seen, {topic.name for topic in deleted})
+        self.model.on_metadata(self._seen)
         self.broker.publish(self._seen, topics)
         if first is not None:
             await self._commit(first, None)
@@ -284,50 +282,32 @@ class World:
     # Coordinators.
 
     @step
-    async def new_coordinator(self, lag: int = 0, stored: Sequence[Key] = ()) -> None:
-        """Its metadata lack `lag` changes. An older broker has committed `stored` just before."""
-        await self._new_coordinator(max(len(TOPICS), self._version - lag), stored)
+    async def new_coordinator(self, lag: int = 0) -> None:
+        """Its metadata lack `lag` changes."""
+        await self._new_coordinator(max(len(TOPICS), self._version - lag))
 
     @step
     async def reload(self) -> None:
-        """Another coordinator with the same metadata must return the same. Only it cannot know
-        which offsets of older brokers are those of deleted topics."""
+        """Another coordinator with the same metadata must return the same."""
         self.broker.has_follower = True
         self.broker.publish(self._seen, self._topics_in(self._seen))
         self.broker.follow_to(self.broker.partition.log.end_offset)
         await self.check()
         before = [await self._fetch(is_stable) for is_stable in (False, True)]
-        unknown = {write.key for write in self.model.writes if write.is_hidden and not write.topic}
-        await self._new_coordinator(self._seen, ())
+        await self._new_coordinator(self._seen)
         for is_stable, former in zip((False, True), before, strict=True):
             now = await self._fetch(is_stable)
-            changed = [key for key in KEYS if now[key] != former[key] and key not in unknown]
+            changed = [key for key in KEYS if now[key] != former[key]]
             assert not changed, f"a reload has changed {changed}"
 
-    async def _new_coordinator(self, version: int, stored: Sequence[Key]) -> None:
+    async def _new_coordinator(self, version: int) -> None:
         """The broker learns of its election together with the changes up to `version`."""
         broker = self.broker
         topics = self._topics_in(version)
         deleted = [topic for topic in self._topics_in(self._seen) if topic.is_deleted_in(version)]
         self._seen = version
         broker.begin_leader_epoch(version, topics)
-        for key in stored:
-            self._store_without_id(key)
         broker.follow_to(broker.partition.log.end_offset)
         broker.publish(version, topics, deleted)
-        unused_names = {topic.name for topic in deleted} - {topic.name for topic in topics}
-        self.model.on_new_coordinator(version, unused_names)
+        self.model.on_metadata(version)
         await asyncio.wait([partition.loading for partition in broker.groups.partitions])
-
-    def _store_without_id(self, key: Key) -> None:
-        partition = self.broker.partition
-        value = next(self._values)
-        now_ms = self.clock.wall_ms()
-        batch = build_batch(
-            [offset_record(TopicOffset(*key), Committed(value, -1, "", now_ms))],
-            base_offset=Offset(0),
-            leader_epoch=partition.leader_epoch,
-            timestamp_ms=now_ms,
-        )
-        end = partition.append_own(memoryview(bytearray(batch))).end_offset
-        self.model.writes.append(Write(key=key, end=end, value=value, commit_ms=now_ms))

@@ -9,7 +9,7 @@ import pytest
 from broker.coordination import coordinated_partition, memory
 from broker.coordination.led_partitions import partition_of
 from broker.groups.coordinator import OFFSETS_TOPIC
-from broker.groups.group_records import Committed
+from broker.groups.group_records import Committed, SeenTopic
 from klamm.common.clock import SystemClock
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import NodeId
@@ -349,12 +349,18 @@ async def test_offsets_expire(one: OneBroker) -> None:
     looking.cancel()
 
 
+def offset_of_t(one: OneBroker, offset: int) -> Committed:
+    image = one.replicas.image
+    topic = SeenTopic(image.topics.by_name["t"], image.provenance.offset)
+    return Committed(offset, -1, "", one.clock.wall_ms(), topic)
+
+
 async def test_an_offset_does_not_expire_while_a_later_one_is_written(one: OneBroker) -> None:
     """The tombstone would follow the new offset in the log."""
     await commit(one, 4, retention_time_ms=0)
     partition = one.groups.partitions.of("g")
     outcomes: list[ErrorCode] = []
-    partition.commit("g", {("t", 1): Committed(6, -1, "", one.clock.wall_ms())}, outcomes.append)
+    partition.commit("g", {("t", 1): offset_of_t(one, 6)}, outcomes.append)
     one.groups._expire(partition, partition.groups["g"])
     await wait_until(lambda: outcomes)
     await next_coordinator(one)
@@ -364,7 +370,7 @@ async def test_an_offset_does_not_expire_while_a_later_one_is_written(one: OneBr
 async def test_a_group_is_deleted_although_its_tombstones_exceed_a_batch(one: OneBroker) -> None:
     group_id = "g" * 30_000
     partition = one.groups.partitions.of(group_id)
-    offset = Committed(6, -1, "", one.clock.wall_ms())
+    offset = offset_of_t(one, 6)
     partition.entry(group_id).offsets.update({("t", number): offset for number in range(100)})
     response = await ask(one, ApiKey.DELETE_GROUPS, DeleteGroupsRequest(groups_names=[group_id]))
     assert response.results[0].error_code == 0
