@@ -107,7 +107,7 @@ async def _refuse_zookeeper(host: str, port: int, connect: Connect) -> None:
     # Each version answers `srvr`: with its state, or by saying that the command is not allowed.
     response = (await send(host, port, b"srvr")).lower()
     if b"controller" in response:
-        return  # Every version of Klamm has this word in its response, and ZooKeeper does not.
+        return  # Klamm has this word in its response, and ZooKeeper does not.
     if b"zookeeper" in response or response.startswith(b"srvr "):
         raise StartError(
             f"{format_address(host, port)} ({connect.given.origin}) is a real ZooKeeper, which "

@@ -48,8 +48,8 @@ NOT_SERVING = (
     "This ZooKeeper instance is not currently serving requests: "
     "this Klamm controller cannot vote yet\n"
 )
-"""Every response to `srvr` must contain "Klamm controller", or brokers take this server for a real
-ZooKeeper and stop. Older brokers look for the first word, and newer ones for the second."""
+"""Every response to `srvr` must contain "controller", or brokers take this server for a real
+ZooKeeper and stop."""
 
 _log = logger(__name__)
 

@@ -33,7 +33,7 @@ HIGH_WATERMARKS = checkpoint.REPLICATION_OFFSET_CHECKPOINT
 _LOST_BIT = 2**62
 _PERHAPS_LOST_BIT = 2**61
 """In the file of high watermarks, these bits of an offset stand for the marks of a log that is not
-in use. Earlier versions have written only the bits, and no marks."""
+in use. If a start could not create the file of a mark, nothing else remembers the loss."""
 
 
 class Checkpoint(NamedTuple):

@@ -252,7 +252,7 @@ def _with_names(replicas: list[dict[str, Any]], directory: Path) -> list[dict[st
     """Add the names of the nodes in a local cluster; null for others."""
     cluster = cluster_file.read(directory)
     controllers = {controller.node_id: controller.name for controller in cluster.controllers}
-    # In older clusters a broker may have the id of a controller; only these vote.
+    # A broker may have the id of a controller; only these vote.
     observers = controllers | {broker.node_id: broker.name for broker in cluster.brokers}
     known = dict.fromkeys(("Leader", "Follower", "Unknown"), controllers) | {"Observer": observers}
     return [

@@ -108,7 +108,7 @@ def write_cleaned(
     """Write up to which offset a log was compacted, with the epoch of the record before it, and
     when the next tombstone or marker before that offset expires."""
     lines = [f"{end.epoch} {end.offset}"]
-    if expiry is not None:  # Earlier versions read only the first line.
+    if expiry is not None:
         lines.append(f"{expiry.horizon_ms} {expiry.end_offset}")
     write_atomically(files, directory / CLEANER_CHECKPOINT, _encode(lines))
 

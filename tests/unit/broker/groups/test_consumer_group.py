@@ -453,17 +453,3 @@ def test_expressions_match_only_new_topics_after_a_change(
     assert matched == [{"a1", "b1", "a-hidden"}, {"a2"}]
     seen = topic_patterns.VisibleTopics(2, lambda _: True)
     assert matches(["a2", "b1", "a-hidden"], seen) == {"a2", "a-hidden"}
-
-
-def test_a_stored_group_keeps_its_epochs() -> None:
-    """Earlier versions began at 0, so that the first member got epoch 1."""
-    history = ConsumerHistory(seed=0)
-    history.group.epoch = 0
-    history.group.assignment_epoch = 0
-    consumer = Consumer("m")
-    history.speak(consumer)
-    owned = consumer.owned
-    history.move()
-    history.speak(consumer)
-    assert (consumer.epoch, consumer.owned) == (1, owned)
-    assert len(owned) == 7

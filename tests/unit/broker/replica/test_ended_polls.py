@@ -22,13 +22,11 @@ async def receive_slowly(link: LocalLink) -> None:
         await asyncio.sleep(0)
 
 
-@pytest.mark.parametrize("case", ["healthy", "a slow link", "an older leader", "a dead connection"])
+@pytest.mark.parametrize("case", ["healthy", "a slow link", "a dead connection"])
 async def test_one_more_topic(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, case: str) -> None:
     monkeypatch.setattr("broker.api.fetch.WAIT_MS_MAX", 2 * DEADLINE_MS)
-    if case in ("healthy", "an older leader"):
+    if case == "healthy":
         monkeypatch.setattr("broker.replica.fetcher.ENDED_POLL_MS", 2 * DEADLINE_MS)
-    if case == "an older leader":
-        monkeypatch.setattr("broker.api.fetch.END_POLL_EPOCH", None)
     links: list[LocalLink] = []
     dead: list[LocalLink] = []
     slow: list[LocalLink] = []

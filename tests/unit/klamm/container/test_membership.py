@@ -16,16 +16,13 @@ from klamm.container.ensemble import Ensemble, Member
 from klamm.container.membership import Request, Response
 from klamm.container.plan import Connect, ZooKeeper
 from klamm.container.zookeeper_client import ask, find_cluster, send, watch_cluster
-from klamm.container.zookeeper_server import NOT_SERVING, ZooKeeperServer
+from klamm.container.zookeeper_server import ZooKeeperServer
 from klamm.local_cluster.processes.ports import PortLocks, choose_ports
 from tests.deadline import DEADLINE_MS, DEADLINE_S
 
 HOST = "127.0.0.1"
 NEW = Request(starts=True, needs_id=True)
 CONNECT = Given("zookeeper.connect", "zk:2181", "KAFKA_ZOOKEEPER_CONNECT")
-BASELINE_NOT_SERVING = (
-    "This ZooKeeper instance is not currently serving requests: this controller cannot vote yet\n"
-)
 
 
 @dataclass
@@ -194,7 +191,6 @@ async def test_a_member_is_healthy_only_with_a_vote(
         servers.is_leader_lost = True
         assert await send(HOST, servers.ports[0], b"ruok") == b"imok", "liveness needs no quorum"
     assert srvr in response
-    assert b"Klamm" in response, "older brokers recognize a member by this word"
 
 
 @pytest.mark.parametrize(
@@ -218,10 +214,9 @@ async def test_a_broker_says_what_it_has_found_instead(srvr: bytes, said: str) -
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("not_serving", [NOT_SERVING, BASELINE_NOT_SERVING], ids=["new", "old"])
 @pytest.mark.parametrize("leader", [None, 3001, 3002])
 async def test_a_member_that_has_just_started_is_not_taken_for_a_real_zookeeper(
-    servers: Servers, monkeypatch: pytest.MonkeyPatch, leader: int | None, not_serving: str
+    servers: Servers, monkeypatch: pytest.MonkeyPatch, leader: int | None
 ) -> None:
     """Its port opens between the broker's first request and the probe that follows it."""
     open_connection = asyncio.open_connection
@@ -232,7 +227,6 @@ async def test_a_member_that_has_just_started_is_not_taken_for_a_real_zookeeper(
 
     monkeypatch.setattr(asyncio, "open_connection", refuse_once)
     servers.leader = leader
-    monkeypatch.setattr("klamm.container.zookeeper_server.NOT_SERVING", not_serving)
     async with servers.running(size=3):
         assert (await servers.find()).controllers
 
