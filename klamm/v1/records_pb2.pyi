@@ -1337,7 +1337,7 @@ class Voter(_message.Message):
     DIRECTORY_ID_FIELD_NUMBER: _builtins.int
     ENDPOINT_FIELD_NUMBER: _builtins.int
     voter_id: _builtins.int
-    """node.id of the controller. Required in ChangeVoters. Older versions omit a 0."""
+    """node.id of the controller. Required in ChangeVoters."""
     directory_id: _builtins.bytes
     """Its directory id; 16 bytes. Empty until the first leader has learned it."""
     @_builtins.property

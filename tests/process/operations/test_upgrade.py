@@ -15,11 +15,6 @@ from pathlib import Path
 import pytest
 from confluent_kafka import Consumer, KafkaException, TopicPartition
 
-from klamm.admin_client.kafka_client import KafkaClient
-from klamm.common.config.security import PLAIN_TEXT
-from klamm.common.errors import ErrorCode
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.unregister_broker import UnregisterBrokerRequest
 from klamm.common.telemetry import build
 from klamm.local_cluster.processes.layout import NodeLayout
 from klamm.local_cluster.processes.node_process import python_module
@@ -187,24 +182,6 @@ def resume_at_each_controller(cluster: Running, token: str) -> str:
             call = MetadataServiceStub(channel).WatchPartitions(request, timeout=PROCESSES_S)
             token = next(response.resume_token for response in call if response.synced)
     return token
-
-
-def test_a_broker_of_the_baseline_can_name_node_0(tmp_path: Path, versions: Versions) -> None:
-    """Its request has no id then, which a controller refuses from anybody else."""
-    versions.upgraded.add("controller-1")
-    prepare = partial(source.format_with, versions.baseline)
-    with running(
-        tmp_path / "cluster", {}, prepare, versions.command, secure=False, controllers=1, brokers=1
-    ) as cluster:
-        response = KafkaClient.run(
-            cluster.bootstrap_servers,
-            PROCESSES_S,
-            PLAIN_TEXT,
-            lambda client: client.any(
-                ApiKey.UNREGISTER_BROKER, UnregisterBrokerRequest(broker_id=0)
-            ),
-        )
-    assert response.error_code == ErrorCode.BROKER_ID_NOT_REGISTERED
 
 
 def start_and_wait(cluster: Running, node: str) -> None:

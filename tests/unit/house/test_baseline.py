@@ -2,12 +2,13 @@
 
 import re
 import shutil
+import subprocess
 from pathlib import Path
 
 import pytest
 from google.protobuf.descriptor_pb2 import FileDescriptorProto, FileDescriptorSet
 
-from tests.baseline import breaking, source
+from tests.baseline import source
 
 
 def own_files(compiled: bytes) -> list[FileDescriptorProto]:
@@ -37,6 +38,8 @@ def test_a_field_number_with_a_new_meaning_is_found(tmp_path: Path) -> None:
     changed.write_text(changed.read_text().replace(" lease_offset =", " unfenced_offset ="))
     admin = protos / "klamm" / "v1" / "admin.proto"
     admin.write_text(admin.read_text().replace("bool readmit", "optional bool readmit"))
-    found = "\n".join(breaking.complaints(protos))
-    assert 'changed name from "lease_offset" to "unfenced_offset"' in found
-    assert '"readmit" on message "ChangeVotersRequest" changed cardinality' in found
+    command = (source.BUF, "breaking", protos, "--against", source.PROTOS_FILE)
+    result = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert result.returncode != 0
+    assert 'changed name from "lease_offset" to "unfenced_offset"' in result.stdout
+    assert '"readmit" on message "ChangeVotersRequest" changed cardinality' in result.stdout

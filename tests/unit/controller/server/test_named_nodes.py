@@ -1,4 +1,4 @@
-"""A request without an id does not mean node 0, unless an older node has sent it."""
+"""A request without an id does not mean node 0."""
 
 import pytest
 
@@ -10,7 +10,6 @@ from klamm.v1.records_pb2 import Endpoint, Voter
 def test_unregister_broker() -> None:
     empty = admin.UnregisterBrokerRequest()
     assert validation.unregister_broker(empty) == {"broker_id": "is required"}
-    assert not validation.unregister_broker(empty, is_forwarded=True)
     assert not validation.unregister_broker(admin.UnregisterBrokerRequest(broker_id=0))
 
 
@@ -23,7 +22,7 @@ def test_transfer_leadership() -> None:
 @pytest.mark.parametrize("change", ["add", "remove", "replace", "update"])
 @pytest.mark.parametrize(
     ("voter", "is_named"),
-    [(Voter(), False), (Voter(voter_id=0), True), (Voter(directory_id=b"d" * 16), True)],
+    [(Voter(), False), (Voter(voter_id=0), True), (Voter(directory_id=b"d" * 16), False)],
 )
 def test_change_voters(change: str, voter: Voter, is_named: bool) -> None:
     request = admin.ChangeVotersRequest()
