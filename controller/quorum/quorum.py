@@ -391,8 +391,7 @@ class Quorum:
         )
 
     async def supported_by(self, voter: Peer, timeout_ms: int) -> Supported:
-        """The features that a voter supports, from its response; empty if its version does not send
-        them.
+        """The features that a voter supports, from its response.
 
         Raises:
             ApiError: It does not respond in time, or another node does.

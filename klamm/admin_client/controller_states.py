@@ -53,13 +53,12 @@ def combine(responses: Responses, expected: Mapping[int, str]) -> list[Controlle
         for node_id, address in {**addresses, **expected}.items()
     }
     for address, response in responses.items():
-        has_vote_field = response.HasField("responder_voted_id")
         state = ControllerState(
             id=response.responder_id,
             address=address,
             role=response.responder_role,
             epoch=response.leader_epoch,
-            voted_for=response.responder_voted_id if has_vote_field else None,
+            voted_for=response.responder_voted_id,
             leader_id=response.leader_id,
             log_end_offset=response.responder_log_end_offset,
         )

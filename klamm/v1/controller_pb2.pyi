@@ -148,8 +148,7 @@ class RegisterBrokerRequest(_message.Message):
     @_builtins.property
     def features(self) -> _containers.RepeatedCompositeFieldContainer[_records_pb2.SupportedFeature]:
         """The feature levels that the broker supports. If a finalized level is not among them, the
-        registration is refused (UNSUPPORTED_VERSION). Empty if the broker's version does not report
-        them yet.
+        registration is refused (UNSUPPORTED_VERSION).
         """
 
     @_builtins.property

@@ -486,7 +486,7 @@ class Broker(_message.Message):
 
     @_builtins.property
     def features(self) -> _containers.RepeatedCompositeFieldContainer[_records_pb2.SupportedFeature]:
-        """The feature levels that it supports; empty if its version does not report them yet."""
+        """The feature levels that it supports."""
 
     def __init__(
         self,

@@ -757,9 +757,7 @@ class DescribeQuorumResponse(_message.Message):
     responder_recovering: _builtins.str
     """Why the responder has no vote until its log is complete again; empty if it is complete."""
     responder_voted_id: _builtins.int
-    """For whom the responder has voted in its epoch; -1 if it has not voted. Not set if its version
-    does not report the vote yet.
-    """
+    """For whom the responder has voted in its epoch; -1 if it has not voted."""
     @_builtins.property
     def current_voters(self) -> _containers.RepeatedCompositeFieldContainer[Global___ReplicaState]:
         """The voters, including the leader. Positions are -1 unless the responder leads."""
@@ -774,7 +772,7 @@ class DescribeQuorumResponse(_message.Message):
 
     @_builtins.property
     def responder_features(self) -> _containers.RepeatedCompositeFieldContainer[_records_pb2.SupportedFeature]:
-        """The feature levels that the responder supports; empty if its version does not report them yet."""
+        """The feature levels that the responder supports."""
 
     def __init__(
         self,
@@ -791,14 +789,12 @@ class DescribeQuorumResponse(_message.Message):
         responder_log_end_offset: _builtins.int = ...,
         responder_recovering: _builtins.str = ...,
         responder_features: _abc.Iterable[_records_pb2.SupportedFeature] | None = ...,
-        responder_voted_id: _builtins.int | None = ...,
+        responder_voted_id: _builtins.int = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_responder_voted_id", b"_responder_voted_id", "responder_voted_id", b"responder_voted_id"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_responder_voted_id", b"_responder_voted_id", "cluster_id", b"cluster_id", "current_voters", b"current_voters", "high_watermark", b"high_watermark", "leader_epoch", b"leader_epoch", "leader_id", b"leader_id", "observers", b"observers", "responder_features", b"responder_features", "responder_id", b"responder_id", "responder_log_end_offset", b"responder_log_end_offset", "responder_recovering", b"responder_recovering", "responder_role", b"responder_role", "responder_voted_id", b"responder_voted_id", "voters", b"voters"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "current_voters", b"current_voters", "high_watermark", b"high_watermark", "leader_epoch", b"leader_epoch", "leader_id", b"leader_id", "observers", b"observers", "responder_features", b"responder_features", "responder_id", b"responder_id", "responder_log_end_offset", b"responder_log_end_offset", "responder_recovering", b"responder_recovering", "responder_role", b"responder_role", "responder_voted_id", b"responder_voted_id", "voters", b"voters"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType__responder_voted_id: _TypeAlias = _typing.Literal["responder_voted_id"]  # noqa: Y015
-    _WhichOneofArgType__responder_voted_id: _TypeAlias = _typing.Literal["_responder_voted_id", b"_responder_voted_id"]  # noqa: Y015
-    def WhichOneof(self, oneof_group: _WhichOneofArgType__responder_voted_id) -> _WhichOneofReturnType__responder_voted_id | None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___DescribeQuorumResponse: _TypeAlias = DescribeQuorumResponse  # noqa: Y015

@@ -270,7 +270,7 @@ class RegisterBrokerRecord(_message.Message):
 
     @_builtins.property
     def features(self) -> _containers.RepeatedCompositeFieldContainer[Global___SupportedFeature]:
-        """The feature levels that the broker supports; empty if its version does not report them yet."""
+        """The feature levels that the broker supports."""
 
     def __init__(
         self,
@@ -438,9 +438,7 @@ class NewPartition(_message.Message):
 
     @_builtins.property
     def eligible_leader_replicas(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
-        """Replicas that are not in the ISR, but have all committed records (KIP-966). Since
-        metadata.version 23.
-        """
+        """Replicas that are not in the ISR, but have all committed records (KIP-966)."""
 
     @_builtins.property
     def lost_replicas(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
@@ -448,7 +446,7 @@ class NewPartition(_message.Message):
 
     @_builtins.property
     def adding_replicas(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
-        """Replicas that the current reassignment adds (KIP-455). Since metadata.version 24."""
+        """Replicas that the current reassignment adds (KIP-455)."""
 
     @_builtins.property
     def removing_replicas(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
@@ -682,7 +680,7 @@ class PartitionChange(_message.Message):
 
     @_builtins.property
     def adding_replicas(self) -> Global___BrokerList:
-        """Replicas that the current reassignment adds (KIP-455). Since metadata.version 24."""
+        """Replicas that the current reassignment adds (KIP-455)."""
 
     @_builtins.property
     def removing_replicas(self) -> Global___BrokerList:
@@ -950,7 +948,7 @@ Global___FeatureLevelRecord: _TypeAlias = FeatureLevelRecord  # noqa: Y015
 
 @_typing.final
 class AccessControlEntryRecord(_message.Message):
-    """Adds or removes an ACL. The numbers are Kafka's. Since metadata.version 24."""
+    """Adds or removes an ACL. The numbers are Kafka's."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1000,9 +998,7 @@ Global___AccessControlEntryRecord: _TypeAlias = AccessControlEntryRecord  # noqa
 
 @_typing.final
 class UserScramCredentialRecord(_message.Message):
-    """Sets or removes a user's SCRAM credential, which is derived from the password (RFC 5802). Since
-    metadata.version 24.
-    """
+    """Sets or removes a user's SCRAM credential, which is derived from the password (RFC 5802)."""
 
     DESCRIPTOR: _descriptor.Descriptor
 

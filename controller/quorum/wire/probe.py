@@ -38,7 +38,7 @@ async def check_endpoint(
 async def supported_by(
     connect: Connect, *, cluster_id: str, peer: Peer, timeout_ms: int
 ) -> Supported:
-    """The features that a voter supports; empty if its version does not send them.
+    """The features that a voter supports.
 
     Raises:
         ApiError: As `check_endpoint`.

@@ -243,7 +243,7 @@ def test_a_stopping_broker_is_not_unfenced_again() -> None:
     [
         (0, nodes(2)),  # The broker epoch that the controllers know.
         (-1, ()),  # An earlier epoch: records that were committed since then are missing.
-        (None, nodes(2)),  # Unknown, because the log directory is of an earlier version.
+        (None, nodes(2)),  # Unknown, because the file with the broker epoch was lost.
     ],
 )
 def test_a_broker_with_an_old_copy_of_its_disk_is_not_eligible(

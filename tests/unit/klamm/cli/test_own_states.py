@@ -16,7 +16,7 @@ HERE = ("--controller", "host:1")
 
 
 def view(
-    node_id: int, role: str, epoch: int, leader_id: int, voted_id: int | None
+    node_id: int, role: str, epoch: int, leader_id: int, voted_id: int
 ) -> DescribeQuorumResponse:
     response = DescribeQuorumResponse(
         responder_id=node_id,
@@ -41,18 +41,17 @@ def rows(capsys: pytest.CaptureFixture[str]) -> list[str]:
 
 
 def test_both_sides_of_a_cut_are_shown(capsys: pytest.CaptureFixture[str]) -> None:
-    """Controller 3 has a version that does not report its vote."""
     controllers = responding(
         view(1, "leader", 1, 1, 1),
         view(2, "leader", 2, 2, 2),
-        view(3, "follower", 2, 2, None),
+        view(3, "follower", 2, 2, 2),
         view(4, "follower", 2, 2, -1),
     )
     assert run(["quorum", "describe", *HERE], controllers.network()) == 0
     assert rows(capsys) == [
         "controller-1 1 leader (unconfirmed) 1 controller-1 controller-1 10 host:1",
         "controller-2 2 leader 2 controller-2 controller-2 20 host:2",
-        "controller-3 3 follower 2 - controller-2 20 host:3",
+        "controller-3 3 follower 2 controller-2 controller-2 20 host:3",
         "controller-4 4 observer 2 none controller-2 20 host:4",
     ]
 
