@@ -81,6 +81,7 @@ def image_of(topics: int, partitions: int) -> MetadataImage:
             broker_id=node,
             broker_epoch=Offset(node),
             incarnation_id=UUID(int=node),
+            history_id=UUID(int=0),
             endpoints=(Endpoint(name="PLAINTEXT", host="localhost", port=9_092),),
         )
         for node in nodes

@@ -258,7 +258,7 @@ class RegisterBrokerRecord(_message.Message):
     history_id: _builtins.bytes
     """A random id that stays the same while the controllers know this log directory without
     interruption; 16 bytes. A restore or a recovery replaces it. The broker deletes partitions only
-    if it has followed this history before. Empty if an earlier version wrote the record.
+    if it has followed this history before.
     """
     @_builtins.property
     def endpoints(self) -> _containers.RepeatedCompositeFieldContainer[Global___Endpoint]:

@@ -33,6 +33,7 @@ CLUSTER: tuple[MetadataRecord, ...] = (
         RegisterBrokerRecord(
             broker_id=NodeId(number),
             incarnation_id=UUID(int=number),
+            history_id=UUID(int=0),
             endpoints=(),
             rack=None,
             log_dirs=(),

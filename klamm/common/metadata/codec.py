@@ -29,7 +29,6 @@ from klamm.common.metadata.features import (
     supported,
 )
 from klamm.common.metadata.records import (
-    FIRST_HISTORY,
     NO_RECOVERY,
     AccessControlEntryRecord,
     AssignmentCount,
@@ -330,7 +329,7 @@ def _register_broker(record: RegisterBrokerRecord) -> pb.RegisterBrokerRecord:
         log_dirs=[log_dir.bytes for log_dir in record.log_dirs],
         broker_epoch=record.broker_epoch,
         features=features_to_proto(record.features),
-        history_id=b"" if record.history_id == FIRST_HISTORY else record.history_id.bytes,
+        history_id=record.history_id.bytes,
     )
 
 
@@ -343,7 +342,7 @@ def _read_register_broker(message: pb.RegisterBrokerRecord) -> RegisterBrokerRec
         log_dirs=tuple(DirectoryId(UUID(bytes=log_dir)) for log_dir in message.log_dirs),
         broker_epoch=Offset(message.broker_epoch) if message.HasField("broker_epoch") else None,
         features=features_from_proto(message.features),
-        history_id=UUID(bytes=message.history_id) if message.history_id else FIRST_HISTORY,
+        history_id=UUID(bytes=message.history_id),
     )
 
 

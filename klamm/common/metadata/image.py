@@ -32,7 +32,6 @@ from klamm.common.ids import (
 from klamm.common.metadata.access import AccessControlEntry, ScramCredential, ScramUser
 from klamm.common.metadata.features import Supported
 from klamm.common.metadata.records import (
-    FIRST_HISTORY,
     AssignmentCount,
     Endpoint,
     QuotaEntity,
@@ -56,7 +55,7 @@ class BrokerImage:
     fenced: bool = True
     in_controlled_shutdown: bool = False
     features: Supported = ()
-    history_id: UUID = FIRST_HISTORY
+    history_id: UUID
     """Random, and the same for as long as the controllers know this log directory without
     interruption. The broker deletes partitions only if it has followed this history before."""
 

@@ -16,9 +16,6 @@ from klamm.common.ids import NO_EPOCH, NO_NODE, DirectoryId, Epoch, NodeId, Offs
 from klamm.common.metadata.access import AccessControlEntry, ScramCredential, ScramUser
 from klamm.common.metadata.features import Supported
 
-FIRST_HISTORY = UUID(int=0)
-"""The history id of registrations from before there were history ids."""
-
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Endpoint:
@@ -44,7 +41,7 @@ class RegisterBrokerRecord:
     broker_epoch: Offset | None = None
     """Only set in snapshots, whose records have other offsets."""
     features: Supported = ()
-    history_id: UUID = FIRST_HISTORY
+    history_id: UUID
     """See `BrokerImage`."""
 
 

@@ -274,7 +274,10 @@ class OneBroker:
         epoch = self.metadata.image.provenance.offset
         self.metadata.write(
             RegisterBrokerRecord(
-                broker_id=broker_id, incarnation_id=UUID(int=broker_id), endpoints=endpoints
+                broker_id=broker_id,
+                incarnation_id=UUID(int=broker_id),
+                history_id=UUID(int=0),
+                endpoints=endpoints,
             )
         )
         self.metadata.write(

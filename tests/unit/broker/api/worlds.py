@@ -206,6 +206,7 @@ def broker(id_: NodeId) -> BrokerImage:
         broker_id=id_,
         broker_epoch=Offset(EPOCHS[id_]),
         incarnation_id=UUID(int=id_),
+        history_id=UUID(int=0),
         endpoints=(endpoint,),
         rack=f"rack-{id_}",
         fenced=False,

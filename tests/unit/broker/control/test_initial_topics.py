@@ -55,6 +55,7 @@ class Cluster:
             broker_id=NodeId(node),
             broker_epoch=Offset(0),
             incarnation_id=uuid4(),
+            history_id=uuid4(),
             endpoints=(),
             fenced=False,
         )

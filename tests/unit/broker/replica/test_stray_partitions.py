@@ -20,7 +20,7 @@ from klamm.common import node
 from klamm.common.errors import StartError
 from klamm.common.ids import EPOCH_JUMP, NO_NODE, Epoch, Offset
 from klamm.common.metadata import assignment_counts
-from klamm.common.metadata.records import FIRST_HISTORY, AssignmentCount
+from klamm.common.metadata.records import AssignmentCount
 from tests.deadline import wait_until
 from tests.sim.disk import SimFiles
 from tests.unit.broker.api.worlds import ME, TOPIC, TWO, Replicas, partition_image
@@ -37,6 +37,8 @@ from tests.unit.broker.replica.brokers import (
     started,
 )
 
+FIRST_HISTORY = UUID(int=0)
+"""That of the brokers in `Replicas`."""
 RESTORED = UUID(int=5)
 
 

@@ -15,6 +15,7 @@ BROKERS = {
         broker_id=NodeId(number),
         broker_epoch=Offset(10 * number),
         incarnation_id=UUID(int=number),
+        history_id=UUID(int=0),
         endpoints=(),
         fenced=False,
     )

@@ -40,6 +40,7 @@ def view_at(*levels: tuple[str, int], of: Mapping[int, Supported] | None = None)
             RegisterBrokerRecord(
                 broker_id=record.broker_id,
                 incarnation_id=record.incarnation_id,
+                history_id=record.history_id,
                 endpoints=record.endpoints,
                 log_dirs=record.log_dirs,
                 features=said,

@@ -34,6 +34,7 @@ def registered(broker: int, rack: str | None = None, incarnation: int = 1) -> Me
     return RegisterBrokerRecord(
         broker_id=NodeId(broker),
         incarnation_id=UUID(int=1_000 * broker + incarnation),
+        history_id=UUID(int=0),
         endpoints=(Endpoint(name="PLAINTEXT", host="h", port=9092),),
         rack=rack,
         log_dirs=(DirectoryId(UUID(int=90 + broker)),),

@@ -100,6 +100,7 @@ def register(broker: int, features: Supported = ()) -> RegisterBrokerRecord:
     return RegisterBrokerRecord(
         broker_id=NodeId(broker),
         incarnation_id=UUID(int=broker),
+        history_id=UUID(int=0),
         endpoints=(Endpoint(name="PLAINTEXT", host="h", port=9_092),),
         rack="r" if broker == 101 else None,
         log_dirs=(DISK,),

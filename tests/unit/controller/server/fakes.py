@@ -92,6 +92,7 @@ def _broker(node: int) -> BrokerImage:
         broker_id=NodeId(node),
         broker_epoch=Offset(node),
         incarnation_id=UUID(int=node),
+        history_id=UUID(int=0),
         endpoints=(),
         fenced=node % 2 == 0,
     )

@@ -134,7 +134,9 @@ async def cost_of(channel: Any, method: Any, fields: dict[str, Any]) -> Cost:
 async def test_a_small_call_costs_a_controller_little(tmp_path: Path, service: Any) -> None:
     partitions = tuple(partition_image(index, replicas=(NodeId(1),)) for index in range(100))
     records = (
-        RegisterBrokerRecord(broker_id=NodeId(1), incarnation_id=UUID(int=1), endpoints=()),
+        RegisterBrokerRecord(
+            broker_id=NodeId(1), incarnation_id=UUID(int=1), history_id=UUID(int=0), endpoints=()
+        ),
         TopicRecord(topic_id=TOPIC_ID, name="orders"),
         PartitionRecord(topic_id=TOPIC_ID, partitions=partitions),
     )

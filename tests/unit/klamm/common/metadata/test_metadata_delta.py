@@ -57,6 +57,7 @@ RECORDS = st.one_of(
         RegisterBrokerRecord,
         broker_id=ids,
         incarnation_id=uuids,
+        history_id=uuids,
         endpoints=st.lists(
             st.builds(Endpoint, name=texts, host=texts, port=st.integers(0, 65_535)), max_size=3
         ).map(tuple),
