@@ -251,14 +251,8 @@ def replicas_json(answer: "quorum.DescribeQuorumResponse") -> list[dict[str, Any
 def _with_names(replicas: list[dict[str, Any]], directory: Path) -> list[dict[str, Any]]:
     """Add the names of the nodes in a local cluster; null for others."""
     cluster = cluster_file.read(directory)
-    controllers = {controller.node_id: controller.name for controller in cluster.controllers}
-    # A broker may have the id of a controller; only these vote.
-    observers = controllers | {broker.node_id: broker.name for broker in cluster.brokers}
-    known = dict.fromkeys(("Leader", "Follower", "Unknown"), controllers) | {"Observer": observers}
-    return [
-        {**replica, "name": known[replica["status"]].get(replica["node_id"])}
-        for replica in replicas
-    ]
+    names = {node.node_id: node.name for node in (*cluster.controllers, *cluster.brokers)}
+    return [{**replica, "name": names.get(replica["node_id"])} for replica in replicas]
 
 
 def status_text(described: dict[str, Any]) -> str:
