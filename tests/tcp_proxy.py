@@ -15,7 +15,7 @@ async def tcp_proxy(backends: Iterable[str], round_trip_s: float = 0) -> AsyncIt
     Data takes half of `round_trip_s` in each direction, and TCP's own handshake is imitated.
     """
     turns = itertools.cycle(backends)
-    links: list[asyncio.Task[None]] = []
+    links: dict[asyncio.Task[None], asyncio.StreamWriter] = {}
 
     async def copy(
         reader: asyncio.StreamReader, writer: asyncio.StreamWriter, start_s: float
@@ -39,13 +39,15 @@ async def tcp_proxy(backends: Iterable[str], round_trip_s: float = 0) -> AsyncIt
                     copy(reader, inner_writer, 0), copy(inner_reader, writer, round_trip_s / 2)
                 )
 
-    server = await asyncio.start_server(
-        lambda *streams: links.append(asyncio.create_task(link(*streams))), "127.0.0.1", 0
-    )
+    def accept(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        links[asyncio.create_task(link(reader, writer))] = writer
+
+    server = await asyncio.start_server(accept, "127.0.0.1", 0)
     try:
         yield f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
     finally:
         server.close()
-        for task in links:
+        for task, writer in links.items():
             task.cancel()
+            writer.close()  # A task that is cancelled before its first step closes nothing.
         await asyncio.gather(*links, return_exceptions=True)
