@@ -14,6 +14,7 @@ See docs/decisions/051-one-rule-for-deleting.md.
 """
 
 from collections.abc import Iterable
+from contextlib import suppress
 from itertools import count
 from pathlib import Path
 from uuid import UUID
@@ -32,6 +33,10 @@ HISTORY_ID = "history-id"
 ASSIGNMENTS_SUFFIX = ".assignments"
 STRAY_SUFFIX = "-stray"
 
+NO_ASSIGNMENTS = AssignmentCount(leadership_id=0, decisions=0)
+"""The count of metadata that have never assigned a replica. It has a file like any other, so that
+a missing file is always a lost one."""
+
 ADVICE = "see 'Stray partitions' in docs/how-to/back-up-and-recover.md"
 
 
@@ -48,9 +53,9 @@ class FollowedHistory:
         self._id: UUID | None = None
         self._has_write_failed = False
         self._count_files: list[str] = []
-        """The names that end with ASSIGNMENTS_SUFFIX: one, or none before the first count."""
-        self._counts: tuple[AssignmentCount, ...] = ()
-        """The counts in the latest image."""
+        """The names that end with ASSIGNMENTS_SUFFIX: one, or none in a new directory."""
+        self._seen: list[AssignmentCount] = []
+        """The latest count of the last image; before the first image, the stored counts."""
         self._adopted_id: UUID | None = None
         """The history that this process has adopted last."""
         self._mixed_id: UUID | None = None
@@ -64,13 +69,15 @@ class FollowedHistory:
         return self._id is not None
 
     def load(self, entries: Iterable[str]) -> None:
-        """Read the files among these names in the log directory. If `history-id` is missing or
-        damaged, no deletion is proven.
+        """Read the files among these names in the log directory. If `history-id` or the count is
+        missing or damaged, no deletion is proven.
 
         Raises:
             OSError.
         """
         self._count_files = [name for name in entries if name.endswith(ASSIGNMENTS_SUFFIX)]
+        with suppress(ValueError):
+            self._seen = [_parse_count_file(name) for name in self._count_files]
         try:
             data = checkpoint.read_whole(self._files, self._path)
             if data is not None:
@@ -91,11 +98,20 @@ class FollowedHistory:
             history_id: The id in the broker's registration.
             counts: The image's `assignment_counts`.
         """
-        seen = self._counts[-1:]
-        self._counts = counts
+        seen = self._seen
+        self._seen = [counts[-1] if counts else NO_ASSIGNMENTS]
         if self._id is None:
             return
-        if self._id == history_id and self._includes_seen(seen):
+        if not seen:
+            _log.warning(
+                "a file is missing or damaged and will be replaced; no partition is deleted during "
+                "this startup",
+                file=self._path.with_name(f"*{ASSIGNMENTS_SUFFIX}"),
+            )
+            self._try_to_forget()
+            return
+        includes_seen = all(assignment_counts.includes(counts, each) for each in seen)
+        if self._id == history_id and includes_seen:
             try:
                 self._store_count()
             except OSError:  # `adopt` tries again, and logs the error.
@@ -111,21 +127,13 @@ class FollowedHistory:
         )
         self._try_to_forget()
 
-    def _includes_seen(self, seen: tuple[AssignmentCount, ...]) -> bool:
-        """Whether the latest image has the count of the image before it; at first, the stored."""
-        try:
-            seen = seen or tuple(map(_parse_count_file, self._count_files))
-        except ValueError:
-            return False
-        return all(assignment_counts.includes(self._counts, each) for each in seen)
-
     def _store_count(self) -> None:
         """Let only the latest count have a file. A name needs no sync of its own: it is durable as
         soon as that of a new partition beside it is."""
         directory = self._path.parent
-        latest = [_count_file(each) for each in self._counts[-1:]]
+        latest = [_count_file(each) for each in self._seen]
         former = [name for name in self._count_files if name not in latest]
-        if latest and latest[0] not in self._count_files:
+        if latest[0] not in self._count_files:
             if former and self._files.exists(directory / former[-1]):
                 self._files.rename(directory / former.pop(), directory / latest[0])
             else:

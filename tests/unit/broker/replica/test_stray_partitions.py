@@ -14,7 +14,7 @@ import pytest
 
 from broker.replica.disk.checkpoint_files import HIGH_WATERMARKS
 from broker.replica.disk.log_directory import PARTITION_METADATA
-from broker.replica.disk.strays import HISTORY_ID
+from broker.replica.disk.strays import ASSIGNMENTS_SUFFIX, HISTORY_ID
 from klamm.cli.partition_files import PartitionFiles
 from klamm.common import node
 from klamm.common.errors import StartError
@@ -177,6 +177,23 @@ async def test_without_a_readable_history_id_nothing_is_deleted(
     if content is not None:
         (replicas.directory / HISTORY_ID).write_bytes(content)
     again = await restarted(replicas)
+    again.publish(ELSEWHERE)
+    assert kept(again) == [STRAY]
+
+
+@pytest.mark.parametrize("name", [None, "damaged.assignments"])
+@pytest.mark.parametrize("found", ["", "a"], ids=["an old copy", "the same"])
+async def test_without_a_readable_count_nothing_is_deleted(
+    replicas: Replicas, name: str | None, found: str
+) -> None:
+    set_assignments(replicas, "a")
+    fill(replicas)
+    (path,) = replicas.directory.glob(f"*{ASSIGNMENTS_SUFFIX}")
+    path.unlink()
+    if name is not None:
+        path.with_name(name).touch()
+    again = await restarted(replicas)
+    set_assignments(again, found)
     again.publish(ELSEWHERE)
     assert kept(again) == [STRAY]
 
