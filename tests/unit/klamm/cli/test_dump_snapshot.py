@@ -8,6 +8,7 @@ import pytest
 from typer.testing import CliRunner
 
 from klamm.cli.app import app
+from klamm.common.data_format import FORMAT
 from klamm.common.log.snapshot import format_name
 from klamm.common.metadata.snapshot import records
 from tests.unit.klamm.common.metadata.files import snapshot_of
@@ -22,7 +23,7 @@ def test_all_records_header_and_footer_are_shown(tmp_path: Path) -> None:
     shown = CliRunner().invoke(app, ["metadata", "dump", "--log-dir", str(path)])
     assert shown.exit_code == 0, shown.output
     lines = [json.loads(line) for line in shown.output.splitlines()]
-    assert lines[0]["snapshot_header"] == {"version": 0, "last_contained_log_timestamp_ms": 77}
+    assert lines[0]["snapshot_header"] == {"version": FORMAT, "last_contained_log_timestamp_ms": 77}
     assert [voter["voter_id"] for voter in lines[1]["voters"]["voters"]] == [1]
     assert "snapshot_footer" in lines[-1]
     assert len(lines) == 3 + len(list(records(image)))
