@@ -13,6 +13,7 @@ from google.protobuf.message import DecodeError
 from controller.raft.effects import AppendControl, AppendVoters
 from controller.raft.messages import FetchedBatch
 from controller.raft.voters import REMOVED_MAX, ReplicaKey, Voter, VoterHistory, VoterSet
+from klamm.common.config.listeners import is_host
 from klamm.common.data_format import FORMAT
 from klamm.common.ids import DirectoryId, Epoch, NodeId, Offset
 from klamm.common.log.record_batch import build_batch, iter_batches, read_records
@@ -188,7 +189,8 @@ def endpoint_from_wire(at: pb.Endpoint) -> Endpoint:
     Raises:
         ValueError: Its host, name or port is invalid.
     """
-    if max(len(at.name), len(at.host)) > ENDPOINT_CHARACTERS_MAX or at.port > PORT_MAX:
+    is_too_long = max(len(at.name), len(at.host)) > ENDPOINT_CHARACTERS_MAX
+    if is_too_long or not is_host(at.host) or at.port > PORT_MAX:
         raise ValueError(
             f"invalid endpoint: host {at.host[:ENDPOINT_CHARACTERS_MAX]!r}, port {at.port}"
         )

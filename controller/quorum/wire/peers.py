@@ -715,12 +715,13 @@ class _FetchStream:
             return
         try:
             response = _count_and_decode(answer)
-            endpoint = endpoint_from_wire(answer.leader_endpoint)
+            has_endpoint = answer.HasField("leader_endpoint")
+            endpoint = endpoint_from_wire(answer.leader_endpoint) if has_endpoint else None
         except ValueError as error:
             _log.warning("invalid response from a leader", peer=self._peer, error=error)
             self.end()
             return
-        if answer.HasField("leader_endpoint") and response.leader != NO_NODE:
+        if endpoint is not None and response.leader != NO_NODE:
             self._on_endpoint(response.leader, endpoint)
         self._post(ResponseReceived(self._peer, request, response))
 

@@ -53,6 +53,11 @@ def format_address(host: str, port: int) -> str:
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
+def is_host(host: str) -> bool:
+    """Whether `host` has the form of a host name or of an IP address. It raises nothing."""
+    return host.isprintable() and _ADDRESS.fullmatch(format_address(host, 0)) is not None
+
+
 def parse_address(text: str) -> tuple[str, int]:
     """Parse `host:port`."""
     match = _ADDRESS.fullmatch(text.strip())

@@ -181,6 +181,15 @@ async def test_a_sender_without_an_id_does_not_count_as_voter(quorum: Quorum) ->
     assert quorum.standing == before
 
 
+async def test_a_leader_with_an_invalid_host_is_refused(quorum: Quorum) -> None:
+    """Otherwise its endpoint would replace the one at which the node has been reachable."""
+    before = quorum.standing
+    sender = caller(quorum.leader.node_id)
+    sender.endpoint.port = 9093
+    assert error_of(await begin(quorum.stub(quorum.follower), sender, 99)) == "INVALID_REQUEST"
+    assert quorum.standing == before
+
+
 async def test_an_invalid_directory_id_is_refused(quorum: Quorum) -> None:
     before = quorum.standing
     for name in ("Vote", "pre-vote", "Begin", "End", "Fetch", "observer's Fetch"):

@@ -193,10 +193,47 @@ def names(*given: str) -> list[admin.NewTopic]:
             ),
             ["remove.endpoint.name"],
         ),
+        # The fuzzer's findings: with each of these, a handler or a task has raised an exception.
+        (
+            validation.elect_leaders(
+                admin.ElectLeadersRequest(election_type=admin.ElectionType.ValueType(99), all=True)
+            ),
+            ["election_type"],
+        ),
+        (
+            validation.alter_user_scram_credentials(
+                admin.AlterUserScramCredentialsRequest(
+                    credentials=[
+                        records_pb2.UserScramCredentialRecord(user="a", mechanism=1, salt=b"s"),
+                        records_pb2.UserScramCredentialRecord(user="b", mechanism=1),
+                    ]
+                )
+            ),
+            ["credentials[0].iterations"],
+        ),
     ],
 )
 def test_the_invalid_fields_are_named(found: Mapping[str, str], fields: list[str]) -> None:
     assert sorted(found) == fields
+
+
+@pytest.mark.parametrize(
+    ("host", "is_valid"),
+    [
+        ("b1", True),
+        ("::1", True),
+        ("", False),
+        ("kafka:9092", False),
+        ("b 1", False),
+        ("b\0", False),
+    ],
+)
+def test_a_host_must_be_one_to_which_a_node_can_connect(host: str, is_valid: bool) -> None:
+    endpoint = records_pb2.Endpoint(name="PLAINTEXT", host=host, port=9092)
+    broker = control.RegisterBrokerRequest(incarnation_id=ID, endpoints=[endpoint])
+    voter = admin.ChangeVotersRequest(add=records_pb2.Voter(voter_id=1, endpoint=endpoint))
+    found = validation.register_broker(broker) | validation.change_voters(voter)
+    assert list(found) == ([] if is_valid else ["endpoints[0].host", "add.endpoint.host"])
 
 
 def many_rows(kind: str) -> tuple[validation.Violations, str]:
