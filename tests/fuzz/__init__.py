@@ -8,6 +8,8 @@ mutation.py   changes of valid inputs     corpus/       inputs that have failed 
 targets.py    all targets, by name        engine.py     the default engine, and limits for inputs
 coverage.py   the engine that is guided by coverage
 
+whole_controller.py   a controller with simulated time, disk and sockets, for controller_requests.py
+
 The targets are in controller_requests.py, kafka_codec.py, log_files.py, metadata_records.py,
 quorum_messages.py, record_batches.py, small_files.py and snapshots.py.
 """

@@ -39,7 +39,7 @@ def main() -> None:
     shares = sum(target.share for target in chosen)
     results: list[Result] = []
     for target in chosen:
-        inputs = max(1, arguments.inputs * target.share // shares)
+        inputs = max(1, round(arguments.inputs * target.share / shares))
         results.append(run(target, inputs, arguments.seed))
         _say(str(results[-1]))
     seconds = sum(result.seconds for result in results)

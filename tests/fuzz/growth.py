@@ -24,6 +24,8 @@ DEPTH_MAX = 4
 INTEGERS = (0, 1, 2, 3, 5, 100, 2**31 - 2, 2**31 - 1)
 WIDE_INTEGERS = (*INTEGERS, 2**62, 2**63 - 1)
 NEGATIVES = (-1, -(2**31))
+UNKNOWN_ENUM = 99
+"""Protobuf lets any number through, since a newer peer may know it."""
 DOUBLES = (0.0, 0.5, -1.0, 1e300, float("inf"), float("nan"))
 
 M = TypeVar("M", bound=Message)
@@ -68,15 +70,17 @@ def _scalar(field: Field, random: Random) -> object:
             return random.random() < 0.5
         case Field.CPPTYPE_ENUM:
             assert field.enum_type is not None
+            if random.random() < 0.05:
+                return UNKNOWN_ENUM
             return random.choice([value.number for value in field.enum_type.values])
         case Field.CPPTYPE_INT32:
             return random.choice(INTEGERS + NEGATIVES)
         case Field.CPPTYPE_INT64:
             return random.choice(WIDE_INTEGERS + NEGATIVES)
         case Field.CPPTYPE_UINT32:
-            return random.choice(INTEGERS)
+            return random.choice((*INTEGERS, 2**32 - 1))
         case Field.CPPTYPE_UINT64:
-            return random.choice(WIDE_INTEGERS)
+            return random.choice((*WIDE_INTEGERS, 2**64 - 1))
         case Field.CPPTYPE_DOUBLE:
             return random.choice(DOUBLES)
     raise AssertionError(f"{field.full_name}: no such field in klamm.v1")

@@ -24,7 +24,7 @@ class Target:
     name: str
     grow: Callable[[Random], bytes]
     check: Callable[[bytes], bool]
-    share: int
+    share: float
     """The target's share of all inputs, compared with other targets. Slow decoders have small
     shares."""
 

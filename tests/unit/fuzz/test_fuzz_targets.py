@@ -25,6 +25,7 @@ fixed = settings(
 )
 INPUTS = 600
 MEASURED = 25
+"""Targets with a share below 1 are slow, and get so much fewer inputs."""
 
 
 def quiet(_: str) -> None:
@@ -50,15 +51,16 @@ def test_valid_and_mutated_inputs(target: Target, seed: int) -> None:
     random = Random(seed)
     data = target.grow(random)
     target.check(data)
-    for _ in range(3):
+    for _ in range(min(3, round(target.share))):
         target.check(mutate(data, random))
 
 
 @pytest.mark.slow
 @targets
 def test_some_but_not_all_mutated_inputs_are_valid(target: Target) -> None:
-    result = fuzz(target, INPUTS, 1, quiet)
-    assert INPUTS // 20 < result.read < INPUTS
+    inputs = round(INPUTS * min(1, target.share))
+    result = fuzz(target, inputs, 1, quiet)
+    assert inputs // 20 < result.read < inputs
 
 
 @targets
@@ -75,7 +77,7 @@ def test_memory_is_in_proportion_to_the_input(target: Target) -> None:
     for path in corpus(target):
         data = path.read_bytes()
         assert memory_of(target, data) < memory_max(data), path.name
-    for _ in range(MEASURED):
+    for _ in range(round(MEASURED * min(1, target.share))):
         data = mutate(target.grow(random), random)
         assert memory_of(target, data) < memory_max(data), data.hex()
 
