@@ -13,6 +13,7 @@ from klamm.v1 import admin_pb2 as admin
 from klamm.v1 import metadata_pb2 as metadata
 from klamm.v1.records_pb2 import CONFIG_RESOURCE_TYPE_TOPIC
 from tests.deadline import DEADLINE_MS
+from tests.grpc_calls import calls_of
 from tests.process.running import Running
 
 pytestmark = pytest.mark.process
@@ -30,7 +31,7 @@ async def create(client: ControllerClient, *names: str) -> None:
 
 
 async def test_each_query_returns_its_response(client: ControllerClient) -> None:
-    for call in metadata.DESCRIPTOR.services_by_name["MetadataService"].methods:
+    for call in calls_of("MetadataService"):
         if call.server_streaming or call.name == "DescribeQuorum":
             continue
         request = getattr(metadata, call.input_type.name)()

@@ -12,11 +12,9 @@ import controller.plan
 from klamm.client import ControllerClient, ErrorCode, RefusedItemsError, check_items, connect, pages
 from klamm.v1 import admin_pb2 as admin
 from klamm.v1 import metadata_pb2 as metadata
+from tests.grpc_calls import calls_of
 
-CALLS = [
-    *admin.DESCRIPTOR.services_by_name["AdminService"].methods,
-    *metadata.DESCRIPTOR.services_by_name["MetadataService"].methods,
-]
+CALLS = calls_of("AdminService", "MetadataService")
 
 
 @pytest.mark.parametrize("call", CALLS, ids=lambda call: str(call.name))

@@ -31,6 +31,7 @@ from klamm.local_cluster.processes.certificate_authority import Authority
 from klamm.v1 import admin_pb2, controller_pb2, metadata_pb2, quorum_pb2
 from tests.clock import FakeClock
 from tests.deadline import DEADLINE_S
+from tests.grpc_calls import calls_of
 from tests.unit.klamm.common.rpc.echo import Echo, path, serving
 from tests.unit.klamm.common.rpc.raw_calls import unary_unary
 
@@ -106,12 +107,7 @@ async def verdict(who: bytes | None, method: str, request: Any) -> str:
 
 
 def test_all_methods_have_required_rights() -> None:
-    files = (admin_pb2, controller_pb2, metadata_pb2, quorum_pb2)
-    services = [service for file in files for service in file.DESCRIPTOR.services_by_name.values()]
-    there_are = {
-        f"{service.name}/{method.name}" for service in services for method in service.methods
-    }
-    assert there_are == set(METHODS)
+    assert {f"{call.containing_service.name}/{call.name}" for call in calls_of()} == set(METHODS)
 
 
 @pytest.mark.parametrize(

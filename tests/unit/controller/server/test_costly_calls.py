@@ -20,17 +20,11 @@ from klamm.common.metadata.records import (
     RegisterBrokerRecord,
     TopicRecord,
 )
-from klamm.v1 import admin_pb2, controller_pb2, metadata_pb2, quorum_pb2
 from tests.costs import Cost, measured, quick_collections
 from tests.deadline import DEADLINE_MS, DEADLINE_S
+from tests.grpc_calls import SERVICES
 from tests.unit.broker.api.worlds import partition_image
 from tests.unit.controller.server.secured import CLUSTER_ID, secured
-
-SERVICES = [
-    service
-    for file in (admin_pb2, controller_pb2, metadata_pb2, quorum_pb2)
-    for service in file.DESCRIPTOR.services_by_name.values()
-]
 
 TOPIC_ID = TopicId(UUID(int=1))
 COUNT = 100
@@ -130,7 +124,7 @@ async def cost_of(channel: Any, method: Any, fields: dict[str, Any]) -> Cost:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("service", SERVICES, ids=lambda service: service.name)
+@pytest.mark.parametrize("service", SERVICES.values(), ids=SERVICES)
 async def test_a_small_call_costs_a_controller_little(tmp_path: Path, service: Any) -> None:
     partitions = tuple(partition_image(index, replicas=(NodeId(1),)) for index in range(100))
     records = (

@@ -1,13 +1,15 @@
-"""No kind of record is missing from what `klamm events` and `klamm why` make of the watch."""
+"""`klamm events` and `klamm why` have words for each kind of record, and for each call."""
 
 import random
 
 import pytest
 
 from klamm.admin_client import changes
+from klamm.admin_client.reasons import reason
 from klamm.common.metadata.codec import to_proto
 from klamm.common.metadata.records import ConfigRecord, ResourceType
 from klamm.v1 import records_pb2
+from tests.grpc_calls import calls_of
 from tests.unit.klamm.common.metadata.histories import history
 
 KINDS = list(records_pb2.MetadataRecord.DESCRIPTOR.fields_by_name)
@@ -44,3 +46,13 @@ def test_every_kind_of_record_is_shown(
 def test_events_hide_what_describe_configs_hides(key: str, shown: str) -> None:
     record = to_proto(ConfigRecord(ResourceType.BROKER, "", key, "5"))
     assert [value for _, _, value in changes.values(record, topics={})] == [shown]
+
+
+def test_each_call_that_is_named_as_the_cause_of_records_has_a_sentence() -> None:
+    """The others change the quorum, or are heartbeats, whose decisions have names of their own."""
+    calls = [
+        call for call in calls_of("AdminService") if "principal" in call.input_type.fields_by_name
+    ]
+    calls += [call for call in calls_of("ControllerService") if not call.client_streaming]
+    sentences = {call.name: reason("User:alice", call.name, (), str)[1].what for call in calls}
+    assert [name for name, sentence in sentences.items() if f"sent {name}" in sentence] == []

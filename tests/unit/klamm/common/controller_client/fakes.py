@@ -28,6 +28,7 @@ from klamm.v1.metadata_pb2_grpc import (
     MetadataServiceServicer,
     add_MetadataServiceServicer_to_server,
 )
+from tests.grpc_calls import calls_of
 
 
 class Leadership:
@@ -78,6 +79,9 @@ class FakeController(MetadataServiceServicer, AdminServiceServicer, ControllerSe
         self.hang.set()
         self.is_frozen = False
         """Queries get no response."""
+        for call in calls_of("AdminService"):
+            if call.name not in vars(FakeController):
+                setattr(self, call.name, self._change)
         add: dict[str, Callable[[FakeController, grpc.aio.Server], None]] = {
             "klamm.v1.MetadataService": add_MetadataServiceServicer_to_server,
             "klamm.v1.AdminService": add_AdminServiceServicer_to_server,
@@ -109,12 +113,9 @@ class FakeController(MetadataServiceServicer, AdminServiceServicer, ControllerSe
         return admin_pb2.CreateTopicsResponse(committed_offset=7)
 
     async def _change(self, request: Any, context: Any) -> Any:
+        """Any call of AdminService that has no method of its own."""
         await self._lead(type(request).__name__.removesuffix("Request"), context)
         return getattr(admin_pb2, type(request).__name__.replace("Request", "Response"))()
-
-    CreatePartitions = DeleteTopics = IncrementalAlterConfigs = AlterClientQuotas = _change
-    ElectLeaders = AlterPartitionReassignments = TransferLeadership = ChangeVoters = _change
-    UpdateFeatures = UnregisterBroker = AlterAcls = AlterUserScramCredentials = _change
 
     async def AllocateProducerIds(self, request: Any, context: Any) -> Any:
         await self._lead("AllocateProducerIds", context)

@@ -19,6 +19,7 @@ from klamm.v1 import admin_pb2 as admin
 from klamm.v1 import controller_pb2 as control
 from tests.clock import FakeClock
 from tests.deadline import DEADLINE_MS
+from tests.grpc_calls import calls_of
 from tests.unit.klamm.common.controller_client.fakes import FakeController, three_controllers
 
 LOST = CommitUnknownError("leadership was lost")
@@ -26,7 +27,7 @@ REFUSED = ApiError(ErrorCode.STALE_BROKER_EPOCH, "the broker has registered agai
 
 CHANGES = [
     getattr(admin, method.input_type.name)()
-    for method in admin.DESCRIPTOR.services_by_name["AdminService"].methods
+    for method in calls_of("AdminService")
     if method.name != "TransferLeadership"
 ]
 VALIDATIONS = [
