@@ -131,11 +131,14 @@ def with_current_ends(recovery: UncleanRecovery, brokers: Brokers) -> UncleanRec
 def lengths(recovery: UncleanRecovery) -> dict[NodeId, Length]:
     """The length of each log whose end was reported.
 
-    A log that was reset to its leader's start, and has had no record since, has no epoch. If it is
-    awaited, it has followed the last leader, so it is compared by its end offset alone.
+    An empty log that was reset to its leader's start has no epoch. If it is awaited, it has
+    followed the last leader, so it is compared with the other awaited logs by its end offset alone.
+    It gets the epoch of any other log only if none of these has one: that log may be given up.
     """
     ends = recovery.ends
-    newest = max((end.last_epoch for end in ends), default=NO_EPOCH)
+    with_epoch = [end for end in ends if end.last_epoch != NO_EPOCH]
+    awaited = [end for end in with_epoch if end.replica in recovery.awaited]
+    newest = max((end.last_epoch for end in awaited or with_epoch), default=NO_EPOCH)
     found: dict[NodeId, Length] = {}
     for end in ends:
         was_reset = end.last_epoch == NO_EPOCH and end.offset > LOG_START
@@ -237,8 +240,8 @@ def may_last_leader_return(partition: PartitionImage) -> bool:
     if last not in partition.replicas or last in partition.lost or recovery.witness != NO_NODE:
         return False
     for own in (end for end in recovery.ends if end.replica == last):
-        longest = max((end.last_epoch, end.offset) for end in recovery.ends)
-        is_outdone = bool(recovery.awaited) and (own.last_epoch, own.offset) < longest
+        reported = lengths(recovery)
+        is_outdone = bool(recovery.awaited) and reported[last] < max(reported.values())
         return own.offset >= own.high_watermark and not is_outdone
     return True
 

@@ -4,7 +4,7 @@ from uuid import UUID
 
 import pytest
 
-from controller.plan import brokers, failover, leaders, losses, reassignment
+from controller.plan import brokers, failover, leaders, losses, reassignment, unclean_recovery
 from controller.plan.brokers import Registration
 from controller.plan.leaders import ElectionType
 from controller.plan.losses import LostReplica, ReportedEnd
@@ -12,8 +12,9 @@ from controller.plan.offline_reasons import offline_reason
 from controller.plan.reassignment import Reassignment
 from controller.plan.view import View
 from klamm.common.errors import ErrorCode
-from klamm.common.ids import NO_NODE, DirectoryId, Epoch, NodeId, Offset
+from klamm.common.ids import NO_EPOCH, NO_NODE, DirectoryId, Epoch, NodeId, Offset
 from klamm.common.metadata import codec, features, snapshot
+from klamm.common.metadata.image import PartitionImage
 from klamm.common.metadata.records import (
     NO_RECOVERY,
     ConfigRecord,
@@ -22,6 +23,7 @@ from klamm.common.metadata.records import (
     PartitionChange,
     PartitionChangeRecord,
     ResourceType,
+    UncleanRecovery,
 )
 from tests.unit.controller.plan.views import TOPIC, cluster, nodes, partition, replayed, with_topic
 
@@ -470,3 +472,24 @@ def test_controllers_of_an_earlier_version_see_that_a_short_log_has_lost_records
     world = blackout()
     world.boot(3, (0, 5), committed=30)
     assert partition(world.view).lost == (3,)
+
+
+def with_ends(*ends: tuple[int, int], awaited: tuple[int, ...]) -> PartitionImage:
+    """A partition whose brokers have reported these last epochs and end offsets, all committed."""
+    reported = tuple(
+        LogEnd(NodeId(broker), Offset(1), Epoch(epoch), Offset(offset), Offset(offset), False)
+        for broker, (epoch, offset) in enumerate(ends, start=1)
+    )
+    recovery = UncleanRecovery(awaited=nodes(*awaited), ends=reported)
+    return partition(blackout().view)._replace(isr=(), elr=(), recovery=recovery)
+
+
+def test_a_reset_log_does_not_get_the_epoch_of_a_log_that_was_given_up() -> None:
+    """With that epoch, it would replace the committed records 20 to 24."""
+    recovering = with_ends((1, 25), (NO_EPOCH, 20), (2, 4), awaited=(1, 2))
+    assert unclean_recovery.longest_logs(recovering._replace(unclean_epoch=Epoch(3))) == (1,)
+
+
+def test_a_reset_last_leader_is_not_outdone_by_an_emptied_log_with_the_same_end() -> None:
+    recovering = with_ends((1, 3), (NO_EPOCH, 3), awaited=(1, 2))
+    assert unclean_recovery.may_last_leader_return(recovering._replace(last_known_leader=NodeId(2)))
