@@ -158,6 +158,18 @@ async def test_a_full_disk_is_freed_and_the_producers_are_saved_afterwards(end: 
     assert (broker.send(3), broker.partition.log.size_bytes) == (3, 0)
 
 
+async def test_the_producers_are_saved_as_soon_as_a_removal_has_made_room() -> None:
+    broker = await with_three_batches()
+    broker.send_plain(30)
+    broker.partition.delete_before(Offset(32))
+    await broker.replicas.manager.save_log_starts()
+    broker.files.fill(room=0)
+    await maintenance._expire(broker.partition)
+    broker.files.capacity = None
+    await broker.restart("kill", led_by(ME, 2))
+    assert broker.send(2) == 2
+
+
 @each_end
 async def test_the_reported_end_of_an_emptied_log_has_its_last_epoch(end: End) -> None:
     """Otherwise a recovery would prefer it to new records at its offsets."""
