@@ -272,6 +272,24 @@ def ended(producers: Producers, marker: Marker, offset: Offset, now_ms: int) -> 
     return producers.set(marker.producer_id, made)
 
 
+def as_before(producers: Producers, offset: Offset) -> Producers:
+    """What a table still knows of the records before `offset`. A producer that has written since is
+    missing, unless one of its remembered batches is older."""
+    earlier: dict[int, Producer] = {}
+    for producer_id, producer in producers.items():
+        batches = tuple(batch for batch in producer.batches if batch.last_offset < offset)
+        if batches == producer.batches and producer.ended_at < offset:
+            earlier[producer_id] = producer
+        elif batches:
+            earlier[producer_id] = Producer(
+                epoch=producer.epoch,
+                batches=batches,
+                seen_ms=producer.seen_ms,
+                began_at=producer.began_at if producer.began_at < offset else NO_OFFSET,
+            )
+    return NO_PRODUCERS.update(earlier)
+
+
 def adapted_limit(limit: int, count: int) -> int:
     """The next limit of producers for each partition, so that those with the most producers lose
     some if there are too many.

@@ -6,7 +6,8 @@
 
 The table (`producer_state`) is immutable, so saving it only keeps a reference. After a truncation,
 the state is the last table that was saved before the new end, updated with the batch headers from
-there on. After a restart, it is rebuilt in the same way from the last snapshot on the disk.
+there on. After a restart, it is rebuilt in the same way from the last snapshot on the disk. If
+there is no table within the log, a truncation keeps what the present one knows of deleted records.
 
 For transactions, two lists are kept beside the table:
 
@@ -34,6 +35,7 @@ from broker.replica.producer_state import (
     Producer,
     Producers,
     appended,
+    as_before,
     ended,
     expired,
 )
@@ -187,6 +189,7 @@ class ProducerStateManager:
         """The last state that was saved before `offset`, and the offset from which the log must be
         replayed."""
         made = ProducerStateManager()
+        made.table = self.table
         made._saved_tables = self._saved_tables.copy()
         made.aborted = self.aborted.copy()
         return made, made._go_back(offset, log)
@@ -201,16 +204,13 @@ class ProducerStateManager:
     def _go_back(self, offset: Offset, log: Log) -> Offset:
         """Go back to the last table that was saved before `offset`. Returns the offset from which
         the log must be replayed."""
-        while self._saved_tables and self._saved_tables[-1][0] > offset:
-            self._saved_tables.pop()
-        start, self.table = (
-            self._saved_tables.pop()
-            if self._saved_tables
-            else (
-                log.log_start_offset,
-                NO_PRODUCERS,
-            )
-        )
+        start = log.log_start_offset
+        # An earlier table cannot be brought up to date, because the batches after it are deleted.
+        self._saved_tables = [saved for saved in self._saved_tables if start <= saved[0] <= offset]
+        if self._saved_tables:
+            start, self.table = self._saved_tables.pop()
+        else:
+            self.table = as_before(self.table, start)
         self._since_saved = 0
         del self.aborted[bisect_left(self.aborted, start, key=lambda abort: abort.marker_offset) :]
         self._find_open()
@@ -247,8 +247,6 @@ class ProducerStateManager:
         and the first ones deleted, but the log must not be truncated. With `up_to`, later batches
         are omitted. Damaged batches are skipped."""
         at = start
-        if start < log.log_start_offset and self._is_open_before(start):
-            start = self._begin_again()
         while (at := max(at, log.log_start_offset)) < (log.end_offset if up_to is None else up_to):
             before = at
             try:

@@ -6,7 +6,7 @@ from typing import Literal
 
 import pytest
 
-from broker.replica import maintenance
+from broker.replica import maintenance, producer_state_manager
 from broker.replica.partition import Partition
 from broker.replica.producer_state import NO_OFFSET
 from broker.replica.producer_state_manager import ProducerStateManager
@@ -178,6 +178,33 @@ async def test_the_reported_end_of_an_emptied_log_has_its_last_epoch(end: End) -
     await broker.restart(end, led_by(ME, 2)._replace(leader=NO_NODE, isr=()))
     reported = broker.replicas.losses.ends[0]
     assert (reported.last_epoch, reported.offset) == (1, 3)
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.parametrize("is_own_tail", [False, True])
+async def test_the_truncation_of_an_uncommitted_tail_keeps_the_producers_of_deleted_records(
+    restarts: bool, is_own_tail: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A table that was saved among the deleted records has an outdated sequence number."""
+    monkeypatch.setattr(producer_state_manager, "SAVE_INTERVAL_BATCHES", 2)
+    one = await with_three_batches()
+    two = await Broker(TWO).start(led_by(ME, 1))
+    two.catch_up_with(one)
+    await one.delete_all()
+    one.replicas.publish(led_by(ME, 2)._replace(isr=(ME, TWO)))
+    if is_own_tail:
+        one.send(3)
+    else:
+        one.send_plain(1)
+    await one.checkpoint()
+    two.replicas.publish(led_by(TWO, 3))
+    if restarts:
+        await one.restart("kill", led_by(TWO, 3))
+    one.replicas.publish(led_by(TWO, 3))
+    one.catch_up_with(two)
+    one.replicas.publish(led_by(ME, 4))
+    assert (one.send(2), one.partition.log.end_offset) == (2, 3)
+    assert (one.send(3), one.partition.log.end_offset) == (3, 4)
 
 
 async def emptied_beside_a_short_log() -> tuple[Broker, Broker]:

@@ -284,8 +284,19 @@ def test_a_truncation_does_not_reopen_a_transaction_of_an_expired_producer() -> 
     assert world.memory.first_unstable is None
 
 
-@pytest.mark.parametrize("is_purged", [False, True], ids=["retention", "compaction"])
-def test_a_snapshot_does_not_reopen_a_transaction_whose_marker_is_gone(is_purged: bool) -> None:
+def test_a_truncation_does_not_reopen_a_transaction_whose_marker_is_deleted() -> None:
+    world = ProducerLog()
+    world.write(1)
+    world.memory.begin_at(world.log.end_offset)
+    world.end(1, is_commit=True)
+    world.log.roll()
+    world.log.delete_before(Offset(2))
+    world.write(2)
+    state = world.memory.truncated(Offset(2), world.log, NOW_MS)
+    assert (list(state.table), state.first_unstable) == ([1], None)
+
+
+def test_a_snapshot_does_not_reopen_a_transaction_whose_marker_is_purged() -> None:
     """The snapshot is from before the marker. The state of later producers must be complete."""
     world = ProducerLog()
     world.write(1)
@@ -295,10 +306,7 @@ def test_a_snapshot_does_not_reopen_a_transaction_whose_marker_is_gone(is_purged
     assert restored.first_unstable == 0
 
     later = ProducerLog()
-    if is_purged:
-        later.log.append(empty_batch(Offset(0), Offset(1), Epoch(1), is_purged=True))
-    else:
-        later.log.truncate_fully_and_start_at(Offset(2))
+    later.log.append(empty_batch(Offset(0), Offset(1), Epoch(1), is_purged=True))
     later.write(2)
     later.end(2, is_commit=False)
     later.write(3)
