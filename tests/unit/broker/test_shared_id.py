@@ -1,18 +1,15 @@
-"""A broker with the node.id of a controller does not start, as in Kafka."""
-
-from contextlib import nullcontext
+"""A broker with the node.id of a controller: Kafka refuses this, but a restore can lead to it."""
 
 import pytest
 
-from broker.app import check_node_id
+from broker.app import warn_of_shared_id
 from klamm.common.config.broker import BrokerConfig
-from klamm.common.errors import StartError
 
 VOTERS = "1@a:9093,2@b:9093"
 
 
 @pytest.mark.parametrize(
-    ("node_id", "roles", "is_refused"),
+    ("node_id", "roles", "warned"),
     [
         ("2", "broker", True),
         ("2", "", True),
@@ -20,10 +17,11 @@ VOTERS = "1@a:9093,2@b:9093"
         ("2", "broker,controller", False),
     ],
 )
-def test_a_broker_with_a_controllers_id_is_refused(
-    node_id: str, roles: str, is_refused: bool
+def test_a_broker_with_a_controllers_id_logs_a_warning(
+    caplog: pytest.LogCaptureFixture, node_id: str, roles: str, warned: bool
 ) -> None:
     given = {"process_roles": roles} if roles else {}
-    config = BrokerConfig.for_tests(node_id=node_id, controller_quorum_voters=VOTERS, **given)
-    with pytest.raises(StartError, match=r"got 2\.") if is_refused else nullcontext():
-        check_node_id(config)
+    warn_of_shared_id(
+        BrokerConfig.for_tests(node_id=node_id, controller_quorum_voters=VOTERS, **given)
+    )
+    assert [record.__dict__["fields"] for record in caplog.records] == [{"node_id": 2}] * warned
