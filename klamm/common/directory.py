@@ -215,22 +215,24 @@ def check_roles(settings: Settings, start_anew: str = START_ANEW) -> None:
     """`check_format` for all directories of a node, so that one role does not begin with an empty
     directory beside the data of the other."""
     paths = [Path(directory) for directory in node.data_directories(settings).values()]
-    base = Path(node.log_dirs(settings)[0])
-    if len(paths) > 1 and not both_roles.is_marked(base):
-        paths.append(base)  # The node may have had one role.
+    if len(paths) > 1:
+        paths.append(Path(node.log_dirs(settings)[0]))  # The node may have had one role.
     for path in paths:
-        check_format(SystemFiles(), path, start_anew)
+        if not both_roles.is_marked(path):
+            check_format(SystemFiles(), path, start_anew)
 
 
 def _refuse_other_format(
     path: Path, meta_data: bytes, found: int, names: Sequence[str], start_anew: str
 ) -> None:
-    if found == FORMAT or (found < FORMAT and _NOT_DATA.issuperset(names)):
+    data_names = sorted(set(names) - _NOT_DATA)
+    if found == FORMAT or (found < FORMAT and not data_names):
         return
     if found == UNNUMBERED and meta_data.startswith(b"#"):  # Java begins the file with the date.
         raise StartError(
-            f"The data directory {path} holds data from Apache Kafka, which Klamm cannot import. "
-            f"It was not changed. To start anew, {start_anew}."
+            f"The data directory {path} was formatted by Apache Kafka, and has {data_names[0]}. "
+            "Klamm cannot import Kafka's data, and has not changed them. To start anew, "
+            f"{start_anew}. If they have to be formatted, use Klamm's `kafka-storage`."
         )
     raise FormatError(f"The data directory {path}", found, start_anew)
 

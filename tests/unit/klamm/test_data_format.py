@@ -109,7 +109,7 @@ def test_raising_the_number_refuses_the_data_of_today(
 def test_data_of_kafka_are_called_so(tmp_path: Path) -> None:
     path = used(tmp_path / "data")
     (path / META_PROPERTIES).write_text(f"#\n#Sat Nov 21 04:00:00 UTC 2026\n{KAFKAS_KEYS}")
-    with pytest.raises(StartError, match="data from Apache Kafka"):
+    with pytest.raises(StartError, match=f"Apache Kafka, and has {METADATA_LOG}"):
         open_directory(path)
 
 
@@ -127,6 +127,15 @@ def test_neither_role_is_started_or_formatted_beside_older_data(
         assert command.status(storage.run, [*words, "-c", str(config)]) == 1
         assert EARLIER in "".join(capsys.readouterr())
     assert tree(tmp_path) == before
+
+
+def test_a_volume_that_had_both_roles_is_accepted_for_one(tmp_path: Path) -> None:
+    """Its top meta.properties is only a mark, and has no format."""
+    config = tmp_path / "server.properties"
+    config.write_text(f"{BOTH}\nlog.dirs={tmp_path}/data\n")
+    assert command.status(storage.run, ["format", "-t", "c", "-c", str(config)]) == 0
+    config.write_text(config.read_text().replace("broker,controller", "controller"))
+    assert list(server.commands(read_file(config))) == ["controller"]
 
 
 @pytest.mark.parametrize("options", [[], ["--detach"]])
