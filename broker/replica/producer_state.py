@@ -272,20 +272,22 @@ def ended(producers: Producers, marker: Marker, offset: Offset, now_ms: int) -> 
     return producers.set(marker.producer_id, made)
 
 
-def as_before(producers: Producers, offset: Offset) -> Producers:
-    """What a table still knows of the records before `offset`. A producer that has written since is
-    missing, unless one of its remembered batches is older."""
+def last_seen_before(producers: Producers, start: Offset, end: Offset) -> Producers:
+    """The producers of a log that is truncated to `end` whose last batch is then before `start`, as
+    far as their remembered batches show that."""
     earlier: dict[int, Producer] = {}
     for producer_id, producer in producers.items():
-        batches = tuple(batch for batch in producer.batches if batch.last_offset < offset)
-        if batches == producer.batches and producer.ended_at < offset:
+        batches = tuple(batch for batch in producer.batches if batch.last_offset < end)
+        if batches and batches[-1].last_offset >= start:
+            continue
+        if batches == producer.batches and producer.ended_at < start:
             earlier[producer_id] = producer
         elif batches:
             earlier[producer_id] = Producer(
                 epoch=producer.epoch,
                 batches=batches,
                 seen_ms=producer.seen_ms,
-                began_at=producer.began_at if producer.began_at < offset else NO_OFFSET,
+                began_at=producer.began_at if producer.began_at < start else NO_OFFSET,
             )
     return NO_PRODUCERS.update(earlier)
 

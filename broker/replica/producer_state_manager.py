@@ -35,12 +35,12 @@ from broker.replica.producer_state import (
     Producer,
     Producers,
     appended,
-    as_before,
     ended,
     expired,
+    last_seen_before,
 )
 from klamm.common.errors import CorruptLogError
-from klamm.common.ids import LOG_START, NO_EPOCH, Offset, OffsetAndEpoch
+from klamm.common.ids import NO_EPOCH, Offset, OffsetAndEpoch
 from klamm.common.log.checksummed_text import decode_json, encode_json
 from klamm.common.log.epochs import EpochChain
 from klamm.common.log.log import Log
@@ -210,7 +210,7 @@ class ProducerStateManager:
         if self._saved_tables:
             start, self.table = self._saved_tables.pop()
         else:
-            self.table = as_before(self.table, start)
+            self.table = last_seen_before(self.table, start, offset)
         self._since_saved = 0
         del self.aborted[bisect_left(self.aborted, start, key=lambda abort: abort.marker_offset) :]
         self._find_open()
@@ -247,7 +247,10 @@ class ProducerStateManager:
         and the first ones deleted, but the log must not be truncated. With `up_to`, later batches
         are omitted. Damaged batches are skipped."""
         at = start
-        while (at := max(at, log.log_start_offset)) < (log.end_offset if up_to is None else up_to):
+        while at < (log.end_offset if up_to is None else up_to):
+            if at < log.log_start_offset:  # Batches were deleted before they were replayed.
+                at = start = self._begin_again(log)
+                continue
             before = at
             try:
                 data = log.read_verified(at, piece_bytes, up_to)
@@ -257,7 +260,7 @@ class ProducerStateManager:
                 continue
             for header, batch in iter_batches(data):
                 if header.is_purged and self._is_open_before(start):
-                    at = start = self._begin_again()
+                    at = start = self._begin_again(log)
                     before = NO_OFFSET
                     break
                 self.take(header, batch, now_ms)
@@ -272,7 +275,7 @@ class ProducerStateManager:
     def _is_open_before(self, offset: Offset) -> bool:
         return self.first_unstable is not None and self.first_unstable < offset
 
-    def _begin_again(self) -> Offset:
+    def _begin_again(self, log: Log) -> Offset:
         """Forget everything, because the marker of a transaction that seems open may no longer be
         in the log. Returns the offset from which the log must be replayed."""
         self.table = NO_PRODUCERS
@@ -280,7 +283,7 @@ class ProducerStateManager:
         self._saved_tables = []
         self._since_saved = 0
         self._find_open()
-        return LOG_START
+        return log.log_start_offset
 
     def make_older(self, by_ms: int) -> None:
         """Let producers have been idle for longer."""

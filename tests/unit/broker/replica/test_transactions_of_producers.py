@@ -296,6 +296,31 @@ def test_a_truncation_does_not_reopen_a_transaction_whose_marker_is_deleted() ->
     assert (list(state.table), state.first_unstable) == ([1], None)
 
 
+def test_a_transaction_ends_if_its_marker_is_deleted_between_two_pieces_of_a_replay() -> None:
+    world = ProducerLog()
+    world.write(1)
+    world.end(1, is_commit=True)
+    world.log.roll()
+    world.write(2)
+    state, start = world.memory.before(Offset(2), world.log)
+    pieces = state.replay_in_pieces(world.log, start, NOW_MS, piece_bytes=1, up_to=Offset(2))
+    next(pieces)
+    world.log.delete_before(Offset(2))
+    list(pieces)
+    assert state.first_unstable is None
+
+
+def test_a_truncation_keeps_no_sequence_number_whose_successor_was_compacted() -> None:
+    """The producer's next batch would be out of order."""
+    world = ProducerLog()
+    for _ in range(3):
+        world.write(1)
+    compacted = ProducerLog().log
+    compacted.truncate_fully_and_start_at(Offset(1))
+    compacted.append(empty_batch(Offset(1), Offset(1), Epoch(1)))
+    assert not world.memory.truncated(Offset(2), compacted, NOW_MS).table
+
+
 def test_a_snapshot_does_not_reopen_a_transaction_whose_marker_is_purged() -> None:
     """The snapshot is from before the marker. The state of later producers must be complete."""
     world = ProducerLog()
