@@ -468,7 +468,7 @@ def test_replicas_that_have_copied_a_short_leader_do_not_take_its_place() -> Non
     assert (world.leader, partition(world.view).lost) == (NO_NODE, (1, 2))
 
 
-def test_controllers_of_an_earlier_version_see_that_a_short_log_has_lost_records() -> None:
+def test_a_log_that_ends_below_its_high_watermark_counts_as_lost() -> None:
     world = blackout()
     world.boot(3, (0, 5), committed=30)
     assert partition(world.view).lost == (3,)
