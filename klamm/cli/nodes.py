@@ -82,11 +82,14 @@ def restart(node: NodeArgument, directory: DirOption = None) -> None:
     klamm restart controller-2 --dir DIR
     """
     from klamm.local_cluster import lifecycle
+    from klamm.local_cluster.processes.cluster import check_data_format
     from klamm.local_cluster.supervisor import send_command
 
     where = target.find_to_change(directory)
     name = cluster_file.read(where).node(node).name
-    # Unlike `change_node`, this stops nothing if no supervisor could start the node again.
+    # Unlike `change_node`, this stops nothing if the node could not be started again: because
+    # Klamm was updated meanwhile, or because there is no supervisor.
+    check_data_format(where)
     send_command(where, "stop", name)
     lifecycle.change_node(where, "start", name, output.note)
     typer.echo(f"{name} restarted")

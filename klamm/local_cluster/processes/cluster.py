@@ -404,12 +404,21 @@ def _first_start_error(errors: ExceptionGroup) -> Exception:
     return first
 
 
-def check_data_format(directory: Path, start_anew: str) -> None:
+def check_data_format(directory: Path, start_anew: str | None = None) -> None:
     """Refuse a cluster in which a node has data of another format, without writing anything.
+
+    Args:
+        start_anew: See `FormatError`. By default, the advice is for users of `klamm up`.
 
     Raises:
         StartError: See `check_format`.
     """
+    if start_anew is None:
+        quoted = shlex.quote(str(directory))
+        start_anew = (
+            "choose another directory with `klamm up --dir DIR`, or delete this cluster with "
+            f"`klamm down --dir {quoted} && rm -r {quoted}`"
+        )
     for kind in NodeKind:
         for path in sorted(directory.glob(f"{kind.value}-*/data")):
             check_format(SystemFiles(), path, start_anew)
@@ -421,12 +430,7 @@ def make_directory(directory: Path) -> None:
     Raises:
         StartError: That fails, or the directory has a cluster with data of another format.
     """
-    quoted = shlex.quote(str(directory))
-    check_data_format(
-        directory,
-        "choose another directory with `klamm up --dir DIR`, or delete this cluster with "
-        f"`klamm down --dir {quoted} && rm -r {quoted}`",
-    )
+    check_data_format(directory)
     try:
         (directory / "logs").mkdir(parents=True, exist_ok=True)
     except OSError as error:

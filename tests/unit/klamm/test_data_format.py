@@ -1,5 +1,6 @@
 """Every program refuses data of another format with one message, and leaves them as they are."""
 
+import json
 import os
 from collections.abc import Callable
 from pathlib import Path
@@ -21,6 +22,7 @@ from klamm.common.log.files import SystemFiles
 from klamm.container import plan, volumes
 from klamm.container.machine import RealMachine
 from klamm.kafka_cli import command, storage
+from klamm.local_cluster.processes import cluster_file
 from klamm.local_cluster.processes.cluster import LocalCluster
 from tests.unit.controller.recovery.directories import SOURCE, prepare
 
@@ -149,6 +151,18 @@ def test_klamm_up_refuses_a_cluster(tmp_path: Path, options: list[str], capsys: 
     with pytest.raises(FormatError):
         LocalCluster.open(tmp_path)
     assert tree(tmp_path) == before
+
+
+def test_klamm_restart_stops_no_node_that_could_not_start_again(
+    tmp_path: Path, capsys: Told
+) -> None:
+    """Klamm was updated while the cluster ran."""
+    used(tmp_path / "broker-4" / "data")
+    broker = {"id": 4, "pid": None, "paused": False, "kafka": "localhost:9092", "rack": None}
+    cluster = {"cluster_id": "c", "controllers": [], "brokers": [broker], "events": []}
+    (tmp_path / cluster_file.NAME).write_text(json.dumps(cluster))
+    assert app.run(["restart", "broker-4", "--dir", str(tmp_path)]) == 1
+    assert EARLIER in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(
