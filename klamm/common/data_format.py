@@ -58,6 +58,6 @@ class ClusterFormatError(UnknownRecordError):
         self.found = found
         super().__init__(
             f"the cluster's metadata have data format {found}, and this version reads only format "
-            f"{FORMAT}: run the controllers' version of Klamm on this node, or create a new "
-            "cluster with this version"
+            f"{FORMAT}: run the controllers' version of Klamm on this node, with a new data "
+            "directory, or create a new cluster with this version"
         )

@@ -89,7 +89,7 @@ def main(role: str, argv: Sequence[str], load: Load[Config], serve: Serve[Config
     except StartError as error:
         return _refuse(role, str(error))
     except UnknownRecordError as error:
-        _log.error("shutting down: the metadata log contains an unknown record", reason=str(error))
+        _log.error("shutting down: this version cannot read the metadata log", reason=str(error))
         return _refuse(role, str(error))
     except MemoryError:
         _exit_out_of_memory()

@@ -9,8 +9,8 @@ from klamm.common.log.files import SystemFiles
 from klamm.container.plan import Node, Plan, RunKlammUp, Undecided, ZooKeeper
 
 START_ANEW = (
-    "remove the volumes of all its nodes: `docker compose down -v` with Compose, or delete the "
-    "PersistentVolumeClaims after `helm uninstall`"
+    "remove the volumes of all its nodes: with Compose, run `docker compose down -v`, with the "
+    "same -f as for `up`; with Helm, delete the PersistentVolumeClaims after `helm uninstall`"
 )
 
 

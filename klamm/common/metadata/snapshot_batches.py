@@ -176,7 +176,7 @@ def check_file_format(path: Path, first_batch: bytes) -> None:
     try:
         read_header(first_batch)
     except ClusterFormatError as error:
-        start_anew = "create a new cluster without it"
+        start_anew = "create an empty cluster"
         raise FormatError(f"The file {path}", error.found, start_anew) from error
     except (CorruptSnapshotError, CorruptBatchError, UnknownRecordError):
         return
