@@ -27,6 +27,8 @@ from benchmarks import systems
 from benchmarks.etcd import free_ports
 from benchmarks.systems import CLUSTER_ID, HOST
 from klamm.common.errors import ErrorCode
+from klamm.common.metadata.codec import features_to_proto
+from klamm.common.metadata.features import supported
 from klamm.common.rpc import liveness
 from klamm.v1 import (
     admin_pb2,
@@ -247,7 +249,7 @@ class Klamm(Quorum):
                 records_pb2.Endpoint(name="B", host=HOST, port=port, security_protocol="PLAINTEXT")
             ],
             log_dirs=[broker.disk.bytes],
-            features=[records_pb2.SupportedFeature(name=it, max_level=99) for it in FEATURES],
+            features=features_to_proto(supported()),
         )
         stub: Any = controller_pb2_grpc.ControllerServiceStub(self._channels[node])
         broker.epoch = (await stub.RegisterBroker(request)).broker_epoch

@@ -24,6 +24,8 @@ import grpc
 from kio.serial import entity_reader, entity_writer
 
 from klamm.common.errors import ErrorCode
+from klamm.common.metadata.codec import features_to_proto
+from klamm.common.metadata.features import supported
 from klamm.common.net.kafka_link import KafkaLink
 from klamm.common.protocol.api import ApiKey
 from klamm.local_cluster.processes import ports
@@ -187,10 +189,7 @@ class Klamm(Node):
             endpoints=[endpoint],
             log_dirs=[broker.disk.bytes],
             previous_broker_epoch=previous_epoch,
-            features=[
-                records_pb2.SupportedFeature(name=f"{name}.version", min_level=0, max_level=99)
-                for name in FEATURES
-            ],
+            features=features_to_proto(supported()),
         )
         broker.epoch = (await self._stub.RegisterBroker(request)).broker_epoch
         if broker.stream is not None:
