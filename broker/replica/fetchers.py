@@ -93,6 +93,11 @@ class Fetchers:
             if not len(fetcher):
                 self._end(leader)
 
+    def on_left_isr(self, partition: FollowedPartition, leader: NodeId) -> None:
+        """A replica has left the ISR, and still follows `leader`; see `Fetcher.on_left_isr`."""
+        if (fetcher := self._fetchers.get(leader)) is not None:
+            fetcher.on_left_isr(partition)
+
     def on_brokers(self, image: MetadataImage) -> None:
         """Brokers have changed: a leader may have another address, or one for the first time."""
         for leader, fetcher in list(self._fetchers.items()):

@@ -9,7 +9,6 @@ Too many open files, or a full disk, does not take a partition offline
 import asyncio
 import time
 from collections.abc import Callable, Iterable
-from itertools import count
 from typing import NamedTuple
 
 from klamm.common.config.keys import LONG_MAX
@@ -26,6 +25,9 @@ TRIP_S = 0.05
 """Logs share a trip to a thread, which begins no further flush after this time. With a trip for
 each log, thousands of replicas would join their ISRs a few at a time, and each time would cost a
 fetch, a commit of the controllers, and a new image on every broker."""
+
+RETRY_S = 0.2
+"""The pause after a failed flush of `FlushQueue`, so that its caller can simply ask again."""
 
 FlushError = OSError | StorageError
 OnFailure = Callable[[FlushError], None]
@@ -87,40 +89,29 @@ async def flush_in_thread(data: Log, on_failure: OnFailure) -> None:
         on_failure(error)
 
 
-class _Queued(NamedTuple):
-    """A log in the `FlushQueue`. Entries sort in the order in which they are flushed."""
-
-    negated_priority: int
-    arrival: int
-    log: Log
+class _Callbacks(NamedTuple):
     on_failure: OnFailure
+    on_ended: Callable[[], None]
 
 
 class FlushQueue:
     """Flushes logs in threads. It holds each log at most once."""
 
     def __init__(self) -> None:
-        self._queue: asyncio.PriorityQueue[_Queued] = asyncio.PriorityQueue()
-        self._numbers = count()
-        self._waiting: dict[Log, list[Callable[[], None]]] = {}
-        """The logs that are in the queue or are being flushed, with what to call afterwards."""
+        self._queue: asyncio.Queue[Log] = asyncio.Queue()
+        self._waiting: dict[Log, list[_Callbacks]] = {}
+        """The logs that are in the queue or are being flushed, with all who have asked for that."""
 
-    def add(
-        self,
-        data: Log,
-        on_failure: OnFailure,
-        on_ended: Callable[[], None] = lambda: None,
-        priority: int = 0,
-    ) -> None:
-        """Have a log flushed, unless that is under way.
+    def add(self, data: Log, on_failure: OnFailure, on_ended: Callable[[], None]) -> None:
+        """Have all records flushed that a log has now.
 
         Args:
-            on_ended: Is called after the flush, also if it has failed; see `Log.is_flushed`.
-            priority: Logs with a higher one come first, and equal ones in the order of arrival.
+            on_failure: Is called with the error if the flush fails.
+            on_ended: Is called after the flush; if it has failed, only after RETRY_S.
         """
         if data not in self._waiting:
-            self._queue.put_nowait(_Queued(-priority, next(self._numbers), data, on_failure))
-        self._waiting.setdefault(data, []).append(on_ended)
+            self._queue.put_nowait(data)
+        self._waiting.setdefault(data, []).append(_Callbacks(on_failure, on_ended))
 
     async def run(self) -> None:
         """Flush the logs that are added, until cancelled."""
@@ -135,17 +126,25 @@ class FlushQueue:
             # Only this worker's share, so that a few logs are still flushed in parallel.
             others = min(self._queue.qsize() // FLUSHES_AT_ONCE, TRIP_LOGS_MAX - 1)
             trip += [self._queue.get_nowait() for _ in range(others)]
-            # Writes may wait for the first log. They must not wait for a large one behind it, too.
-            urgency = trip[0].negated_priority
-            logs = [queued.log for queued in trip if queued.negated_priority == urgency]
-            errors = await loop.run_in_executor(FSYNC_THREADS, _flush_some, logs)
-            for queued in trip[len(errors) :]:
-                self._queue.put_nowait(queued)
-            for queued, error in zip(trip, errors, strict=False):
-                if error is not None:
-                    queued.on_failure(error)
-                for on_ended in self._waiting.pop(queued.log):
-                    on_ended()
+            asked_before = [len(self._waiting[data]) for data in trip]
+            errors = await loop.run_in_executor(FSYNC_THREADS, _flush_some, trip)
+            for data in trip[len(errors) :]:
+                self._queue.put_nowait(data)
+            for data, count, error in zip(trip, asked_before, errors, strict=False):
+                self._on_flushed(data, count, error)
+
+    def _on_flushed(self, data: Log, count: int, error: FlushError | None) -> None:
+        """Tell the first `count` callers. The others have asked during the flush, which may have
+        missed their records."""
+        waiting = self._waiting.pop(data)
+        for on_failure, on_ended in waiting[count:]:
+            self.add(data, on_failure, on_ended)
+        for on_failure, on_ended in waiting[:count]:
+            if error is None:
+                on_ended()
+            else:
+                on_failure(error)
+                asyncio.get_running_loop().call_later(RETRY_S, on_ended)
 
 
 def _flush_some(logs: Iterable[Log]) -> list[FlushError | None]:

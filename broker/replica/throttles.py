@@ -73,11 +73,6 @@ class FollowerThrottle(Throttle):
     def __init__(self, me: NodeId, clock: Clock) -> None:
         super().__init__(Side.FOLLOWER, me, clock)
 
-    def is_in_isr(self, name: TopicPartition) -> bool:
-        topic = self.image.topics.named(name.topic)
-        partitions = () if topic is None else topic.partitions
-        return name.partition < len(partitions) and self._me in partitions[name.partition].isr
-
 
 class LeaderThrottle(Throttle):
     """Shared by the fetches of all followers."""

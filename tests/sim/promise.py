@@ -105,6 +105,18 @@ class Ledger(NamedTuple):
             debts.append(debt._replace(flushed_by=others, is_excused=is_excused))
         return self._replace(debts=tuple(debts))
 
+    def on_moved(self, dropped: Collection[NodeId], later: Records) -> Self:
+        """A move has removed replicas, because a new one has got in sync. That is the exception
+        "the last moment of a move": the `later` records came after the new replica's backlog, so
+        it does not count that the removed replicas had flushed them."""
+        debts = (
+            debt._replace(flushed_by=debt.flushed_by - set(dropped))
+            if debt.record in later
+            else debt
+            for debt in self.debts
+        )
+        return self._replace(debts=tuple(debts))
+
     def on_power_failure(
         self, serving: Collection[NodeId], contradicted: Records = (), backlog: Records = ()
     ) -> Self:

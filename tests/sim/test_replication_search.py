@@ -143,6 +143,12 @@ TWO_LEADERS_DIE = (
             id="fewer replicas",
         ),
         pytest.param(
+            DEFAULTS._replace(replicas=(ONE,)),
+            "move 4, fetch 4, append, fetch 4, fetch 4, flush 1, catch-up 4, power 4",
+            "move 4, append, fetch 4, fetch 4, flush 1, catch-up 4, power 4",
+            id="the last moment of a move",
+        ),
+        pytest.param(
             DEFAULTS,
             "commit, stop 1, stop 3, checkpoint 2, power 2, serve 2",
             "commit, flush 1, stop 3, checkpoint 2, blackout, serve 2",

@@ -219,9 +219,14 @@ class Log:
         return self._segments.start_offset
 
     @property
+    def flushed_offset(self) -> Offset:
+        """All records below this offset are known to be durable, with their leader epochs."""
+        return self._segments.durable_end
+
+    @property
     def is_flushed(self) -> bool:
         """Whether all records are known to be durable."""
-        return self.end_offset <= self._segments.durable_end
+        return self.end_offset <= self.flushed_offset
 
     @property
     def active_segment(self) -> Segment:

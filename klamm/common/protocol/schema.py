@@ -30,6 +30,10 @@ from klamm.common.log.files import FileSlice
 
 _Message = TypeVar("_Message")
 
+FIRST_OWN_TAG = 100
+"""Tagged fields from this tag on are Klamm's own. Kafka numbers its tags from 0, and skips unknown
+ones (KIP-482)."""
+
 ZERO_UUID = UUID(int=0)
 """Kafka's value for a missing id."""
 

@@ -291,12 +291,9 @@ class Ledgers:
         removed = set(before.replicas) - set(row.replicas)
         ledger = account.ledger
         for node_id in row.isr:
-            if node_id not in before.isr and before.leader != NO_NODE and node_id not in before.elr:
-                # It takes over the debts of the replicas whose place it takes.
-                handed_over = {debt.record for debt in ledger.debts if debt.flushed_by & removed}
-                ledger = ledger.on_flushed(node_id, handed_over)
             if node_id not in (*before.isr, row.leader) and self.replica(place, node_id):
                 ledger = ledger.on_caught_up(node_id)
+        # `claims` checks that a replica which takes their place has flushed its backlog.
         account.ledger = ledger.on_replicas_dropped(removed) if removed else ledger
         for deletion in account.deletions:
             deletion.saved_by -= removed
@@ -402,7 +399,7 @@ def _flushed_end(broker: SimBroker, replica: Partition) -> Offset:
     """The offset up to which this process or an earlier one has flushed the replica's log."""
     assert broker.replicas is not None, "it has a replica"
     recovery_point = broker.replicas._log_directory.checkpoint_files.recovery_point(replica.name)
-    return max(recovery_point, replica.log._segments.durable_end)
+    return max(recovery_point, replica.log.flushed_offset)
 
 
 def _stored(disk: SimFiles, place: Place) -> EpochChain:

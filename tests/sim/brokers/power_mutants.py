@@ -3,10 +3,9 @@
 from collections.abc import Callable
 from typing import Any
 
-from broker.replica import follower
+from broker.replica import leader
 from broker.replica.disk.checkpoint_files import CheckpointFiles
 from broker.replica.disk.last_use import LastUse
-from broker.replica.flushing import FlushQueue
 from broker.replica.manager import ReplicaManager
 from controller.plan import brokers, losses, unclean_recovery
 from controller.plan.losses import LostReplica
@@ -80,7 +79,7 @@ MUTANTS = (
     Mutant(
         "followers join without a flush",
         "after a move or a catch-up, one power failure loses a log that had been flushed",
-        lambda: [(follower, "could_join", lambda *_: False), (FlushQueue, "add", lambda *_: None)],
+        _patch(leader, "_has_flushed_backlog", lambda _: True),
         AFTER_CHANGES,
     ),
     Mutant(

@@ -72,7 +72,6 @@ class Process:
     """The one from which the replica has its role."""
     leading: LeaderState | None = None
     following: FollowerState | None = None
-    leader_high_watermark: Offset | None = None
     reports: tuple[LostReplica | ReportedEnd, ...] = ()
     """The reports that are on their way to the controllers."""
     has_log_failed: bool = False
@@ -222,7 +221,6 @@ def _give_role(
         return
     process.leading = None
     process.following = None
-    process.leader_high_watermark = None
     process.has_failed_in_this_epoch = False
     if process.has_log_failed:
         return
@@ -279,14 +277,6 @@ def _report_end(process: Process, disk: Disk, image: PartitionImage) -> None:
     process.send(ReportedEnd(TOPIC, 0, image.leader_epoch, end))
 
 
-def waits_for_flush(process: Process, disk: Disk) -> bool:
-    """Whether a follower does not fetch until its log is flushed."""
-    assert process.image is not None, "it follows"
-    is_in_isr = process.me in process.image.isr
-    could_join = follower.could_join(disk.end_offset, process.leader_high_watermark, is_in_isr)
-    return could_join and disk.flushed < disk.end_offset
-
-
 def fetch(process: Process, disk: Disk, leading: Process, leaders_log: Log, active: Active) -> None:
     """A follower fetches once, and applies the response: the records of one leader epoch."""
     assert process.following is not None, "it follows"
@@ -298,7 +288,10 @@ def fetch(process: Process, disk: Disk, leading: Process, leaders_log: Log, acti
     records: Log = ()
     if not has_diverged:
         request = leader.FollowerFetch(
-            broker_id=process.me, broker_epoch=process.broker_epoch, fetch_offset=own.end_offset
+            broker_id=process.me,
+            broker_epoch=process.broker_epoch,
+            fetch_offset=own.end_offset,
+            unflushed_records=disk.end_offset - disk.flushed,
         )
         leading.take(leader.on_follower_fetched(leading.leading, request, NOW_MS, active))
         rest = leaders_log[len(log) :]
@@ -311,7 +304,6 @@ def fetch(process: Process, disk: Disk, leading: Process, leaders_log: Log, acti
     )
     _forget_former_losses(process)
     state, effects = follower.on_fetch_answered(process.following, response, own)
-    process.leader_high_watermark = response.high_watermark
     for effect in effects:
         match effect:
             case follower.AppendRecords():

@@ -110,7 +110,7 @@ class _Describer:
         """The state of a follower, and the image, follow from the partition's metadata."""
         return (
             (process.has_lost_power, process.was_damaged, process.are_losses_reported),
-            (process.high_watermark, process.former_high_watermark, process.leader_high_watermark),
+            (process.high_watermark, process.former_high_watermark),
             (process.has_log_failed, process.has_failed_in_this_epoch),
             tuple(map(self._report, process.reports)),
             process.leading and self._leading(process.leading),
@@ -130,6 +130,7 @@ class _Describer:
                 self._is_present(follower.broker_id, follower.broker_epoch),
                 (follower.end_offset, follower.leader_end_at_fetch),
                 (follower.caught_up_ms, follower.fetched_ms),
+                (follower.backlog_end, follower.flushed_offset >= follower.backlog_end),
             )
             for follower in state.followers
         )

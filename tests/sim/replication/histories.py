@@ -10,7 +10,7 @@ from typing import NamedTuple
 from controller.plan.election import Outcome
 from klamm.common.ids import NO_NODE, NodeId
 from tests.sim.promise import BrokenPromiseError, Promise
-from tests.sim.replication import advice, broker
+from tests.sim.replication import advice
 from tests.sim.replication.world import BROKERS, Settings, World
 
 ONE, TWO, THREE, FOUR = BROKERS
@@ -72,12 +72,16 @@ def _catch_up(world: World, node: NodeId) -> None:
             world.change_isr()
         if not _follows(world, node):
             return
-        if broker.waits_for_flush(world.running[node], world.disks[node]):
-            world.flush(node)
-        before = world.disks[node].log
+        disk = world.disks[node]
+        before = disk.log
         world.fetch(node)
-        if world.disks[node].log == before:
+        if disk.log != before:
+            continue
+        # It flushes only if the leader insists, which is the worst case.
+        isr = world.partition.isr if world.proposal is None else world.proposal.change.isr
+        if node in isr or disk.flushed == disk.end_offset:
             break
+        world.flush(node)
     if world.proposal is not None:
         world.change_isr()
 

@@ -4,7 +4,7 @@ from collections.abc import Callable, Collection
 from dataclasses import replace
 from typing import Any, NamedTuple
 
-from broker.replica import follower, leader, loss_verdict
+from broker.replica import leader, loss_verdict
 from controller.plan import (
     brokers,
     election,
@@ -121,9 +121,9 @@ PLANTED = (
         _mutant(
             "a follower joins with its backlog in memory",
             "a move completes, and the only flushed copy is deleted",
-            follower,
-            "could_join",
-            lambda *_: False,
+            leader,
+            "_has_flushed_backlog",
+            lambda _: True,
         ),
         Promise.OLD_RECORDS,
         Settings((ONE,), 1, flushes_each_batch=False),

@@ -77,7 +77,8 @@ def partition(index: int) -> Any:
         log_start_offset=Offset(0),
         fetch_position=lambda: position,
         flush_fetched=lambda: ErrorCode.NONE,
-        flushes_to_join=lambda *_: False,
+        flushed_offset=Offset(0),
+        is_in_isr=True,
     )
 
 

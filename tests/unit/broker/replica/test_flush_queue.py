@@ -1,6 +1,7 @@
-"""The order in which the logs of followers are flushed before they join the ISR."""
+"""How the logs of followers are flushed before they join the ISR."""
 
 import asyncio
+import threading
 from functools import partial
 from itertools import count
 from types import SimpleNamespace
@@ -12,21 +13,23 @@ import pytest
 from broker.replica import flushing
 from broker.replica.flushing import FlushQueue
 from klamm.common import node
-from tests.deadline import wait_until
+from tests.deadline import DEADLINE_S, wait_until
 
 
-async def test_a_log_for_which_writes_may_wait_is_flushed_before_the_others(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(flushing, "FLUSHES_AT_ONCE", 1)
+async def test_who_asks_during_a_flush_gets_another_one() -> None:
+    """A follower goes on fetching during its flush, and may then be elected."""
     queue = FlushQueue()
-    ended: list[str] = []
-    for name, priority in (("first", 0), ("second", 0), ("awaited", 1)):
-        queue.add(Mock(), Mock(), partial(ended.append, name), priority)
+    may_end = threading.Event()
+    data: Any = Mock(flush=Mock(side_effect=partial(may_end.wait, DEADLINE_S)))
+    flushes_at_end: list[int] = []
+    queue.add(data, Mock(), Mock())
     running = asyncio.create_task(queue.run())
-    await wait_until(lambda: len(ended) == 3)
+    await wait_until(lambda: data.flush.called)
+    queue.add(data, Mock(), lambda: flushes_at_end.append(data.flush.call_count))
+    may_end.set()
+    await wait_until(lambda: flushes_at_end)
     await node.end([running])
-    assert ended == ["awaited", "first", "second"]
+    assert flushes_at_end == [2]
 
 
 async def test_all_who_wait_for_a_failed_flush_are_told_after_one_attempt() -> None:
@@ -39,7 +42,7 @@ async def test_all_who_wait_for_a_failed_flush_are_told_after_one_attempt() -> N
     running = asyncio.create_task(queue.run())
     await wait_until(lambda: on_ended.call_count == 2)
     await node.end([running])
-    assert (data.flush.call_count, on_failure.call_count) == (1, 1)
+    assert (data.flush.call_count, on_failure.call_count) == (1, 2)
 
 
 async def test_many_logs_share_a_trip_and_only_the_one_that_fails_is_told_so() -> None:
@@ -63,37 +66,18 @@ async def test_many_logs_share_a_trip_and_only_the_one_that_fails_is_told_so() -
     assert trips.call_count < len(logs) / 4
 
 
-async def test_on_a_slow_disk_an_awaited_log_does_not_wait_for_a_whole_trip(
+async def test_on_a_slow_disk_no_log_waits_for_a_whole_trip_and_none_is_left_out(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(flushing, "FLUSHES_AT_ONCE", 1)
     times_s = count(step=2 * flushing.TRIP_S)
     monkeypatch.setattr(flushing, "time", SimpleNamespace(monotonic=partial(next, times_s)))
     queue = FlushQueue()
-    ended: list[str] = []
-
-    def on_first_ended() -> None:
-        ended.append("first")
-        queue.add(Mock(), Mock(), partial(ended.append, "awaited"), priority=1)
-
-    queue.add(Mock(), Mock(), on_first_ended)
-    for name in ("second", "third"):
-        queue.add(Mock(), Mock(), partial(ended.append, name))
-    running = asyncio.create_task(queue.run())
-    await wait_until(lambda: len(ended) == 4)
-    await node.end([running])
-    assert ended == ["first", "awaited", "second", "third"]
-
-
-async def test_an_awaited_log_does_not_wait_for_a_large_one_behind_it(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(flushing, "FLUSHES_AT_ONCE", 1)
-    queue = FlushQueue()
     events: list[str] = []
-    queue.add(Mock(), Mock(), partial(events.append, "the awaited flush has ended"), priority=1)
-    queue.add(Mock(flush=partial(events.append, "the large flush begins")), Mock())
+    for name in "ab":
+        data = Mock(flush=partial(events.append, f"flush {name}"))
+        queue.add(data, Mock(), partial(events.append, f"tell {name}"))
     running = asyncio.create_task(queue.run())
-    await wait_until(lambda: len(events) == 2)
+    await wait_until(lambda: len(events) == 4)
     await node.end([running])
-    assert events == ["the awaited flush has ended", "the large flush begins"]
+    assert events == ["flush a", "tell a", "flush b", "tell b"]

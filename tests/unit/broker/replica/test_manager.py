@@ -266,15 +266,39 @@ class TestReplication:
             one.publish(image)
             append(one, b"a", b"b")
             two.publish(image)
-            await wait_until(lambda: two.partition().log.end_offset == 2)
-            await wait_until(lambda: two.partition().log.is_flushed or bool(one.proposals.asked))
+            await wait_until(lambda: one.proposals.asked)
+            assert two.partition().flushed_offset == 2
+
+    @pytest.mark.parametrize("missed", [0, 1])
+    async def test_a_follower_that_takes_itself_for_in_sync_does_not_join_without_a_flush(
+        self, tmp_path: Path, missed: int
+    ) -> None:
+        """After a pause, the records may reach a follower before the metadata do."""
+        async with two_brokers(tmp_path) as (one, two):
+            lead((one, two), ME, 1)
+            append(one, b"a")
+            await wait_until(lambda: one.partition().high_watermark == 1)
+            image = partition_image(replicas=(ME, TWO), isr=(ME,), partition_epoch=2)
+            one.publish(image)
+            for _ in range(missed):
+                append(one, b"b")
+            await wait_until(lambda: one.partition().replicated_offset == 1 + missed)
             assert not one.proposals.asked
+            assert two.partition().flushed_offset == 0, "members of the ISR do not flush"
+            two.publish(image)
+            await wait_until(lambda: one.proposals.asked)
+            assert two.partition().flushed_offset == 1 + missed
 
-            def has_joined() -> bool:
-                two.clock.now_ms += 10  # A back-off follows the flush.
-                return bool(one.proposals.asked)
-
-            await wait_until(has_joined)
+    async def test_a_replica_flushes_if_an_unclean_election_is_the_first_that_it_hears(
+        self, tmp_path: Path
+    ) -> None:
+        async with two_brokers(tmp_path) as (one, two):
+            lead((one, two), ME, 1)
+            append(one, b"a")
+            await wait_until(lambda: one.partition().high_watermark == 1)
+            image = partition_image(leader=TWO, leader_epoch=3, isr=(TWO,))
+            two.publish(image._replace(unclean_epoch=image.leader_epoch))
+            await wait_until(lambda: two.partition().log.is_flushed)
 
     async def test_a_replica_that_is_elected_from_outside_the_isr_flushes_its_backlog(
         self, tmp_path: Path
@@ -336,14 +360,11 @@ class TestReplication:
                 IsrAnswer(error=ErrorCode.NONE, leader_epoch=Epoch(1), partition_epoch=2, isr=(ME,))
             )
             assert one.partition().high_watermark == 1
-            two.publish(
-                partition_image(leader=ME, leader_epoch=3, partition_epoch=3, replicas=(ME, TWO))
+            image = partition_image(
+                leader=ME, leader_epoch=3, partition_epoch=3, replicas=(ME, TWO), isr=(ME,)
             )
-            one.publish(
-                partition_image(
-                    leader=ME, leader_epoch=3, partition_epoch=3, replicas=(ME, TWO), isr=(ME,)
-                )
-            )
+            two.publish(image)
+            one.publish(image)
             await wait_until(lambda: len(one.proposals.asked) == 2)
             assert one.proposals.asked[1][0].isr == (ME, TWO)
             assert one.proposals.asked[1][0].members[1].broker_epoch == EPOCHS[TWO]

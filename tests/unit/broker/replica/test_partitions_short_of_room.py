@@ -149,7 +149,7 @@ def test_records_that_cannot_be_flushed_are_not_acknowledged(
     refused(leads)
     files.heal()
     assert leads.append_as_leader(batch(b"second"), needs_in_sync=False).base_offset == 1
-    assert leads.log._segments.durable_end == 2
+    assert leads.log.flushed_offset == 2
 
 
 def test_a_duplicate_is_not_acknowledged_before_it_is_flushed(

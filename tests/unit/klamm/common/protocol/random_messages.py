@@ -16,7 +16,7 @@ import pytest
 from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.codec import REQUEST, RESPONSE, message_layout
 from klamm.common.protocol.layout import DefaultFactory, FieldLayout, StructLayout
-from klamm.common.protocol.schema import ZERO_UUID, Kind, Outgoing
+from klamm.common.protocol.schema import FIRST_OWN_TAG, ZERO_UUID, Kind, Outgoing
 
 NOT_IN_KAFKA_PYTHON = frozenset(
     {
@@ -94,10 +94,15 @@ def random_message(api_key: int, version: int, direction: str, random: Random) -
 
 def random_struct(layout: StructLayout, random: Random) -> Any:
     values = {field.name: random_value(field, random) for field in layout.fields}
-    for field in layout.tagged:
+    for field in kafkas_tagged(layout):
         if random.random() < 0.5:
             values[field.name] = tagged_value(field, random)
     return layout.cls(**values)
+
+
+def kafkas_tagged(layout: StructLayout) -> list[FieldLayout]:
+    """The tagged fields without Klamm's own, which other implementations do not have."""
+    return [field for field in layout.tagged if field.tag in range(FIRST_OWN_TAG)]
 
 
 def tagged_value(field: FieldLayout, random: Random) -> Any:

@@ -17,6 +17,7 @@ from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.codec import REQUEST, RESPONSE, message_layout
 from klamm.common.protocol.layout import StructLayout
 from klamm.common.protocol.schema import Versions
+from tests.unit.klamm.common.protocol.random_messages import kafkas_tagged
 
 JARS = Path(__file__).resolve().parents[5] / "build" / "kafka-jars"
 
@@ -115,7 +116,7 @@ def kafka_fields(
 
 def klamm_fields(layout: StructLayout, depth: int = 0) -> Iterator[Field]:
     """The fields in the order of the wire, each followed by its own fields."""
-    for field in (*layout.fields, *layout.tagged):
+    for field in (*layout.fields, *kafkas_tagged(layout)):
         yield Field(
             depth=depth,
             name=field.name.replace("_", ""),

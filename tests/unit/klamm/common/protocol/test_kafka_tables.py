@@ -22,6 +22,7 @@ from tests.unit.klamm.common.protocol.random_messages import (
     LATER,
     NOT_IN_KAFKA_PYTHON,
     in_all_versions,
+    kafkas_tagged,
 )
 
 SPELLED = {kind.name.lower(): kind for kind in Kind}
@@ -74,10 +75,11 @@ def compare(
     untagged = [field for field in present if field not in tagged]
     tagged.sort(key=lambda field: int(field["tag"]))
     assert [field.name for field in ours.fields] == [snake_case(f["name"]) for f in untagged]
-    assert [(field.name, field.tag) for field in ours.tagged] == [
+    assert [(field.name, field.tag) for field in kafkas_tagged(ours)] == [
         (snake_case(field["name"]), field["tag"]) for field in tagged
     ]
-    for field, defined in zip((*ours.fields, *ours.tagged), (*untagged, *tagged), strict=True):
+    fields = (*ours.fields, *kafkas_tagged(ours))
+    for field, defined in zip(fields, (*untagged, *tagged), strict=True):
         compare_field(field, defined, structs, version)
 
 
