@@ -21,6 +21,7 @@
     markers        the control batches that commit or abort transactions
     fetch_sessions clients that fetch the same partitions repeatedly (KIP-227)
     fetchers       one fetcher for each leader; link: its connection
+    fetch_plan     which rows the next request of a fetcher has
     throttles      replication quotas, for followers that are not in sync (KIP-73)
     disk_reserve   keeps a part of the disk free, so that a full disk has a way out
     disk_watch     ends a broker whose whole disk has failed

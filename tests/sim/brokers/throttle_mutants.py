@@ -5,14 +5,15 @@ from dataclasses import replace
 
 from broker.quotas.replication import ReplicationQuota
 from broker.replica import leader
-from broker.replica.fetcher import Fetcher
+from broker.replica.fetch_plan import FetchPlan, Key
 from broker.replica.partition import Partition
 from broker.replica.throttles import LeaderThrottle, Throttle
-from tests.sim.planting import Mutant, Patch
+from tests.sim.planting import Mutant, Patch, patched
 
 PROFILE = "throttles"
 
 _on_follower_fetched = leader.on_follower_fetched
+_unfollow = FetchPlan.unfollow
 
 
 def _patch(owner: object, name: str, value: object) -> Callable[[], list[Patch]]:
@@ -31,10 +32,9 @@ def _as_if_not_restarted(
     return _on_follower_fetched(replace(state, followers=followers), fetch, now_ms, active)
 
 
-def _unfollow_only(self: Fetcher, partition: Partition) -> None:
-    key = (partition.topic_id, partition.name.partition)
-    if self._followed.pop(key, None) is not None:
-        self._changed[key] = None
+def _unfollow_only(self: FetchPlan, key: Key, now_ms: int) -> None:
+    with patched([(FetchPlan, "_release", lambda *_: None)]):
+        _unfollow(self, key, now_ms)
 
 
 MUTANTS = (
@@ -77,7 +77,7 @@ MUTANTS = (
     Mutant(
         "a cancelled move keeps its turn",
         "the other throttled partitions wait for one that is no longer fetched",
-        _patch(Fetcher, "unfollow", _unfollow_only),
+        _patch(FetchPlan, "unfollow", _unfollow_only),
         PROFILE,
     ),
 )

@@ -1,0 +1,362 @@
+"""Which rows a follower's next fetch from one leader has, and how long the leader may wait. Pure.
+
+The follower uses an incremental fetch session (KIP-227): after the first request, only partitions
+that have changed are in requests and responses, so idle ones cost nothing. Each partition has one
+of these states:
+
+                  has caught up outside the ISR, with unflushed records
+    FETCHING ──────────────────────────────────────────────────────────▶ FLUSHING
+      │   ▲  ◀────────────────────── the flush has ended ──────────────     │
+      │   └── the back-off is over ──┐                                      │
+      └────── an error ──────▶ BACKING_OFF ◀────────── an error ────────────┘
+
+A long poll must end when another row is due. So its limit is the end of the next back-off, the next
+turn of a throttled partition (`throttles`), or a moment while a log is flushed.
+
+The plan only reads the replicas. `Fetcher` sends the requests, and changes and flushes the logs.
+"""
+
+from dataclasses import dataclass, field
+from enum import Enum, auto
+from typing import Protocol
+
+from broker.quotas.replication import ThrottledPartitions
+from broker.replica.fetch_sessions import EPOCH_MAX, INITIAL_EPOCH, NO_SESSION
+from broker.replica.follower import FetchPosition
+from broker.replica.throttles import FollowerThrottle
+from klamm.common.config.broker import BrokerConfig
+from klamm.common.ids import Offset, TopicId, TopicPartition
+from klamm.common.protocol.messages.fetch import (
+    FetchPartition,
+    FetchRequest,
+    FetchTopic,
+    ForgottenTopic,
+    ReplicaState,
+)
+
+BACKOFF_MIN_MS = 2
+"""First pause after a refusal, in milliseconds: a new leader may not know yet that it leads. For a
+partition it doubles with each refusal, up to `replica.fetch.backoff.ms`."""
+
+FLUSH_POLL_MS = 20
+"""The limit of a long poll while a log is flushed. Its replica joins the ISR only when the next
+request has told the leader that the flush has ended."""
+
+Key = tuple[TopicId, int]
+
+
+class Replica(Protocol):
+    """What the plan reads of a replica; see `Partition`."""
+
+    @property
+    def name(self) -> TopicPartition: ...
+
+    @property
+    def log_start_offset(self) -> Offset: ...
+
+    @property
+    def flushed_offset(self) -> Offset: ...
+
+    @property
+    def is_in_isr(self) -> bool: ...
+
+    def fetch_position(self) -> FetchPosition | None:
+        """What to fetch next; None if the partition has no leader or is offline."""
+        ...
+
+
+class FetchState(Enum):
+    FETCHING = auto()
+    FLUSHING = auto()
+    """It is fetched, too, while its log is flushed so that it can join the ISR."""
+    BACKING_OFF = auto()
+    """It is not in the session."""
+
+
+@dataclass(slots=True)
+class _Followed:
+    state: FetchState = FetchState.FETCHING
+    backoff_ms: int = 0
+    """The length of the last back-off; 0 if the last response was applied."""
+    retry_at_ms: int = 0
+    asked: FetchPosition | None = None
+    """The position in the last request that had this partition."""
+    leader_high_watermark: Offset | None = None
+    """The one in the last response; None before the first one on this connection."""
+
+
+@dataclass(slots=True)
+class _Session:
+    """The fetch session with the leader. Another one begins with a new connection, and when this
+    broker has a new epoch: a leader adds no replica to an ISR that has last fetched with an old
+    one."""
+
+    broker_epoch: int = -1
+    session_id: int = NO_SESSION
+    epoch: int = INITIAL_EPOCH
+    rows: dict[Key, FetchPartition] = field(default_factory=dict)
+    """Partitions of the session, as they were last sent."""
+    to_repeat: set[Key] = field(default_factory=set)
+    """Partitions to send even if their rows are unchanged. They stay in `rows`, because the leader
+    has to be told if they are no longer followed. For membership only."""
+
+
+@dataclass(slots=True)
+class Draft:
+    """A request that is being made. With thousands of partitions, that takes several steps."""
+
+    due: list[Key]
+    """The caller passes each of these partitions to `FetchPlan.add` or `FetchPlan.leave_out`."""
+    rows: dict[TopicId, list[FetchPartition]] = field(default_factory=dict)
+    forgotten: dict[TopicId, list[int]] = field(default_factory=dict)
+
+
+class FetchPlan:
+    """The partitions that are fetched from one leader. All times are monotonic milliseconds."""
+
+    def __init__(self, config: BrokerConfig, throttle: FollowerThrottle) -> None:
+        self._config = config
+        self._followed: dict[Key, _Followed] = {}
+        self._by_state = {state: dict[Key, _Followed]() for state in FetchState}
+        """An index of `_followed`, so that a request need not look at idle partitions."""
+        self._flushing = self._by_state[FetchState.FLUSHING]
+        self._backing_off = self._by_state[FetchState.BACKING_OFF]
+        self._changed: dict[Key, None] = {}
+        """Partitions that may have to be added to the next request, or removed from the session."""
+        self._throttle = throttle
+        self._throttle_changes = throttle.changes
+        self._max_bytes = config.replica_fetch_max_bytes or 1  # 0 says that it is throttled.
+        self._throttled = ThrottledPartitions[Key](throttle.quota, self._max_bytes)
+        self._session = _Session()
+        self._first = 0
+        """The index of the partition with which the last session began."""
+
+    # Partitions.
+
+    def follow(self, key: Key, now_ms: int) -> None:
+        """Put a partition into the next request, whatever its state was."""
+        self.unfollow(key, now_ms)
+        followed = _Followed()
+        self._followed[key] = followed
+        self._by_state[followed.state][key] = followed
+        self._session.to_repeat.add(key)
+
+    def unfollow(self, key: Key, now_ms: int) -> None:
+        """Remove a partition from the session, with the next request."""
+        if (followed := self._followed.pop(key, None)) is not None:
+            del self._by_state[followed.state][key]
+        self._release(key, now_ms)
+        self._changed[key] = None
+
+    def is_fetched(self, key: Key) -> bool:
+        """Whether a partition is followed, and does not back off."""
+        followed = self._followed.get(key)
+        return followed is not None and followed.state is not FetchState.BACKING_OFF
+
+    def on_changed(self, key: Key) -> None:
+        """A replica has changed without a response. The next request looks at it again."""
+        self._changed[key] = None
+
+    def on_flushed(self, key: Key) -> None:
+        """A flush that `add` has asked for has ended, or has failed."""
+        if key in self._flushing:
+            self._set_state(key, FetchState.FETCHING)
+        self._changed[key] = None
+
+    def back_off(self, key: Key, now_ms: int) -> int:
+        """Do not fetch a followed partition for a while. Returns for how many milliseconds."""
+        followed = self._followed[key]
+        self._set_state(key, FetchState.BACKING_OFF)
+        self._release(key, now_ms)
+        followed.backoff_ms = min(
+            max(followed.backoff_ms * 2, BACKOFF_MIN_MS), self._config.replica_fetch_backoff_ms
+        )
+        followed.retry_at_ms = now_ms + followed.backoff_ms
+        return followed.backoff_ms
+
+    def _set_state(self, key: Key, state: FetchState) -> None:
+        followed = self._followed[key]
+        del self._by_state[followed.state][key]
+        followed.state = state
+        self._by_state[state][key] = followed
+
+    # Requests.
+
+    def begin_request(self, broker_epoch: int, now_ms: int) -> Draft:
+        """Begin the next request. At least one partition must be followed."""
+        if self._session.broker_epoch != broker_epoch:
+            self._session = _Session(broker_epoch)
+        self._end_back_offs(now_ms)
+        self._begin_turn(now_ms)
+        if self._session.session_id == NO_SESSION:
+            self._session.rows = {}
+            due = self._all_in_turn()
+        else:
+            due = list(self._changed)
+        self._changed = {}
+        return Draft(due)
+
+    def add(self, draft: Draft, key: Key, replica: Replica, now_ms: int) -> bool:
+        """Put the row of a partition that `is_fetched` into a request, unless the leader has it.
+
+        Returns:
+            Whether the caller has to have the log flushed, and to call `on_flushed` afterwards.
+        """
+        followed = self._followed[key]
+        position = replica.fetch_position()
+        followed.asked = position
+        if position is None:
+            self._release(key, now_ms)
+            self.leave_out(draft, key)
+            return False
+        topic_id, index = key
+        row = FetchPartition(
+            partition=index,
+            current_leader_epoch=position.current_leader_epoch,
+            fetch_offset=position.fetch_offset,
+            last_fetched_epoch=position.last_fetched_epoch,
+            log_start_offset=replica.log_start_offset,
+            partition_max_bytes=self._max_bytes,
+            unflushed_records=position.fetch_offset - replica.flushed_offset,
+        )
+        if self._throttle.quota.rate is not None:
+            # One that has caught up may be in the ISR before this broker's metadata say so.
+            is_in_sync = replica.is_in_isr or _has_caught_up(followed, row)
+            if not is_in_sync and self._throttle.applies_to(replica.name):
+                row.partition_max_bytes = self._throttled.max_bytes(key)
+            else:
+                self._release(key, now_ms)
+        session = self._session
+        if key in session.to_repeat or row != session.rows.get(key):
+            session.to_repeat.discard(key)
+            session.rows[key] = row
+            draft.rows.setdefault(topic_id, []).append(row)
+        if replica.is_in_isr or not row.unflushed_records:
+            return False
+        if followed.state is FetchState.FLUSHING or not _has_caught_up(followed, row):
+            return False
+        self._set_state(key, FetchState.FLUSHING)
+        return True
+
+    def leave_out(self, draft: Draft, key: Key) -> None:
+        """Let a request remove a partition from the session, if it is there."""
+        self._session.to_repeat.discard(key)
+        if self._session.rows.pop(key, None) is not None:
+            topic_id, index = key
+            draft.forgotten.setdefault(topic_id, []).append(index)
+
+    def end_request(self, draft: Draft, now_ms: int) -> FetchRequest:
+        """Return the request. If the session `is_empty`, it is not to be sent, and only its
+        `max_wait_ms` counts."""
+        config = self._config
+        session = self._session
+        me = ReplicaState(replica_id=config.node_id, replica_epoch=session.broker_epoch)
+        return FetchRequest(
+            replica_state=me,
+            max_wait_ms=self._wait_ms(now_ms),
+            min_bytes=config.replica_fetch_min_bytes,
+            max_bytes=config.replica_fetch_response_max_bytes,
+            session_id=session.session_id,
+            session_epoch=session.epoch,
+            topics=[
+                FetchTopic(topic_id=topic_id, partitions=rows)
+                for topic_id, rows in draft.rows.items()
+            ],
+            forgotten_topics_data=[
+                ForgottenTopic(topic_id=topic_id, partitions=indexes)
+                for topic_id, indexes in draft.forgotten.items()
+            ],
+        )
+
+    def _end_back_offs(self, now_ms: int) -> None:
+        for key, followed in list(self._backing_off.items()):
+            if followed.retry_at_ms <= now_ms:
+                self._set_state(key, FetchState.FETCHING)
+                self._changed[key] = None
+                # The leader has answered this row, and would not do so again without a request.
+                self._session.to_repeat.add(key)
+
+    def _all_in_turn(self) -> list[Key]:
+        """All partitions, beginning with another one each time: if responses are always full, each
+        has its turn."""
+        keys = list(self._followed)
+        self._first = (self._first + 1) % len(keys)
+        return keys[self._first :] + keys[: self._first]
+
+    def _wait_ms(self, now_ms: int) -> int:
+        if self._changed:  # While this request was made.
+            return 0
+        wait_ms = self._config.replica_fetch_wait_max_ms
+        if self._flushing:
+            wait_ms = min(wait_ms, FLUSH_POLL_MS)
+        for followed in self._backing_off.values():
+            wait_ms = min(wait_ms, max(followed.retry_at_ms - now_ms, 0))
+        turn_ms = self._throttled.wait_ms(now_ms)
+        return wait_ms if turn_ms is None else min(wait_ms, turn_ms)
+
+    # The session, and responses.
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether the session has no partition."""
+        return not self._session.rows
+
+    def end_session(self) -> None:
+        """Let the next request begin a new session, with all partitions."""
+        self._session = _Session()
+
+    def on_connected(self) -> None:
+        """There is a new connection, perhaps to another process of the leader."""
+        self.end_session()
+        for followed in self._followed.values():
+            followed.leader_high_watermark = None
+
+    def on_response(self, session_id: int) -> None:
+        """The leader has responded without an error for the whole request."""
+        session = self._session
+        if session_id == NO_SESSION:
+            self.end_session()
+        else:
+            session.session_id = session_id
+            session.epoch = session.epoch + 1 if session.epoch < EPOCH_MAX else INITIAL_EPOCH + 1
+
+    def on_row(self, key: Key) -> FetchPosition | None:
+        """A response has a row for a partition. Returns the position that it responds to; None if
+        the row has to be ignored, because the partition was followed anew or not at all."""
+        followed = self._followed.get(key)
+        if followed is None or followed.asked is None:
+            return None
+        self._changed[key] = None
+        return followed.asked
+
+    def on_applied(self, key: Key, leader_high_watermark: Offset) -> None:
+        """A replica has applied its row of a response without an error."""
+        followed = self._followed[key]
+        followed.leader_high_watermark = leader_high_watermark
+        followed.backoff_ms = 0
+
+    # Replication quotas.
+
+    def on_records(self, key: Key, size_bytes: int, now_ms: int) -> bool:
+        """Records have arrived for a partition. Returns whether they count against the quota."""
+        return self._throttled.on_records(key, size_bytes, now_ms)
+
+    def _begin_turn(self, now_ms: int) -> None:
+        """Mark the throttled partition whose turn it is as changed; all partitions, if the quota's
+        configs have changed."""
+        if self._throttle_changes != self._throttle.changes:
+            self._throttle_changes = self._throttle.changes
+            self._throttled.clear(now_ms)
+            self._changed.update(dict.fromkeys(self._followed))
+        if self._throttled and (key := self._throttled.begin_turn(now_ms)) is not None:
+            self._changed[key] = None
+
+    def _release(self, key: Key, now_ms: int) -> None:
+        """The partition is not throttled, or is not fetched: it must not keep others waiting."""
+        if self._throttled:
+            self._throttled.remove(key, now_ms)
+
+
+def _has_caught_up(followed: _Followed, row: FetchPartition) -> bool:
+    high_watermark = followed.leader_high_watermark
+    return high_watermark is not None and row.fetch_offset >= high_watermark

@@ -1,0 +1,120 @@
+"""Which rows a follower's next fetch has, and how long the leader may wait."""
+
+from dataclasses import dataclass
+
+from broker.replica.fetch_plan import BACKOFF_MIN_MS, FLUSH_POLL_MS, FetchPlan
+from broker.replica.follower import FetchPosition
+from broker.replica.throttles import FollowerThrottle
+from klamm.common.config.broker import BrokerConfig
+from klamm.common.ids import LOG_START, Epoch, Offset, TopicPartition
+from klamm.common.protocol.messages.fetch import FetchRequest
+from tests.clock import FakeClock
+from tests.unit.broker.api.worlds import TOPIC, TOPIC_ID, TWO
+
+KEY = TOPIC_ID, 0
+NAME = TopicPartition(TOPIC, 0)
+WAIT_MS = 500
+
+
+@dataclass
+class FakeReplica:
+    is_in_isr: bool
+    name: TopicPartition = NAME
+    log_start_offset: Offset = LOG_START
+    flushed_offset: Offset = LOG_START
+    end_offset: Offset = LOG_START
+
+    def fetch_position(self) -> FetchPosition:
+        return FetchPosition(
+            fetch_offset=self.end_offset, last_fetched_epoch=Epoch(1), current_leader_epoch=Epoch(1)
+        )
+
+
+class Following:
+    """A plan with one partition, whose first request has begun a session."""
+
+    def __init__(self, *, is_in_isr: bool = True) -> None:
+        config = BrokerConfig.for_tests(replica_fetch_wait_max_ms=str(WAIT_MS))
+        self.plan = FetchPlan(config, FollowerThrottle(TWO, FakeClock()))
+        self.replica = FakeReplica(is_in_isr)
+        self.flushes = 0
+        self.plan.follow(KEY, now_ms=0)
+        assert rows(self.request()) == [(0, 0)]
+
+    def request(self, now_ms: int = 0, broker_epoch: int = 1) -> FetchRequest:
+        draft = self.plan.begin_request(broker_epoch, now_ms)
+        for key in draft.due:
+            if self.plan.is_fetched(key):
+                self.flushes += self.plan.add(draft, key, self.replica, now_ms)
+            else:
+                self.plan.leave_out(draft, key)
+        request = self.plan.end_request(draft, now_ms)
+        self.plan.on_response(session_id=7)
+        return request
+
+    def receive(self, end_offset: int, high_watermark: int) -> None:
+        assert self.plan.on_row(KEY) == self.replica.fetch_position()
+        self.replica.end_offset = Offset(end_offset)
+        self.plan.on_applied(KEY, Offset(high_watermark))
+
+
+def rows(request: FetchRequest) -> list[tuple[int, int]]:
+    """The fetch offset and the number of unflushed records of each row."""
+    partitions = (row for topic in request.topics for row in topic.partitions)
+    return [(row.fetch_offset, row.unflushed_records) for row in partitions]
+
+
+def test_a_row_is_sent_only_if_it_has_changed_or_the_broker_has_a_new_epoch() -> None:
+    following = Following()
+    following.receive(5, high_watermark=0)
+    assert rows(following.request()) == [(5, 5)]
+    following.receive(5, high_watermark=5)
+    assert rows(following.request()) == []
+    assert rows(following.request(broker_epoch=2)) == [(5, 5)]
+    assert following.flushes == 0
+
+
+def test_a_refused_partition_leaves_the_session_for_a_time_that_doubles() -> None:
+    following = Following()
+    for backoff_ms in (BACKOFF_MIN_MS, 2 * BACKOFF_MIN_MS):
+        following.plan.on_row(KEY)
+        following.plan.back_off(KEY, now_ms=0)
+        request = following.request()
+        assert request.forgotten_topics_data
+        assert request.max_wait_ms == backoff_ms
+        following.plan.on_flushed(KEY)
+        assert rows(following.request(backoff_ms - 1)) == []
+        assert rows(following.request(backoff_ms)) == [(0, 0)]
+
+
+def test_a_response_is_ignored_if_the_partition_was_followed_anew_meanwhile() -> None:
+    following = Following()
+    following.plan.follow(KEY, now_ms=0)
+    assert following.plan.on_row(KEY) is None
+    assert rows(following.request()) == [(0, 0)]
+
+
+def test_a_follower_outside_the_isr_flushes_when_it_has_caught_up_and_goes_on_fetching() -> None:
+    following = Following(is_in_isr=False)
+    following.receive(9, high_watermark=10)
+    following.request()
+    assert following.flushes == 0
+    for end_offset in (10, 12):
+        following.receive(end_offset, high_watermark=10)
+        request = following.request()
+        assert rows(request) == [(end_offset, end_offset)]
+        assert (following.flushes, request.max_wait_ms) == (1, FLUSH_POLL_MS)
+    following.replica.flushed_offset = Offset(12)
+    following.plan.on_flushed(KEY)
+    request = following.request()
+    assert rows(request) == [(12, 0)]
+    assert (following.flushes, request.max_wait_ms) == (1, WAIT_MS)
+
+
+def test_a_failed_flush_is_repeated() -> None:
+    following = Following(is_in_isr=False)
+    following.receive(10, high_watermark=10)
+    following.request()
+    following.plan.on_flushed(KEY)
+    following.request()
+    assert following.flushes == 2
