@@ -109,6 +109,8 @@ class Draft:
     """The caller passes each of these partitions to `FetchPlan.add` or `FetchPlan.leave_out`."""
     rows: dict[TopicId, list[FetchPartition]] = field(default_factory=dict)
     forgotten: dict[TopicId, list[int]] = field(default_factory=dict)
+    is_urgent: bool = False
+    """A replica needs the response to learn whether it has caught up, and so has to flush."""
 
 
 class FetchPlan:
@@ -233,6 +235,9 @@ class FetchPlan:
             draft.rows.setdefault(topic_id, []).append(row)
         if replica.is_in_isr or not row.unflushed_records:
             return False
+        if followed.leader_high_watermark is None or followed.backoff_ms:
+            draft.is_urgent = True
+            return False
         if followed.state is FetchState.FLUSHING or not _has_caught_up(followed, row):
             return False
         self._set_state(key, FetchState.FLUSHING)
@@ -253,7 +258,7 @@ class FetchPlan:
         me = ReplicaState(replica_id=config.node_id, replica_epoch=session.broker_epoch)
         return FetchRequest(
             replica_state=me,
-            max_wait_ms=self._wait_ms(now_ms),
+            max_wait_ms=0 if draft.is_urgent else self._wait_ms(now_ms),
             min_bytes=config.replica_fetch_min_bytes,
             max_bytes=config.replica_fetch_response_max_bytes,
             session_id=session.session_id,

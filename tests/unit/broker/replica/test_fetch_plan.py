@@ -118,3 +118,13 @@ def test_a_failed_flush_is_repeated() -> None:
     following.plan.on_flushed(KEY)
     following.request()
     assert following.flushes == 2
+
+
+def test_a_follower_that_returns_with_an_unflushed_log_does_not_wait_for_a_whole_poll() -> None:
+    following = Following(is_in_isr=False)
+    following.replica.end_offset = Offset(10)
+    following.plan.on_connected()
+    assert following.request().max_wait_ms == 0
+    following.receive(10, high_watermark=10)
+    assert following.request().max_wait_ms > 0
+    assert following.flushes == 1
