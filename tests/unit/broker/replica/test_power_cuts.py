@@ -6,6 +6,7 @@ import errno
 from collections.abc import Awaitable, Callable
 from copy import deepcopy
 from random import Random
+from unittest import mock
 
 import pytest
 
@@ -21,6 +22,7 @@ from klamm.common.log.record_batch import read_records
 from klamm.common.log.segment import BLOCK_RECORDS
 from klamm.common.turns import Turns
 from tests.sim.disk import SimFiles
+from tests.unit.broker.api.worlds import partition_image
 from tests.unit.broker.replica.power_cuts import (
     COMPACTED,
     DATA,
@@ -276,3 +278,28 @@ async def test_a_directory_with_neither_records_nor_a_topic_id_is_no_stray(
     broker.lead()
     assert broker.partition.usable
     assert broker.files.exists(DATA / f"{NAME}.0-stray") == is_stray
+
+
+@pytest.mark.parametrize(
+    ("error", "offset", "counts"),
+    [
+        (ErrorCode.NONE, 3, [7]),
+        (ErrorCode.NONE, 10, []),
+        (ErrorCode.OFFSET_OUT_OF_RANGE, 0, [10]),
+        (ErrorCode.OFFSET_OUT_OF_RANGE, 20, []),
+    ],
+)
+async def test_a_truncation_of_committed_records_gives_a_warning_with_their_number(
+    error: ErrorCode, offset: int, counts: list[int]
+) -> None:
+    broker = Broker()
+    await broker.replicas.manager.load()
+    broker.lead()
+    broker.produce(10)
+    broker.replicas.publish(partition_image(partition_epoch=2))
+    broker.produce(2)
+    assert broker.partition.high_watermark == 10
+    with mock.patch("broker.replica.partition._log") as log:
+        broker.follow_after_unclean_election(error, offset)
+    assert broker.partition.log.end_offset == offset
+    assert [call.kwargs["records"] for call in log.warning.call_args_list] == counts
