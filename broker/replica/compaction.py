@@ -110,7 +110,7 @@ def dirty_part(
             clean_bytes += segment.size_bytes
             continue
         lag_ms = config.min_compaction_lag_ms
-        if lag_ms and _age_ms(segment, segment.max_timestamp_ms, now_ms) < lag_ms:
+        if lag_ms and _age_ms(segment, segment.indexes.max_timestamp_ms, now_ms) < lag_ms:
             break
         end = segment.end_offset
         dirty_bytes += segment.size_bytes
@@ -128,8 +128,8 @@ def dirty_part(
 def _age_ms(segment: Segment, timestamp_ms: int, now_ms: int) -> int:
     """The age of one of the segment's timestamps. If it has none, that of its file, as in Kafka.
     Without records, it is as old as can be."""
-    if timestamp_ms == NO_TIMESTAMP and segment.has_records:
-        timestamp_ms = segment.modified_ms
+    if timestamp_ms == NO_TIMESTAMP and segment.file.has_records:
+        timestamp_ms = segment.file.modified_ms
     return now_ms + segment.added_ms - timestamp_ms
 
 
@@ -379,7 +379,7 @@ async def _rewrite(
                 partition.storage.reserve.take(len(data), Priority.UPKEEP)
                 at = await _run_at_half_speed(_append_cleaned, new, cleaner, data)
         await asyncio.to_thread(_finish, new, cleaner)
-        if new.max_timestamp_ms == NO_TIMESTAMP and new.has_records:
+        if new.indexes.max_timestamp_ms == NO_TIMESTAMP and new.file.has_records:
             await asyncio.to_thread(_inherit_age, new, group)
         async with log.between_flushes():
             # Meanwhile, a replica may have begun to copy the log.
@@ -401,8 +401,8 @@ async def _rewrite(
 
 def _read_unverified(segment: Segment, offset: Offset) -> bytes:
     """The batch that contains `offset`, and is damaged."""
-    position = segment.position_of(offset)
-    return segment.read(position, segment.batch_end(position))
+    position = segment.indexes.position_of(offset)
+    return segment.file.read(position, segment.file.batch_end(position))
 
 
 def _fits(new: Segment, following: Segment, bytes_max: int) -> bool:
@@ -425,15 +425,15 @@ def _keep(new: Segment, cleaner: Cleaner, damaged: bytes) -> None:
 
 def _finish(new: Segment, cleaner: Cleaner) -> None:
     _append(new, cleaner.finish())
-    new.write_indexes()
-    new.sync()
-    new.sync_indexes()
+    new.indexes.save()
+    new.file.sync()
+    new.indexes.sync()
 
 
 def _inherit_age(new: Segment, old: Sequence[Segment]) -> None:
     """Records without timestamps are as old as their file, which compaction must not renew."""
-    new.set_modified(max(segment.modified_ms for segment in old))
-    new.sync()
+    new.file.set_modified(max(segment.file.modified_ms for segment in old))
+    new.file.sync()
 
 
 def _append(new: Segment, batches: bytes) -> None:

@@ -146,12 +146,12 @@ class PartitionLog:
             As `Log.append`, and OSError.
         """
         active = self.log.active_segment
-        if not active.size_bytes:
+        if not active.file.size_bytes:
             active.opened_ms = None
             return
         now_ms = self._clock.wall_ms()
         if active.opened_ms is None:  # It is from an earlier process.
-            active.opened_ms = min(now_ms, active.modified_ms)
+            active.opened_ms = min(now_ms, active.file.modified_ms)
         if now_ms - active.opened_ms > open_ms:
             self.log.roll()
 
@@ -244,7 +244,7 @@ class PartitionLog:
         with suppress(NoSpaceError):  # Otherwise the active segment keeps its age.
             self.log.roll()
         for segment in self.log.closed_segments(self.log.end_offset):
-            segment.added_ms += added_since(segment.max_timestamp_ms)
+            segment.added_ms += added_since(segment.indexes.max_timestamp_ms)
         self.producers.make_older(added_since(self._clock.wall_ms()))
 
     def expire(self, high_watermark: Offset, *, by_time: bool) -> tuple[Segment, ...]:

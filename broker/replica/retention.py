@@ -42,24 +42,25 @@ def summary(reader: SegmentReader, now_ms: int) -> SegmentSummary:
     with reading(segment):
         newest_ms = _newest_ms(reader, now_ms)
         if newest_ms == NO_TIMESTAMP and _may_have_records(segment):
-            newest_ms = segment.modified_ms
+            newest_ms = segment.file.modified_ms
     if newest_ms != NO_TIMESTAMP:
         newest_ms = max(0, newest_ms - segment.added_ms)
     return SegmentSummary(segment.end_offset, segment.size_bytes, newest_ms)
 
 
 def _confirm_timestamp(segment: Segment) -> bool:
-    """As `Segment.confirm_timestamp`. Damage ends the search, and does not keep the segment."""
+    """As `SegmentIndexes.confirm_timestamp`. Damage ends the search, and does not keep the
+    segment."""
     with reading(segment):
         try:
-            return segment.confirm_timestamp()
+            return segment.indexes.confirm_timestamp()
         except CorruptLogError:
             return True
 
 
 def _may_have_records(segment: Segment) -> bool:
     try:
-        return segment.is_damaged or segment.has_records
+        return segment.file.is_damaged or segment.file.has_records
     except CorruptLogError:
         return True
 
@@ -69,12 +70,12 @@ def _newest_ms(reader: SegmentReader, now_ms: int) -> int:
     damaged. The checksum is verified if the timestamp lies in the future: otherwise damage could
     keep this segment and all later ones from expiring."""
     try:
-        newest_ms = reader.segment.max_timestamp_ms
+        newest_ms = reader.segment.indexes.max_timestamp_ms
         if newest_ms > now_ms:
             reader.read_youngest_batch()
     except CorruptLogError:
         return NO_TIMESTAMP
-    return NO_TIMESTAMP if reader.segment.is_damaged else newest_ms
+    return NO_TIMESTAMP if reader.segment.file.is_damaged else newest_ms
 
 
 def expired_before(

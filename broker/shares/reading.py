@@ -40,7 +40,7 @@ def fill(partition: Partition, selection: Selection, *, is_committed_only: bool)
         if not fetched.records:
             selection.is_loading = fetched.is_loading
             return
-        may_have_gaps = partition.log.reader_at(row.fetch_offset).segment.may_have_fillers
+        may_have_gaps = partition.log.reader_at(row.fetch_offset).segment.indexes.may_have_fillers
         records = bytes(fetched.records)
         is_aborted = among_aborted(fetched.aborted)
         try:

@@ -65,7 +65,7 @@ from klamm.common.log.disk_errors import Operation, classify, lacks_room
 from klamm.common.log.files import Files, rewrite_whole, unless_disk_is_full
 from klamm.common.log.log import Log, LogConfig, Truncation
 from klamm.common.log.recovery import Cut
-from klamm.common.log.segment import BLOCK_BYTES, BLOCK_RECORDS
+from klamm.common.log.segment_indexes import BLOCK_BYTES, BLOCK_RECORDS
 from klamm.common.telemetry import metrics
 from klamm.common.telemetry.logs import logger
 

@@ -13,7 +13,10 @@
     tails          accepts flushed segments after checking only their ends
     flushed        the state of a flushed log, which the next start does not have to read
     segments       the segments of a log: finds the segment of an offset, adds and deletes them
-    segment        one segment, with its indexes (index)
+    segment        one segment: keeps its file and its indexes in step
+    segment_file   the .log file of a segment: reads and writes batches by position
+    segment_indexes  finds batches; loads, checks, rebuilds and saves both indexes of a segment
+    index          the entries of one index, and the format of its file
     open_segments  limits the closed segments that keep their file open
     damage         finds damaged batches in a segment; damaged_batch: the rules. Pure
     segment_reader reads batches, verifies them, and skips damaged batches; verify: the checks

@@ -17,7 +17,8 @@ from klamm.common.log.damaged_batch import (
     header_to_skip,
 )
 from klamm.common.log.record_batch import HEADER_BYTES, BatchHeader, peek_header, verify_checksum
-from klamm.common.log.segment import Segment, SegmentBytes
+from klamm.common.log.segment import Segment
+from klamm.common.log.segment_file import SegmentBytes
 
 
 def base_offset_at(segment: Segment, position: int) -> Offset:
@@ -27,7 +28,7 @@ def base_offset_at(segment: Segment, position: int) -> Offset:
         CorruptLogError: There is more damage before it, or no batch begins there.
     """
     start, expected = _batch_in_order(segment, position)
-    for at, header in segment.walk(start) if position else ():
+    for at, header in segment.file.walk(start) if position else ():
         if at + header.size_bytes > position:
             raise CorruptLogError(str(segment.path), at, f"no batch starts at byte {position}")
         expected = header.next_offset
@@ -41,8 +42,8 @@ def _batch_in_order(segment: Segment, position: int) -> tuple[int, Offset]:
     first one."""
     # What is damaged may keep the indexes from loading.
     with suppress(CorruptLogError):
-        entry = segment.entry_before(position)
-        if entry is not None and (header := segment.header_of(entry)) is not None:
+        entry = segment.indexes.entry_before(position)
+        if entry is not None and (header := segment.file.header_of(entry)) is not None:
             return entry.position, Offset(header.base_offset)
     return 0, segment.base_offset
 
@@ -68,13 +69,13 @@ def let_readers_skip(
     epoch: Epoch,
 ) -> tuple[BatchHeader, bool]:
     """Give a damaged batch a header with which readers can step over it; see `header_to_skip`.
-    Durable after the next `sync`.
+    Durable after the next flush.
 
     Returns:
         The header, and whether the batch is whole with it.
     """
-    segment.is_damaged = True
-    data = segment.read_some(position, extent.size_bytes)
+    segment.file.is_damaged = True
+    data = segment.file.read_some(position, extent.size_bytes)
     header = header_to_skip(data, extent, base_offset, epoch)
     if header != data[:HEADER_BYTES]:
         segment.overwrite(position, header)
@@ -82,10 +83,10 @@ def let_readers_skip(
 
 
 def append_damaged(segment: Segment, batch: bytes) -> BatchHeader:
-    """Append a batch that does not verify; returns its header. Durable after the next `sync`."""
+    """Append a batch that does not verify; returns its header. Durable after the next flush."""
     position = segment.size_bytes
     header = peek_header(batch)
     segment.append(batch, [header])
-    segment.verified.cut(position)
-    segment.end_unsynced = segment.is_damaged = True
+    segment.file.verified.cut(position)
+    segment.file.is_damaged = True
     return header

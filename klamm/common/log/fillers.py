@@ -35,9 +35,9 @@ def slice_without_fillers(
 ) -> Filtered:
     """As `Log.slice`, with the same arguments and errors, but leaves out fillers."""
     reader = log.reader_at(start)
-    if not reader.segment.may_have_fillers:
+    if not reader.segment.indexes.may_have_fillers:
         records = reader.slice(start, max_bytes, up_to, min_one_batch, bytes_min)
-        if not reader.segment.may_have_fillers:  # The first read of a batch finds that out.
+        if not reader.segment.indexes.may_have_fillers:  # The first read of a batch finds that out.
             return Filtered(records, None)
     # A caller that asks for smaller slices than usual has no memory to spare.
     max_bytes = min(max_bytes, FILTERED_BYTES_MAX if bytes_min >= SLICE_BYTES_MIN else bytes_min)

@@ -53,7 +53,8 @@ def describe(
         state = files.stat(segment.path)
         if state is None or state[0] != segment.size_bytes:
             return None
-        states.append(FlushedSegment(segment.base_offset, *state, segment.known_timestamp_ms))
+        timestamp_ms = segment.indexes.known_timestamp_ms
+        states.append(FlushedSegment(segment.base_offset, *state, timestamp_ms))
     if found is None:
         return None
     if sum(base_offset_of(name) is not None for name in files.list(directory)) != len(states):
@@ -87,13 +88,13 @@ def reopen(
             size_bytes=size_bytes,
             open_segments=open_segments,
         )
-        segment.flushed_timestamp_ms = timestamp_ms
+        segment.indexes.flushed_timestamp_ms = timestamp_ms
         segments.append(segment)
     for segment, following in pairwise(segments):
-        segment.end_offset = following.base_offset
+        segment.indexes.end_offset = following.base_offset
     start = OffsetAndEpoch(epoch=flushed.epoch_before_start, offset=segments[0].base_offset)
     end = flushed.end_offset
-    segments[-1].end_offset = end
+    segments[-1].indexes.end_offset = end
     checkpoint = EpochCheckpoint(files, directory, recovery_point=end)
     checkpoint.log_start_offset = start.offset
     checkpoint.is_synced = True

@@ -38,7 +38,8 @@ from klamm.common.log.log_config import OnCorruption
 from klamm.common.log.page_cache import waiting_for_disk
 from klamm.common.log.record_batch import BatchHeader, headers_in_order
 from klamm.common.log.recovery import Cut, Recovered, Recoverer
-from klamm.common.log.segment import BLOCK_BYTES, BLOCK_RECORDS, Segment, reading
+from klamm.common.log.segment import Segment, reading
+from klamm.common.log.segment_indexes import BLOCK_BYTES, BLOCK_RECORDS
 from klamm.common.log.segment_reader import SegmentReader
 from klamm.common.log.segments import Segments
 
@@ -247,14 +248,14 @@ class Log:
         there is none."""
         if self._missing_from is not None:
             return self._missing_from
-        damaged = (one for one in self._segments if one.is_damaged and one.size_bytes)
+        damaged = (one for one in self._segments if one.file.is_damaged and one.size_bytes)
         return next((segment.base_offset for segment in damaged), None)
 
     def note_damage(self, error: CorruptLogError) -> bool:
         """Remember the segment that an error of this log names. Returns whether that is news."""
         for segment in self._segments:
-            if str(segment.path) == error.path and not segment.is_damaged:
-                segment.is_damaged = True
+            if str(segment.path) == error.path and not segment.file.is_damaged:
+                segment.file.is_damaged = True
                 return True
         return False
 
@@ -269,7 +270,7 @@ class Log:
 
     @property
     def size_bytes(self) -> int:
-        return sum(segment.size_bytes for segment in self._segments)
+        return sum(segment.file.size_bytes for segment in self._segments)
 
     @property
     def version(self) -> Version:
@@ -308,7 +309,7 @@ class Log:
             headers = headers_in_order(batches, self.end_offset, self.epochs.last_epoch)
         assert not headers or headers[0].base_offset == self.end_offset, "they come next"
         active = self._segments.active
-        size_bytes = active.size_bytes
+        size_bytes = active.file.size_bytes
         try:
             if self._checkpoint is not None:
                 self._checkpoint.note_epochs(headers)
@@ -345,7 +346,7 @@ class Log:
         """As `append`, for a batch that no replica has; see `damaged_batch.lost_batch`."""
         self.append(batch)
         active = self._segments.active
-        active.verified.cut(active.size_bytes - len(batch))
+        active.file.verified.cut(active.size_bytes - len(batch))
 
     def roll(self) -> None:
         """Begin a new segment, unless the active one is empty.
@@ -375,7 +376,7 @@ class Log:
         active = self._segments.active
         durably = self.config.on_corruption is OnCorruption.REFUSE
         with suppress(CorruptLogError):
-            active.write_indexes()
+            active.indexes.save()
         if durably:
             # A full disk is a failure here: what this sync has lost, the next one would not write.
             with self._disk, self._failure.writing("sync", Operation.SYNC):
@@ -426,7 +427,7 @@ class Log:
             segments.remove_after(active)
             segments.durable_end = min(segments.durable_end, end)
             if active.end_offset == end:
-                active.rollback_append(size_bytes)
+                active.file.rollback_append(size_bytes)
             else:
                 active.truncate(size_bytes, end)
 
@@ -497,7 +498,7 @@ class Log:
         """The end offset of the batches that `slice` has returned for `start`, with this size."""
         segment = self._segments.find(start)
         with reading(segment):
-            return segment.offset_at(segment.position_of(start) + size_bytes)
+            return segment.indexes.offset_at(segment.indexes.position_of(start) + size_bytes)
 
     def skip_damage(self, offset: Offset) -> Offset:
         """The end offset of the damaged batch that contains `offset`; or `offset`, if the batch is
@@ -587,8 +588,8 @@ class Log:
         active = self._segments.active
         if active.size_bytes:
             with self._failure.attempting("write the indexes of", Operation.CHECKPOINT):
-                active.write_indexes()
-            active.unload_indexes()
+                active.indexes.save()
+            active.indexes.unload()
 
     def checkpoint(self) -> Offset:
         """Flush, and write down where the log begins. Returns the recovery point for `open`.
@@ -637,8 +638,8 @@ class Log:
         segment = self._segments.find(Offset(offset - 1))
         with self._disk, self._failure.writing("truncate"):
             with reading(segment):
-                position = segment.position_of(offset)
-                for _, header in segment.walk(position):
+                position = segment.indexes.position_of(offset)
+                for _, header in segment.file.walk(position):
                     offset = Offset(header.base_offset)
                     break
             self.before_truncation(Truncation(kept_up_to=offset, end_offset=offset))
@@ -781,7 +782,7 @@ class Log:
                 if not durably:
                     self.flush()
                 with self._failure.writing("write the indexes of"):
-                    self._segments.active.write_indexes()
+                    self._segments.active.indexes.save()
                 if durably:
                     self.checkpoint()
             if self._failure.reason is None and self.has_unwritten_start:

@@ -166,7 +166,7 @@ class Recoverer:
         except BaseException:
             for segment in self._segments:
                 with suppress(OSError):
-                    segment.close()
+                    segment.file.close()
             raise
 
     def _recover(self, clean_shutdown: bool) -> Recovered:
@@ -183,7 +183,7 @@ class Recoverer:
             accepted, self._end = self._tails.accept(count, self._known)
         if accepted < len(segments):
             self._scan_from(accepted)
-        segments[-1].end_offset = self._end
+        segments[-1].indexes.end_offset = self._end
         starts = self._starts if self._known is None else self._known.entries
         epochs = EpochChain.from_entries(start, starts, self._end)
         # Whoever removes the first segments on purpose writes the new start first.
@@ -266,14 +266,14 @@ class Recoverer:
                 return
             if at < len(self._segments) - 1:
                 with unless_disk_is_full():
-                    segment.write_indexes()
+                    segment.indexes.save()
 
     def _resume(self, segment: Segment) -> int:
         """The position at which the scan can begin: earlier batches were durable at the last
         checkpoint. Their epochs are taken from the checkpoint."""
         if self._recovery_point <= segment.base_offset or self._known is None:
             return 0
-        resumed = segment.resume_indexes(self._recovery_point)
+        resumed = segment.indexes.resume(self._recovery_point)
         if resumed is None:
             return 0
         position, header = resumed
@@ -283,7 +283,7 @@ class Recoverer:
     def _scan(self, segment: Segment) -> Damage | None:
         start = self._resume(segment)
         if not start:
-            segment.begin_indexes()
+            segment.indexes.begin()
         damage = self._scan_at(segment, start)
         while damage is not None and (end := self._skip(segment, damage)) is not None:
             damage = self._scan_at(segment, end)
@@ -311,18 +311,18 @@ class Recoverer:
         if segment.size_bytes - position < HEADER_BYTES:
             if next_base is None or next_base - segment.base_offset > RELATIVE_OFFSET_MAX:
                 return None
-            segment.cut_tail(position)
+            segment.file.truncate(position)
             header = append_damaged(segment, missing_batch(end, next_base, epoch))
         else:
-            extent = find_extent(segment, position, end, next_base)
+            extent = find_extent(segment.file, position, end, next_base)
             if extent is None or extent.next_offset - segment.base_offset > RELATIVE_OFFSET_MAX:
                 return None
-            is_first = not segment.is_damaged
+            is_first = not segment.file.is_damaged
             header, is_whole = let_readers_skip(segment, position, extent, end, epoch)
             if is_whole:  # Repaired headers are no reason to truncate, however many there are.
                 self._damaged += [error] if is_first else []
                 return position
-            segment.note_batch(header, position)
+            segment.indexes.note_batch(header, position)
         self._note_epoch(header)
         self._damaged.append(error)
         self._end = header.next_offset
@@ -344,25 +344,25 @@ class Recoverer:
 
     def _scan_at(self, segment: Segment, start: int) -> Damage | None:
         checksummed = self._config.epochs_checksummed
-        scan = Scan(segment, start, self._end, self._last_epoch, checksummed, self._known)
+        scan = Scan(segment.file, start, self._end, self._last_epoch, checksummed, self._known)
         reported = verified = start
         for position, header in scan:
             self._note_epoch(header)
-            segment.note_batch(header, position)
+            segment.indexes.note_batch(header, position)
             if scan.is_lost:
-                segment.verified.add(verified, position)
+                segment.file.verified.add(verified, position)
                 verified = scan.position
             if scan.position - reported >= SCAN_BYTES:
                 self._on_checked(scan.position - reported)
                 reported = scan.position
-        segment.verified.add(verified, scan.position)
+        segment.file.verified.add(verified, scan.position)
         self._end = scan.offset
         self._bytes_scanned += scan.position - start
         return scan.damage
 
     def _cut(self, at: int, damage: Damage) -> None:
         segment = self._segments[at]
-        rest = segment.read(damage.position, segment.size_bytes)
+        rest = segment.file.read(damage.position, segment.size_bytes)
         found = whole_batch_in(rest, self._end)
         followed_by = None if found is None else found[1]
         if followed_by is None:
@@ -391,7 +391,7 @@ class Recoverer:
                 unfinished=(damage.unfinished and followed_by is None) or self._is_unflushed,
             )
         )
-        segment.cut_tail(damage.position)
+        segment.file.truncate(damage.position)
 
     def _note_cut(self, cut: Cut) -> None:
         self._before_cut(cut)

@@ -18,7 +18,7 @@ from klamm.common.log.record_batch import (
     verify_checksum,
 )
 from klamm.common.log.records import CorruptBatchError
-from klamm.common.log.segment import SegmentBytes
+from klamm.common.log.segment_file import SegmentBytes
 
 SCAN_BYTES = 1024 * 1024
 

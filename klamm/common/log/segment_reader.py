@@ -57,7 +57,7 @@ class SegmentReader:
         segment = self.segment
         with reading(segment):
             first, end = self._find(start, max_bytes, up_to, min_one_batch)
-            if end - first < bytes_min or not segment.verified.covers(first, end):
+            if end - first < bytes_min or not segment.file.verified.covers(first, end):
                 data = self._read(first, end, start)
                 if len(data) < bytes_min:
                     return data
@@ -67,14 +67,14 @@ class SegmentReader:
     def read_batch(self, position: int) -> bytes:
         """The batch that begins at a position in the file."""
         with reading(self.segment):
-            header = self.segment.header_at(position)
+            header = self.segment.file.header_at(position)
             end = position + header.size_bytes
             return self._read(position, end, Offset(header.base_offset))
 
     def read_youngest_batch(self) -> bytes:
         """The first batch with the largest timestamp; empty if there is none."""
         with reading(self.segment):
-            position = self.segment.youngest_batch()
+            position = self.segment.indexes.youngest_batch()
         return b"" if position is None else self.read_batch(position)
 
     def skip_damage(self, offset: Offset) -> Offset:
@@ -101,11 +101,11 @@ class SegmentReader:
             raise error
         with reading(segment):
             if isinstance(error, LostRecordsError):
-                lost = segment.header_at(error.position)
+                lost = segment.file.header_at(error.position)
                 return Offset(lost.base_offset), lost.next_offset
             position = error.position
             base_offset = base_offset_at(segment, error.position)
-            extent = find_extent(segment, position, base_offset, segment.end_offset)
+            extent = find_extent(segment.file, position, base_offset, segment.end_offset)
             if extent is None:
                 raise error
             epoch = self._epochs.latest_at(base_offset)
@@ -118,18 +118,19 @@ class SegmentReader:
         """The positions at which the batches begin and end that a read returns; equal if there are
         none."""
         segment = self.segment
-        stop = segment.end_offset if up_to is None else min(up_to, segment.end_offset)
+        end_offset = segment.indexes.end_offset
+        stop = end_offset if up_to is None else min(up_to, end_offset)
         if start >= stop:
             return 0, 0
-        first = segment.position_of(start)
+        first = segment.indexes.position_of(start)
         try:
             return first, self._find_end(first, start, stop, max_bytes, min_one_batch)
         except CorruptLogError:
             if self._config.on_corruption is OnCorruption.REFUSE:
                 raise
-            segment.forget_positions()
+            segment.indexes.forget_positions()
             # The damage may be further on: return the first batch alone.
-            header = segment.header_at(first)
+            header = segment.file.header_at(first)
             end = first + header.size_bytes
             if header.next_offset <= stop:
                 return first, end
@@ -142,18 +143,18 @@ class SegmentReader:
         """The position at which a read ends that begins at position `first`, and may return offsets
         before `stop`."""
         segment = self.segment
-        end = segment.position_of(stop)
+        end = segment.indexes.position_of(stop)
         if end < first:
             reason = f"a batch before offset {start} claims to contain {stop}"
             raise CorruptLogError(str(segment.path), end, reason)
         if end - first > max_bytes:
-            whole = segment.whole_batches_end(first, first + max(max_bytes, 0))
-            return segment.batch_end(first) if whole == first and min_one_batch else whole
-        if stop == segment.end_offset:
-            segment.remember(stop, end)  # The next batch will begin there.
+            whole = segment.indexes.whole_batches_end(first, first + max(max_bytes, 0))
+            return segment.file.batch_end(first) if whole == first and min_one_batch else whole
+        if stop == segment.indexes.end_offset:
+            segment.indexes.remember(stop, end)  # The next batch will begin there.
         if end == first:
             # This batch ends after `stop`, or its header is damaged.
-            behind = segment.batch_end(first)
+            behind = segment.file.batch_end(first)
             self._read(first, behind, start, verify=True)
         return end
 
@@ -164,7 +165,7 @@ class SegmentReader:
             return b""
         segment = self.segment
         data = segment.read_batches(first, end, start, self._epochs.latest_at(start))
-        if not verify and segment.verified.covers(first, end):
+        if not verify and segment.file.verified.covers(first, end):
             return data
         try:
             self._verify(first, data, start)
@@ -172,7 +173,7 @@ class SegmentReader:
             size_bytes = error.position - first
             if size_bytes == 0 or self._config.on_corruption is OnCorruption.REFUSE:
                 raise
-            segment.verified.add(first, error.position)
+            segment.file.verified.add(first, error.position)
             return data[:size_bytes]
         return data
 
@@ -182,11 +183,12 @@ class SegmentReader:
         segment = self.segment
         checksummed = self._config.epochs_checksummed
         epochs = None if checksummed else self._epochs
-        segment.may_have_fillers = segment.may_have_fillers or may_have_fillers(data)
+        if not segment.indexes.may_have_fillers:
+            segment.indexes.may_have_fillers = may_have_fillers(data)
         damage = find_damage(data, start, epochs_checksummed=checksummed, epochs=epochs)
         if damage is not None:
             at, reason = damage
-            segment.forget_positions()
+            segment.indexes.forget_positions()
             kind = LostRecordsError if is_lost(data[at:]) else CorruptLogError
             raise kind(str(segment.path), position + at, reason)
-        segment.verified.add(position, position + len(data))
+        segment.file.verified.add(position, position + len(data))

@@ -16,6 +16,7 @@ from pathlib import Path
 from klamm.common.ids import Offset
 from klamm.common.log.files import Files
 from klamm.common.log.segment import Segment
+from klamm.common.log.segment_file import FileState
 
 
 class Segments:
@@ -38,7 +39,7 @@ class Segments:
         self._removing = threading.Lock()
         """Held while these are deleted. The log's own lock would hold up its flushes meanwhile."""
         self.seal_closed()
-        self.active.unload_indexes()
+        self.active.indexes.unload()
 
     def __iter__(self) -> Iterator[Segment]:
         """Those that exist now: another thread may add and remove some meanwhile."""
@@ -66,7 +67,7 @@ class Segments:
             index_interval_bytes,
             open_segments=self.active.open_segments,
         )
-        segment.begin_indexes()
+        segment.indexes.begin()
         self._all.append(segment)
         self._bases.append(base_offset)
         self.active = segment
@@ -82,7 +83,7 @@ class Segments:
         first = self._all.index(segment) + 1
         self._remove_files(self._all[first:])
         del self._all[first:], self._bases[first:]
-        segment.unseal()
+        segment.file.unseal()
         self.active = segment
 
     def remove_all(self) -> None:
@@ -133,7 +134,7 @@ class Segments:
         new.take_place()
         self._all[first:behind] = [new]
         self._bases[first:behind] = [new.base_offset]
-        old[0].close()
+        old[0].file.close()
         self.seal_closed()
         self._replaced += old[1:]
         self._names_unsynced = True
@@ -149,7 +150,9 @@ class Segments:
 
     def is_synced(self, end: Offset) -> bool:
         """Whether everything before `end` is durable, and so is the undoing of an append."""
-        return end <= self.durable_end and not (self._names_unsynced or self.active.end_unsynced)
+        return end <= self.durable_end and not (
+            self._names_unsynced or self.active.file.end_unsynced
+        )
 
     def sync(self, end: Offset) -> None:
         """Make everything before `end` durable."""
@@ -162,13 +165,13 @@ class Segments:
                 self._names_unsynced = True
                 raise
         for segment in tuple(self._detached):
-            if segment.end_offset > self.durable_end and not segment.is_closed:
-                segment.sync()
+            if segment.end_offset > self.durable_end and segment.file.state is not FileState.CLOSED:
+                segment.file.sync()
         for segment in self:
-            if segment.end_offset > self.durable_end or segment.end_unsynced:
-                segment.sync()
-            if segment.indexes_unsynced:
-                segment.sync_indexes()
+            if segment.end_offset > self.durable_end or segment.file.end_unsynced:
+                segment.file.sync()
+            if segment.indexes.unsynced:
+                segment.indexes.sync()
         self.durable_end = end
 
     def take_as_synced(self, end: Offset) -> None:
@@ -178,4 +181,4 @@ class Segments:
 
     def close(self) -> None:
         for segment in (*self._all, *self._replaced):
-            segment.close()
+            segment.file.close()

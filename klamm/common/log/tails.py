@@ -42,7 +42,7 @@ class Tails:
             following = self._segments[number + 1 : number + 2]
             if tail is None or (following and tail != following[0].base_offset):
                 return Accepted(number, end)
-            segment.end_offset = end = tail
+            segment.indexes.end_offset = end = tail
             if following:
                 segment.seal()
         return Accepted(count, end)
@@ -50,12 +50,12 @@ class Tails:
     def _find_tail(self, segment: Segment, epochs: EpochChain) -> Offset | None:
         """The end of a segment, found from its last index entry on; None if that fails."""
         try:
-            entry = segment.last_entry()
+            entry = segment.indexes.last_entry()
         except CorruptIndexError:
             return None
         if entry is None:
             return self._check(segment, 0, segment.base_offset, epochs)
-        header = segment.header_of(entry)
+        header = segment.file.header_of(entry)
         if header is None:
             return None
         return self._check(segment, entry.position, Offset(header.base_offset), epochs)
@@ -63,7 +63,7 @@ class Tails:
     def _check(
         self, segment: Segment, position: int, offset: Offset, epochs: EpochChain
     ) -> Offset | None:
-        scan = Scan(segment, position, offset, NO_EPOCH, False, epochs)
+        scan = Scan(segment.file, position, offset, NO_EPOCH, False, epochs)
         for _ in scan:
             pass
         self.bytes_checked += scan.position - position

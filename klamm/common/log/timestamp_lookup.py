@@ -65,9 +65,10 @@ def next_batch(log: Log, timestamp_ms: int, start: Offset) -> tuple[Offset, byte
         if segment.end_offset <= at:
             continue
         with reading(segment):
-            if segment.max_timestamp_ms >= timestamp_ms:
-                first = max(segment.position_before(timestamp_ms), segment.position_of(at))
-                for seen, (position, header) in enumerate(segment.walk(first)):
+            indexes = segment.indexes
+            if indexes.max_timestamp_ms >= timestamp_ms:
+                first = max(indexes.position_before(timestamp_ms), indexes.position_of(at))
+                for seen, (position, header) in enumerate(segment.file.walk(first)):
                     if header.max_timestamp_ms >= timestamp_ms and header.records_count:
                         return header.next_offset, reader.read_batch(position)
                     if seen == HEADERS_MAX:
@@ -81,7 +82,7 @@ def youngest_batch(log: Log) -> bytes:
     `next_batch`."""
     readers = log.readers()
     with reading(readers[-1].segment):
-        youngest = max(readers, key=lambda reader: reader.segment.max_timestamp_ms)
+        youngest = max(readers, key=lambda reader: reader.segment.indexes.max_timestamp_ms)
         return youngest.read_youngest_batch()
 
 
@@ -98,13 +99,13 @@ def youngest_header(log: Log, start: Offset) -> tuple[Offset, BatchHeader | None
     """
     segment = log.reader_at(max(start, log.log_start_offset)).segment
     with reading(segment):
-        position = segment.youngest_batch()
+        position = segment.indexes.youngest_batch()
         if position is None:
             return segment.end_offset, None
-        header = segment.header_at(position)
+        header = segment.file.header_at(position)
         if header.base_offset >= start and header.records_count:
             return segment.end_offset, header
-        walk = segment.walk(segment.position_of(max(start, segment.base_offset)))
+        walk = segment.file.walk(segment.indexes.position_of(max(start, segment.base_offset)))
         headers = [header for _, header in islice(walk, HEADERS_MAX)]
     timed = (header for header in headers if header.records_count and header.max_timestamp_ms >= 0)
     found = max(timed, key=lambda header: header.max_timestamp_ms, default=None)

@@ -16,7 +16,7 @@ from klamm.common.log.epoch_checkpoint import Contents, EpochCheckpoint
 from klamm.common.log.index import OffsetEntry
 from klamm.common.log.log import Log
 from klamm.common.log.record_batch import BatchHeader, iter_batches
-from klamm.common.log.segment import Segment
+from klamm.common.log.segment_file import SegmentFile
 from klamm.common.log.segment_reader import SegmentReader
 from tests.sim.planting import Mutant, Patch
 
@@ -49,14 +49,14 @@ def _with_a_snapshot(
 
 
 def _as_in_the_headers(reader: SegmentReader, _now_ms: int) -> int:
-    return reader.segment.max_timestamp_ms
+    return reader.segment.indexes.max_timestamp_ms
 
 
 def _without_the_checksum(data: bytes) -> bytes:
     return data.partition(b"checksum")[0]
 
 
-def _wherever_it_points(self: Segment, entry: OffsetEntry) -> BatchHeader | None:
+def _wherever_it_points(self: SegmentFile, entry: OffsetEntry) -> BatchHeader | None:
     with suppress(CorruptLogError):
         _, header = next(self.walk(entry.position))
         return header if header.last_offset == entry.last_offset else None
@@ -138,7 +138,7 @@ MUTANTS = (
     Mutant(
         "index entries point into the log",
         "a broker does not start, because an entry of an index points beyond its segment",
-        _patches((Segment, "header_of", _wherever_it_points)),
+        _patches((SegmentFile, "header_of", _wherever_it_points)),
         f"all killed/leader/{4:020d}.index",
     ),
 )

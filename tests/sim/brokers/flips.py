@@ -39,7 +39,7 @@ from broker.replica.producer_state import Marker
 from klamm.common.config.broker import BrokerConfig
 from klamm.common.errors import KlammError
 from klamm.common.ids import Epoch, NodeId, Offset
-from klamm.common.log import log, segment
+from klamm.common.log import log, segment_indexes
 from klamm.common.log.record_batch import HEADER_BYTES, build_batch, iter_batches
 from klamm.common.log.records import NewRecord
 from klamm.common.metadata.image import PartitionImage
@@ -479,7 +479,7 @@ def run_case(bit: int, profile: str) -> None:
             mock.patch.object(maintenance, "PASS_MS_MIN", 2_000),
             # Otherwise so few records would be one tail, for which no derived file is read.
             mock.patch.object(log, "BLOCK_RECORDS", 1),
-            mock.patch.object(segment, "BLOCK_RECORDS", 1),
+            mock.patch.object(segment_indexes, "BLOCK_RECORDS", 1),
             mock.patch.object(log_directory, "BLOCK_RECORDS", 1),
         ):
             loop.run_world(main())

@@ -70,8 +70,8 @@ def _first_is_kept(self: LatestOffsets, record: Record) -> bool:
 
 def _unsynced(new: Segment, cleaner: Cleaner) -> None:
     compaction._append(new, cleaner.finish())
-    new.write_indexes()
-    new.end_unsynced = False
+    new.indexes.save()
+    new.file.end_unsynced = False
 
 
 def _with_an_empty_epoch(self: EpochChain, to: Offset) -> EpochChain:
@@ -83,7 +83,7 @@ def _with_an_empty_epoch(self: EpochChain, to: Offset) -> EpochChain:
 def _names_alone(self: Segments, end: Offset) -> None:
     for segment in self:
         if segment.end_offset > self.durable_end:
-            segment.sync()
+            segment.file.sync()
     self.durable_end = end
 
 

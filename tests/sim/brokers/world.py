@@ -13,7 +13,7 @@ from broker.replica import fetch_sessions, fetcher, upkeep
 from klamm.common.config.broker import BrokerConfig
 from klamm.common.config.broker_keys import RACK_AWARE
 from klamm.common.ids import NodeId
-from klamm.common.log import segment
+from klamm.common.log import segment_indexes
 from tests.sim.brokers.broker import Obstacle, SimBroker, SimClock
 from tests.sim.brokers.controllers import LeaseHeldError, SimulatedControllers
 from tests.sim.brokers.network import Network
@@ -133,7 +133,7 @@ class BrokersWorld:
             mock.patch.object(fetch_sessions, "PORTION_ROWS", portion_rows),
             mock.patch.object(fetcher, "PORTION_ROWS", portion_rows),
             # The indexes of these small segments are searched in their files, as large ones are.
-            mock.patch.object(segment, "INDEX_ENTRIES_KEPT", 1),
+            mock.patch.object(segment_indexes, "INDEX_ENTRIES_KEPT", 1),
             mock.patch.object(upkeep, "PASSED_ON", (Exception,)),
             mock.patch.object(dispatch, "_log_bug", lambda _, error: self.found(error)),
         ):

@@ -31,7 +31,7 @@ def _nothing(*_: Any) -> None:
 
 
 def _spans_from_the_first_batch(self: Segment, headers: list[BatchHeader], span_ms: int) -> bool:
-    first_ms = self.header_at(0).max_timestamp_ms if self.size_bytes else -1
+    first_ms = self.file.header_at(0).max_timestamp_ms if self.size_bytes else -1
     return first_ms >= 0 and headers[-1].max_timestamp_ms - first_ms > span_ms
 
 

@@ -124,7 +124,8 @@ def test_segments_end_by_the_records_timestamps(replicas: Replicas) -> None:
         assert produced(replicas, NOW_MS - age_ms, stated_ms=NO_TIMESTAMP) is ErrorCode.NONE
     held.log.roll()
     found = [
-        closed_segment.max_timestamp_ms for closed_segment in held.log.closed_segments(Offset(4))
+        closed_segment.indexes.max_timestamp_ms
+        for closed_segment in held.log.closed_segments(Offset(4))
     ]
     assert found == [NOW_MS - 4_500, NOW_MS - 3_900, NOW_MS - 10], "compaction goes by these"
 

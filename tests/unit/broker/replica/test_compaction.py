@@ -31,19 +31,23 @@ HOUR_MS = 3_600_000
 Contents = dict[bytes | None, tuple[Offset, bytes | None]]
 
 
+class FakeIndexes(NamedTuple):
+    max_timestamp_ms: int
+
+
 class FakeSegment(NamedTuple):
     base_offset: int
     end_offset: int
     size_bytes: int
     first_timestamp_ms: int
-    max_timestamp_ms: int
+    indexes: FakeIndexes
     added_ms: int = 0
 
 
 def segments(*ages_ms: int) -> Any:
     """Segments with ten records and 100 bytes each, all of the same age."""
     return [
-        FakeSegment(10 * at, 10 * at + 10, 100, HOUR_MS - age, HOUR_MS - age)
+        FakeSegment(10 * at, 10 * at + 10, 100, HOUR_MS - age, FakeIndexes(HOUR_MS - age))
         for at, age in enumerate(ages_ms)
     ]
 

@@ -24,7 +24,7 @@ from klamm.common.ids import Epoch, Offset, TopicPartition
 from klamm.common.log.checkpoint import CLEAN_SHUTDOWN, write_offsets
 from klamm.common.log.epoch_checkpoint import LEADER_EPOCH_CHECKPOINT
 from klamm.common.log.record_batch import assign_offsets
-from klamm.common.log.segment import BLOCK_BYTES
+from klamm.common.log.segment_indexes import BLOCK_BYTES
 from klamm.common.log.timestamp_lookup import youngest_batch
 from klamm.common.turns import Turns
 from tests.deadline import wait_until

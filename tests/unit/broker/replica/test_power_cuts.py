@@ -19,7 +19,7 @@ from klamm.common.errors import ErrorCode
 from klamm.common.ids import LOG_START, Offset
 from klamm.common.log.checkpoint import read_offsets
 from klamm.common.log.record_batch import read_records
-from klamm.common.log.segment import BLOCK_RECORDS
+from klamm.common.log.segment_indexes import BLOCK_RECORDS
 from klamm.common.turns import Turns
 from tests.sim.disk import SimFiles
 from tests.unit.broker.api.worlds import partition_image

@@ -81,7 +81,7 @@ def test_a_follower_keeps_committed_records_that_its_leader_has_lost(
 ) -> None:
     """It reports the leader, unless its own log is damaged, and so may be the wrong one."""
     follows = replicas.partition()
-    follows.log.active_segment.is_damaged = is_damaged
+    follows.log.active_segment.file.is_damaged = is_damaged
     position = with_records(follows).position
     answer = FetchAnswer(position=position, diverging=OffsetAndEpoch(Epoch(1), Offset(2)))
     if is_empty:

@@ -15,7 +15,7 @@ from klamm.common.log.log import Log
 from klamm.common.log.page_cache import NotCachedError, cached_only
 from klamm.common.log.record_batch import build_batch
 from klamm.common.log.records import NewRecord
-from klamm.common.log.segment import BLOCK_RECORDS, Segment
+from klamm.common.log.segment_indexes import BLOCK_RECORDS, SegmentIndexes
 from tests.clock import FakeClock
 from tests.unit.broker.api.worlds import ME, Replicas, partition_image
 from tests.unit.broker.replica.power_cuts import COMPACTED, Broker, restarted
@@ -67,10 +67,10 @@ async def test_a_start_after_a_power_cut_reads_only_the_tail() -> None:
     last = BLOCK_RECORDS + 5
     broker = await with_records(last + 1)
     broker.files.crash(Random(0))
-    with mock.patch.object(Segment, "rebuild_indexes", side_effect=AssertionError):
+    with mock.patch.object(SegmentIndexes, "rebuild", side_effect=AssertionError):
         partition = await restarted(broker.files)
         segment = partition.log.active_segment
-        assert segment.youngest_batch() == segment.position_of(Offset(last))
+        assert segment.indexes.youngest_batch() == segment.indexes.position_of(Offset(last))
         assert produce(partition, last) == last
 
 
@@ -126,7 +126,7 @@ async def test_the_largest_timestamp_of_a_tail_survives_a_power_cut(moment: str)
         produce(broker.partition, sequence, NOW_MS + (9_000 if sequence == peak else 0))
         if sequence >= BLOCK_RECORDS:
             await broker.checkpoint()
-    path = log.active_segment.time_index_path
+    path = log.active_segment.indexes.time_index_path
     synced = broker.files.durable()[path]
     if moment == "after a graceful stop":
         await broker.replicas.manager.stop()
@@ -138,7 +138,7 @@ async def test_the_largest_timestamp_of_a_tail_survives_a_power_cut(moment: str)
     broker.files.replace_content(path, synced)
     partition = await restarted(broker.files)
     produce(partition, BLOCK_RECORDS + 10, NOW_MS)
-    assert partition.log.active_segment.max_timestamp_ms == NOW_MS + 9_000
+    assert partition.log.active_segment.indexes.max_timestamp_ms == NOW_MS + 9_000
 
 
 async def test_the_first_read_of_a_log_without_indexes_does_not_wait_for_the_disk() -> None:
@@ -150,8 +150,8 @@ async def test_the_first_read_of_a_log_without_indexes_does_not_wait_for_the_dis
     await broker.checkpoint()
     await broker.replicas.manager.stop()
     log = (await restarted(broker.files)).log
-    assert not broker.files.exists(log.active_segment.index_path)
+    assert not broker.files.exists(log.active_segment.indexes.offset_index_path)
     broker.files.evict()
     with pytest.raises(NotCachedError), cached_only():
-        log.active_segment.position_of(Offset(1))
-    assert log.active_segment.position_of(Offset(1)) > 0
+        log.active_segment.indexes.position_of(Offset(1))
+    assert log.active_segment.indexes.position_of(Offset(1)) > 0

@@ -16,13 +16,13 @@ import pytest
 
 from klamm.common.errors import NoSpaceError
 from klamm.common.ids import LOG_START, Epoch, Offset
-from klamm.common.log import segment
+from klamm.common.log import segment_indexes
 from klamm.common.log.files import Buffer, SystemFiles
 from klamm.common.log.log import Log, LogConfig
 from klamm.common.log.open_segments import OPEN_SEGMENTS_MAX
 from klamm.common.log.record_batch import build_batch, peek_header
 from klamm.common.log.records import NewRecord
-from klamm.common.log.segment import BLOCK_RECORDS
+from klamm.common.log.segment_indexes import BLOCK_RECORDS
 from tests.sim.disk import PowerCutError, SimFile, SimFiles
 from tests.unit.klamm.common.log.logs import (
     DIRECTORY,
@@ -43,7 +43,7 @@ INDEXES = [DIRECTORY / f"{0:020d}{suffix}" for suffix in (".index", ".timeindex"
 
 @pytest.fixture
 def few_entries_kept(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(segment, "INDEX_ENTRIES_KEPT", 2)
+    monkeypatch.setattr(segment_indexes, "INDEX_ENTRIES_KEPT", 2)
 
 
 def checkpoint(log: Log) -> Offset:
@@ -316,5 +316,5 @@ def test_a_flipped_bit_in_the_time_index_does_not_survive_a_truncation(position:
     files.damage(INDEXES[1], position, 4)
     log = Log.open(files, DIRECTORY, DENSE, clean_shutdown=True)
     log.truncate_to(Offset(5))
-    assert log.active_segment.max_timestamp_ms == 300
+    assert log.active_segment.indexes.max_timestamp_ms == 300
     check(log, batches[:5])

@@ -84,7 +84,7 @@ def test_synced_records_are_left_whatever_else_is(
     batches = fill(log, [1] * 20)
     durable = log.flush()
     batches += fill(log, [30] * 100)
-    file = log._segments.active._file
+    file = log._segments.active.file._file
     assert isinstance(file, SystemFile)
     assert file.size > 8 * PAGE_BYTES
     write_back(file, 4 * PAGE_BYTES, 3 * PAGE_BYTES)

@@ -13,7 +13,8 @@ from klamm.common.log.epoch_checkpoint import LEADER_EPOCH_CHECKPOINT, decode
 from klamm.common.log.log import Log, LogConfig
 from klamm.common.log.record_batch import MAGIC, MAGIC_AT, iter_batches
 from klamm.common.log.recovery import Cut
-from klamm.common.log.segment import BLOCK_RECORDS, log_path
+from klamm.common.log.segment import log_path
+from klamm.common.log.segment_indexes import BLOCK_RECORDS
 from tests.sim.disk import PowerCutError, SimFiles
 from tests.unit.klamm.common.log.logs import (
     DIRECTORY,
