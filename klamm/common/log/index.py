@@ -82,7 +82,7 @@ class _Index:
 
     @property
     def size_bytes(self) -> int:
-        return len(self) * self._ENTRY.size
+        return (self._unloaded + len(self._columns[0])) * self._ENTRY.size
 
     @property
     def is_saved(self) -> bool:

@@ -307,7 +307,7 @@ class Log:
         self._check()
         if headers is None:
             headers = headers_in_order(batches, self.end_offset, self.epochs.last_epoch)
-        assert not headers or headers[0].base_offset == self.end_offset, "they come next"
+        assert not headers or headers[0].base_offset == self.epochs.end_offset, "they come next"
         active = self._segments.active
         size_bytes = active.file.size_bytes
         try:
@@ -325,7 +325,7 @@ class Log:
                 error, Operation.WRITE, "append to", active.path, len(batches)
             ) from error
         self.epochs = self.epochs.extend(headers)
-        return self.end_offset
+        return self.epochs.end_offset
 
     def may_read_to_append(self, epoch: Epoch) -> bool:
         """Whether `append` may have to read something first, for batches of this leader epoch."""

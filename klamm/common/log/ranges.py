@@ -10,8 +10,12 @@ class Ranges:
 
     def add(self, start: int, end: int) -> None:
         """Add the bytes from `start` up to, but not including, `end`."""
+        ranges = self._ranges
+        if len(ranges) == 1 and ranges[0][1] == start:  # As with most appends.
+            ranges[0] = (ranges[0][0], end)
+            return
         apart = []
-        for low, high in self._ranges:
+        for low, high in ranges:
             if high < start or low > end:
                 apart.append((low, high))
             else:
@@ -20,7 +24,10 @@ class Ranges:
         self._ranges = [*apart[-(RANGES_MAX - 1) :], (start, end)]
 
     def covers(self, start: int, end: int) -> bool:
-        return any(low <= start and end <= high for low, high in self._ranges)
+        for low, high in self._ranges:  # noqa: SIM110 (`any` is slower, and each read calls this)
+            if low <= start and end <= high:
+                return True
+        return False
 
     def clear(self) -> None:
         self._ranges = []
