@@ -611,7 +611,7 @@ class LogDirectory:
                     stored.producers.snapshot(data.epochs),
                     durably=stored.producers.has_state,
                 )
-            data.close(durably=False)
+            data.close(durably=not data.is_tail_short)
         except (OSError, StorageError) as error:
             _log.error("failed to close log", partition=name, error=error)
             return False

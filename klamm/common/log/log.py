@@ -288,6 +288,11 @@ class Log:
             self._changes, active.base_offset, by_records, active.size_bytes // BLOCK_BYTES
         )
 
+    @property
+    def is_tail_short(self) -> bool:
+        """Whether the derived files on the disk lack only a tail, so that they need no sync."""
+        return self.block == self.derived_block
+
     # Appends.
 
     def append(self, batches: Buffer, headers: list[BatchHeader] | None = None) -> Offset:
@@ -533,8 +538,7 @@ class Log:
             with self._failure.attempting("sync", Operation.SYNC):
                 if self._checkpoint is not None:
                     self._checkpoint.sync()
-                if not self._segments.is_synced(end):
-                    self._segments.sync(end)
+                self._segments.sync(end)
             return end
 
     @asynccontextmanager
@@ -768,8 +772,7 @@ class Log:
         is written.
 
         Args:
-            durably: If False, the indexes are not synced. After a power failure, `open` then has
-                to read the records to rebuild them.
+            durably: If False, the indexes are not synced. That is safe if `is_tail_short`.
 
         Raises:
             StorageError: This is not a clean shutdown.

@@ -178,7 +178,9 @@ class Recoverer:
         accepted = 0
         if not written.is_damaged and written.starts and written.starts[0][1] <= base:
             self._known = EpochChain.from_entries(start, written.starts, Offset(OFFSET_MAX))
-            flushed = sum(segment.base_offset <= self._recovery_point for segment in segments) - 1
+            # Not one that ends at the recovery point: it may have been closed after the flush,
+            # which writes the index entries of its tail.
+            flushed = sum(segment.base_offset < self._recovery_point for segment in segments) - 1
             count = len(segments) if clean_shutdown else max(flushed, 0)
             accepted, self._end = self._tails.accept(count, self._known)
         if accepted < len(segments):

@@ -148,14 +148,8 @@ class Segments:
         while self._replaced:
             self._replaced.pop().remove()
 
-    def is_synced(self, end: Offset) -> bool:
-        """Whether everything before `end` is durable, and so is the undoing of an append."""
-        return end <= self.durable_end and not (
-            self._names_unsynced or self.active.file.end_unsynced
-        )
-
     def sync(self, end: Offset) -> None:
-        """Make everything before `end` durable."""
+        """Make everything before `end` durable, and the index entries that were written."""
         if self._names_unsynced:
             self._names_unsynced = False  # A new segment may set it again during the sync.
             try:

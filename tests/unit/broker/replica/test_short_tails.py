@@ -18,7 +18,7 @@ from klamm.common.log.records import NewRecord
 from klamm.common.log.segment_indexes import BLOCK_RECORDS, SegmentIndexes
 from tests.clock import FakeClock
 from tests.unit.broker.api.worlds import ME, Replicas, partition_image
-from tests.unit.broker.replica.power_cuts import COMPACTED, Broker, restarted
+from tests.unit.broker.replica.power_cuts import COMPACTED, DATA, Broker, restarted
 
 PRODUCER = 7
 NOW_MS = FakeClock().wall_ms()
@@ -155,3 +155,55 @@ async def test_the_first_read_of_a_log_without_indexes_does_not_wait_for_the_dis
     with pytest.raises(NotCachedError), cached_only():
         log.active_segment.indexes.position_of(Offset(1))
     assert log.active_segment.indexes.position_of(Offset(1)) > 0
+
+
+@pytest.mark.parametrize("writer", ["a checkpoint of a flushed log", "a graceful stop", "a roll"])
+async def test_recovery_trusts_no_index_entry_that_was_not_synced(writer: str) -> None:
+    """The kernel has written the offset index when the power fails, but not the time index."""
+    broker = Broker()
+    await broker.replicas.manager.load()
+    broker.lead(configs={"internal.segment.bytes": "1000000"})
+    log = broker.partition.log
+    path = log.active_segment.indexes.time_index_path
+    peak = BLOCK_RECORDS + 1
+    count = peak + (10 if writer == "a roll" else BLOCK_RECORDS)
+    for sequence in range(count):
+        produce(broker.partition, sequence, NOW_MS + (9_000 if sequence == peak else 0))
+        if sequence == BLOCK_RECORDS:
+            await broker.checkpoint()
+    if writer == "a checkpoint of a flushed log":
+        log.flush()
+    if writer == "a graceful stop":
+        await broker.replicas.manager.stop()
+        broker.replicas = Replicas(DATA, "monday", broker.files)
+        await broker.replicas.manager.load()
+        broker.lead(2, configs={"internal.segment.bytes": "1000000"})
+    await broker.checkpoint()
+    if writer == "a roll":
+        log.roll()
+    produce(broker.partition, count, NOW_MS)
+    synced = broker.files.durable().get(path, b"")
+    broker.files.write_back()
+    broker.files.crash(Random(0))
+    broker.files.replace_content(path, synced)
+    log = (await restarted(broker.files)).log
+    first, *_ = *log.closed_segments(log.end_offset), log.active_segment
+    assert first.indexes.max_timestamp_ms == NOW_MS + 9_000
+
+
+async def test_a_record_that_arrives_during_a_flush_is_flushed_by_the_next_one() -> None:
+    broker = await with_records(3)
+    broker.produce(1)
+    log = broker.partition.log
+    checkpoint = log.checkpoint
+
+    def with_append() -> Offset:
+        end = checkpoint()
+        broker.produce(1)
+        return end
+
+    with mock.patch.object(log, "checkpoint", with_append):
+        await broker.checkpoint()
+    await broker.checkpoint()
+    path = log.active_segment.file.path
+    assert broker.files.durable()[path] == broker.files.content(path)
