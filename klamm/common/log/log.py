@@ -596,7 +596,8 @@ class Log:
             active.indexes.unload()
 
     def checkpoint(self) -> Offset:
-        """Flush, and write down where the log begins. Returns the recovery point for `open`.
+        """Flush, write down where the log begins, and sync the indexes. Returns the recovery point
+        for `open`. The metadata log is only flushed, because each start reads all of it.
 
         Raises:
             UnflushedError: The disk is full, or too many files are open.
@@ -612,6 +613,7 @@ class Log:
             with self._failure.attempting("sync", Operation.SYNC):
                 self._checkpoint.sync()
                 self._segments.remove_replaced()  # Compaction may have lacked a descriptor.
+                self._segments.sync_indexes()
             self._checkpoint.recovery_point = max(self._checkpoint.recovery_point, end)
         return end
 

@@ -14,14 +14,13 @@ Long because any lookup may load or rebuild the indexes, and loading checks them
 """
 
 from collections.abc import Callable, Iterator
-from contextlib import nullcontext, suppress
+from contextlib import closing, nullcontext, suppress
 from itertools import chain, islice
 from pathlib import Path
 from typing import NamedTuple
 
 from klamm.common.errors import CorruptLogError
 from klamm.common.ids import Offset
-from klamm.common.log.disk_errors import Operation, lacks_room
 from klamm.common.log.files import Files, read_last_byte
 from klamm.common.log.index import (
     NO_TIMESTAMP,
@@ -487,21 +486,15 @@ class SegmentIndexes:
         self.unsynced = True
 
     def sync(self) -> None:
-        """Sync the index files. If too many files are open, that is done later: indexes can be
-        rebuilt."""
+        """Sync the index files."""
         self.unsynced = False  # Entries that are written meanwhile set it again.
-        for path in (self.offset_index_path, self.time_index_path):
-            try:
-                file = self._files.open(path)
-            except OSError as error:
-                self.unsynced = True
-                if lacks_room(error, Operation.SYNC):
-                    return
-                raise
-            try:
-                file.sync()
-            finally:
-                file.close()
+        try:
+            for path in (self.offset_index_path, self.time_index_path):
+                with closing(self._files.open(path)) as file:
+                    file.sync()
+        except OSError:
+            self.unsynced = True
+            raise
 
     def unload(self) -> None:
         """Free the memory of the index entries that are in the files, except for the last ones."""

@@ -149,7 +149,7 @@ class Segments:
             self._replaced.pop().remove()
 
     def sync(self, end: Offset) -> None:
-        """Make everything before `end` durable, and the index entries that were written."""
+        """Make all batches before `end` durable, and the undoing of an append."""
         if self._names_unsynced:
             self._names_unsynced = False  # A new segment may set it again during the sync.
             try:
@@ -164,9 +164,13 @@ class Segments:
         for segment in self:
             if segment.end_offset > self.durable_end or segment.file.end_unsynced:
                 segment.file.sync()
+        self.durable_end = end
+
+    def sync_indexes(self) -> None:
+        """Make the index entries durable that were written so far."""
+        for segment in self:
             if segment.indexes.unsynced:
                 segment.indexes.sync()
-        self.durable_end = end
 
     def take_as_synced(self, end: Offset) -> None:
         """An earlier process has synced everything before `end`."""

@@ -26,7 +26,7 @@ from broker.replica.follower import FetchAnswer
 from broker.replica.partition import Partition
 from broker.replica.producer_state import Marker, last_end
 from klamm.common import node
-from klamm.common.errors import ErrorCode, StartError
+from klamm.common.errors import ErrorCode, StartError, StorageError
 from klamm.common.ids import Epoch, Offset, OffsetAndEpoch
 from klamm.common.log.record_batch import assign_offsets, build_batch, iter_batches, read_records
 from klamm.common.log.records import NewRecord
@@ -472,7 +472,10 @@ async def test_what_a_failed_fsync_has_dropped_is_written_after_a_restart(
     broker = Broker()
     await broker.fill()
     broker.files.fail("sync", path=name, once=False)
-    await maintenance.flush(broker.partition)
+    try:
+        broker.partition.log.checkpoint()
+    except StorageError as error:
+        broker.partition.on_flush_failed(error)
     with suppress(OSError):
         broker.replicas.manager._log_directory.sync_new()
     if is_killed:

@@ -18,7 +18,7 @@ from klamm.common.log.records import NewRecord
 from klamm.common.log.segment_indexes import BLOCK_RECORDS, SegmentIndexes
 from tests.clock import FakeClock
 from tests.unit.broker.api.worlds import ME, Replicas, partition_image
-from tests.unit.broker.replica.power_cuts import COMPACTED, DATA, Broker, restarted
+from tests.unit.broker.replica.power_cuts import COMPACTED, DATA, NAME, Broker, restarted
 
 PRODUCER = 7
 NOW_MS = FakeClock().wall_ms()
@@ -206,4 +206,20 @@ async def test_a_record_that_arrives_during_a_flush_is_flushed_by_the_next_one()
         await broker.checkpoint()
     await broker.checkpoint()
     path = log.active_segment.file.path
+    assert broker.files.durable()[path] == broker.files.content(path)
+
+
+async def test_the_recovery_point_stays_while_too_many_open_files_keep_an_index_unsynced() -> None:
+    broker = await with_records(3)
+    checkpoint_files = broker.replicas.manager._log_directory.checkpoint_files
+    broker.produce(BLOCK_RECORDS)
+    path = broker.partition.log.active_segment.indexes.time_index_path
+    broker.partition.log.roll()
+    broker.files.fail("open", errno.EMFILE, path=str(path), once=False)
+    await broker.checkpoint()
+    assert broker.partition.log.is_flushed
+    assert checkpoint_files.recovery_point(NAME) == 3
+    broker.files.heal()
+    await broker.checkpoint()
+    assert checkpoint_files.recovery_point(NAME) == 3 + BLOCK_RECORDS
     assert broker.files.durable()[path] == broker.files.content(path)
