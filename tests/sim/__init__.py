@@ -4,6 +4,7 @@ loop.py      an asyncio event loop with simulated time; nodes on it can be pause
 isolation.py keeps real threads, clocks and chance out of that loop
 threads.py   work for threads that pauses between its file operations
 disk.py      files in memory that lose unsynced data in a power cut
+durability.py  checks that a part of a log on that disk would survive any power cut
 quorum       the pure Raft core (controller/raft) under faults
 driver       the quorum's real I/O code (controller/quorum) around that core
 brokers      whole brokers, with producers, transactions and consumer groups

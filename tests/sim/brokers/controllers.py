@@ -67,6 +67,8 @@ class SimulatedControllers:
         self.end_leases: Callable[[list[BrokerImage]], int] = lambda _: 0
         """As that of `DecisionLog`."""
         self.on_written: Callable[[], None] = lambda: None
+        self.on_joined: Callable[[TopicId, int, Epoch, NodeId], None] = lambda *_: None
+        """Called with a partition, its leader epoch, and a follower that was added to its ISR."""
         self._ids = ids
         self._view = View()
         self._failover = failover.Progress()
@@ -214,7 +216,12 @@ class SimulatedControllers:
             decision = isr.alter(self._view, sender, uptime, (asked,))
         except ApiError:
             return IsrAnswer(error=ErrorCode.FENCED_LEADER_EPOCH)
+        before = self.image.topics
         self._write(*decision.records)
+        if decision.records:
+            for member in change.isr:
+                if member not in before.by_id[topic_id].partitions[partition].isr:
+                    self.on_joined(topic_id, partition, change.leader_epoch, member)
         (result,) = decision.results
         return IsrAnswer(
             error=result.error,

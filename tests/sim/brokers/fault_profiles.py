@@ -460,6 +460,7 @@ class Truncation(Decay):
         is_whole = path.suffix == ".log" and rng.random() < 0.4
         for gone in [it for it in paths if it.parent == path.parent] if is_whole else [path]:
             disk.remove(gone)
+        disk.damaged_directories.add(path.parent)
         disk.sync_directory(path.parent)
         if is_whole:
             disk.remove_directory(path.parent)

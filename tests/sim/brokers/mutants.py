@@ -25,6 +25,7 @@ from klamm.common.log.cleaner import Cleaner
 from klamm.common.log.record_batch import BatchHeader
 from tests.sim.brokers import (
     failover_mutants,
+    flush_mutants,
     group_mutants,
     mismatch_mutants,
     power_mutants,
@@ -262,4 +263,5 @@ MUTANTS = (
     *mismatch_mutants.MUTANTS,
     *throttle_mutants.MUTANTS,
     *power_mutants.MUTANTS,
+    *flush_mutants.MUTANTS,
 )

@@ -15,6 +15,7 @@ from klamm.common.config.broker_keys import RACK_AWARE
 from klamm.common.ids import NodeId
 from klamm.common.log import segment_indexes
 from tests.sim.brokers.broker import Obstacle, SimBroker, SimClock
+from tests.sim.brokers.claims import FlushClaims
 from tests.sim.brokers.controllers import LeaseHeldError, SimulatedControllers
 from tests.sim.brokers.network import Network
 from tests.sim.brokers.quorum import Quorum, SimController
@@ -130,6 +131,7 @@ class BrokersWorld:
         with (
             ExitStack() as at_end,
             self.threads.installed(),
+            FlushClaims(self).installed(),
             mock.patch.object(fetch_sessions, "PORTION_ROWS", portion_rows),
             mock.patch.object(fetcher, "PORTION_ROWS", portion_rows),
             # The indexes of these small segments are searched in their files, as large ones are.
@@ -157,6 +159,7 @@ class BrokersWorld:
                     await scenario.judge()
             except TimeoutError:
                 raise AssertionError(f"the last checks do not end: {scenario.describe()}") from None
+            self.check()
 
     def go_on(self, work: Coroutine[Any, Any, None]) -> None:
         """Run a coroutine as a task. An exception in it fails the run."""

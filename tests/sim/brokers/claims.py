@@ -1,0 +1,136 @@
+"""Checks each claim that something is flushed, at the moment when a broker makes it.
+
+A wrong claim loses records only if the power fails before the next flush, which few runs would
+meet. But the simulated disk knows what is durable, so no power has to fail:
+
+    a flush returns, or `Log.flushed_offset` is read    the records, their epochs, and the topic id
+    a recovery point is noted                           also their index entries, but for the tail
+    a log is noted for `flushed-logs`                   also the producers, but for the tail
+    the controllers add a follower to an ISR            the records of its backlog
+
+The checks draw no random numbers and do no file operations, so they change no run.
+"""
+
+from collections.abc import Callable
+from contextlib import AbstractContextManager
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from broker.replica.disk.checkpoint_files import CheckpointFiles
+from broker.replica.disk.directory_files import DirectoryFiles
+from broker.replica.disk.log_directory import LogDirectory, Stored
+from broker.replica.partition import Partition
+from klamm.common.ids import LOG_START, Epoch, NodeId, Offset, TopicId, TopicPartition
+from klamm.common.log.log import Log, LogStamp
+from tests.sim.brokers.broker import DATA
+from tests.sim.disk import SimFiles
+from tests.sim.durability import check_indexes, check_producers, check_records
+from tests.sim.planting import Patch, patched
+
+if TYPE_CHECKING:
+    from tests.sim.brokers.world import BrokersWorld
+
+Check = Callable[[SimFiles, Log, Offset], None]
+
+
+class FlushClaims:
+    """Observes the brokers of one world. A false claim fails the run."""
+
+    def __init__(self, world: "BrokersWorld") -> None:
+        self._world = world
+        self._logs: dict[tuple[object, Path], Log] = {}
+        """The log that was opened last in each directory of each disk."""
+        self._checked: dict[LogStamp, Offset] = {}
+        """Up to where each log was found durable. Followers repeat their claim with each fetch."""
+        self._backlogs: dict[tuple[TopicId, int, Epoch, NodeId], Offset] = {}
+        """The leader's high watermark when each follower was last behind it, or in the ISR."""
+
+    def installed(self) -> AbstractContextManager[None]:
+        """Observe all brokers during a block, with any bug that is planted in them."""
+        controllers = self._world.controllers
+        flushed_offset = vars(Log)["flushed_offset"].fget
+        return patched(
+            [
+                _after(Log, "__init__", self._on_opened),
+                (Log, "flush", self._claiming(Log.flush)),
+                (Log, "flushed_offset", property(self._claiming(flushed_offset))),
+                _after(CheckpointFiles, "note_recovery_point", self._on_recovery_point),
+                _after(LogDirectory, "note_flushed", self._on_noted),
+                _after(Partition, "_carry_out", self._on_leader_step),
+                (controllers, "on_joined", self._on_joined),
+            ]
+        )
+
+    def _on_opened(self, log: Log, *_: object) -> None:
+        self._logs[_disk_of(log), log.directory] = log
+
+    def _claiming(self, method: Callable[[Log], Offset]) -> Callable[[Log], Offset]:
+        def checked(log: Log) -> Offset:
+            stamp = log.stamp
+            end = method(log)
+            if stamp.is_current and end > self._checked.get(stamp, LOG_START):
+                self._checked[stamp] = min(end, log.end_offset)
+                self._check(log, "is called flushed", end, check_records)
+            return end
+
+        return checked
+
+    def _on_recovery_point(self, files: CheckpointFiles, name: TopicPartition, end: Offset) -> None:
+        log = self._logs[files._files, DATA / str(name)]
+        self._check(log, "gets a recovery point", end, check_records, check_indexes)
+
+    def _on_noted(self, directory: LogDirectory, name: TopicPartition, stored: Stored) -> None:
+        log = stored.log
+        checks = [check_records, check_indexes]
+        if stored.producers.has_state and directory.is_noted(name, log):
+            checks.append(check_producers)
+        self._check(log, "is noted as flushed", log.end_offset, *checks)
+
+    def _on_leader_step(self, partition: Partition, _: object) -> None:
+        state = partition.leader
+        assert state is not None, "only a leader makes such steps"
+        place = partition.topic_id, partition.name.partition, partition.leader_epoch
+        for follower in state.followers:
+            is_member = follower.broker_id in state.epoch_state.isr
+            if is_member or follower.end_offset < state.high_watermark:
+                self._backlogs[*place, follower.broker_id] = state.high_watermark
+
+    def _on_joined(self, topic_id: TopicId, index: int, epoch: Epoch, follower: NodeId) -> None:
+        broker = self._world.brokers[follower]
+        image = self._world.controllers.image
+        if broker.uptime != image.brokers[follower].broker_epoch:
+            return  # The process that has caught up is gone, and perhaps its disk.
+        name = TopicPartition(image.topics.by_id[topic_id].name, index)
+        log = self._logs[broker.files, DATA / str(name)]
+        end = self._backlogs[topic_id, index, epoch, follower]
+        self._check(log, "joins the ISR with a backlog", end, check_records)
+
+    def _check(self, log: Log, claim: str, end: Offset, *checks: Check) -> None:
+        """Report a failed check to the world, and not to the broker, which might handle it."""
+        disk = _disk_of(log)
+        if log.directory in disk.damaged_directories:
+            return  # Files may be missing or unreadable, and repairs need not be durable.
+        try:
+            for check in checks:
+                check(disk, log, end)
+        except AssertionError as error:
+            when = f"at {self._world.loop.time():.3f} s"
+            what = f"{log.directory.name} {claim} up to offset {end}"
+            self._world.found(AssertionError(f"{when}, {what}, but {error}"))
+
+
+def _disk_of(log: Log) -> SimFiles:
+    disk = log.files._files if isinstance(log.files, DirectoryFiles) else log.files
+    assert isinstance(disk, SimFiles)
+    return disk
+
+
+def _after(owner: type, name: str, observe: Callable[..., None]) -> Patch:
+    """Call `observe` with the same arguments after each call of a method that returns nothing."""
+    method = getattr(owner, name)
+
+    def observed(*arguments: Any) -> None:
+        method(*arguments)
+        observe(*arguments)
+
+    return owner, name, observed
