@@ -10,12 +10,13 @@ class FakeClock:
 
     def __init__(self) -> None:
         self.now_ms = 1_000_000
+        self.wall_ahead_ms = 0
 
     def monotonic_ms(self) -> int:
         return self.now_ms
 
     def wall_ms(self) -> int:
-        return 1_700_000_000_000 + self.now_ms
+        return 1_700_000_000_000 + self.now_ms + self.wall_ahead_ms
 
 
 def use_up_a_turn() -> None:

@@ -5,6 +5,7 @@ failure_detector decides which brokers are lost, and which may hold a lease
 heartbeats       decides what a heartbeat does to its broker's state
 periodic_tasks   fences brokers, elects preferred leaders, writes no-op records
 port_probes      finds out whether a broker's port still accepts connections
+id_allocator     where the producer ids of this leadership begin
 mutation_quotas  limits how many partitions clients create and delete (KIP-599)
 feature_updates  changes feature levels, after asking the voters what they support
 voter_changes    adds, removes and replaces voters (KIP-853)

@@ -19,7 +19,7 @@ from controller.quorum.disk.known_voters import no_peers
 from controller.quorum.disk.store import LogStore
 from controller.raft.effects import SaveQuorumState
 from controller.recovery.compare import Comparison
-from controller.recovery.epoch_bump import bump_epochs, epoch_jump
+from controller.recovery.epoch_bump import bump_epochs
 from klamm.common.clock import Clock
 from klamm.common.errors import KlammError, StartError, StorageError, UnknownRecordError
 from klamm.common.ids import NO_NODE, Offset, format_uuid, random_uuid
@@ -73,7 +73,7 @@ async def _snapshot(store: LogStore, compared: Comparison, clock: Clock) -> tupl
     loader = await _replay(store)
     if loader.end.offset != compared.chosen.end_offset:
         raise StartError(f"The log now ends at {loader.end.offset}. Nothing was changed.")
-    image = bump_epochs(loader.image, epoch_jump(clock.wall_ms()), random_uuid())
+    image = bump_epochs(loader.image, clock.wall_ms(), random_uuid())
     pieces = snapshot_pieces(
         image,
         compared.new_voters,

@@ -20,7 +20,7 @@ class Clock(Protocol):
 
     def wall_ms(self) -> int:
         """Milliseconds since the Unix epoch. Use it only for timestamps in records and
-        responses."""
+        responses, and to skip numbers that lost metadata may have used."""
         ...
 
 

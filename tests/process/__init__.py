@@ -20,6 +20,7 @@ commands.py            runs `klamm` and Kafka's commands
 workload.py            producers with unique values, and the check of what is read back
 kill_scenarios.py      clients that go on while nodes are killed
 raw_broker.py          a connection on which a test can send any bytes
+producer_ids.py        takes producer ids from one broker
 share_scenario.py      what a share consumer sees, in any cluster
 small_disks.py         file systems of a few megabytes
 full_disk_scenario.py  the way out of a full disk; full_disk_client.py is its client

@@ -226,8 +226,7 @@ class ConfigRecord(NamedTuple):
 
 
 class ProducerIdsRecord(NamedTuple):
-    """Assigns the producer ids from the previous `next_producer_id` up to this one (exclusive) to a
-    broker."""
+    """Assigns the block of producer ids that ends before `next_producer_id` to a broker."""
 
     broker_id: NodeId
     broker_epoch: Offset

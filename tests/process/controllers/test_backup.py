@@ -13,6 +13,7 @@ from typing import Any
 
 import pytest
 
+from controller.plan.producer_ids import IDS_PER_MS
 from controller.recovery.epoch_bump import OFFSETS_PER_EPOCH, bump_epochs
 from klamm.common.ids import EPOCH_JUMP
 from klamm.common.log.files import SystemFiles
@@ -139,7 +140,10 @@ def _check_same(nodes: Nodes, root: Path, taken: dict[str, Any], before: dict[st
     )
     (history_id,) = {broker.history_id for broker in again.brokers.values()}
     assert history_id not in {broker.history_id for broker in first.brokers.values()}
-    assert again == replace(bump_epochs(first, jump, history_id), provenance=again.provenance)
+    restored_ms = again.next_producer_id // IDS_PER_MS
+    assert again == replace(
+        bump_epochs(first, restored_ms, history_id), provenance=again.provenance
+    )
 
 
 def _check_old_controller_is_refused(nodes: Nodes) -> None:

@@ -17,18 +17,14 @@ import pytest
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaException, Producer, TopicPartition
 
 from controller.plan.producer_ids import BLOCK_IDS
-from klamm.admin_client.kafka_client import KafkaClient
-from klamm.common.config.listeners import parse_address
-from klamm.common.config.security import PLAIN_TEXT
 from klamm.common.errors import ErrorCode, NoMajorityError
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.init_producer_id import InitProducerIdRequest
 from klamm.local_cluster import cuts
 from klamm.local_cluster.harness import TIMEOUT_S
 from klamm.testing import Cluster
 from tests.deadline import DEADLINE_S, until
 from tests.process.commands import klamm
 from tests.process.doc_pages import ROOT
+from tests.process.producer_ids import request_producer_ids
 
 pytestmark = pytest.mark.process
 
@@ -59,20 +55,6 @@ def next_value(client: Consumer) -> object:
     assert message is not None
     assert message.error() is None
     return message.value()
-
-
-def request_producer_ids(address: str, count: int) -> list[int]:
-    """The error codes. Clients choose a broker at random, so this sends the requests itself."""
-
-    async def work(client: KafkaClient) -> list[int]:
-        request = InitProducerIdRequest(transactional_id=None)
-        broker = parse_address(address)
-        return [
-            (await client.ask(broker, ApiKey.INIT_PRODUCER_ID, request)).error_code
-            for _ in range(count)
-        ]
-
-    return KafkaClient.run(address, DEADLINE_S, PLAIN_TEXT, work)
 
 
 def local(kafka: Cluster) -> tuple[str, str]:

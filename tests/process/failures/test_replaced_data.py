@@ -5,11 +5,15 @@ import json
 import shutil
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
 import pytest
 
+from controller.plan.producer_ids import BLOCK_IDS
+from klamm.common.errors import ErrorCode
 from tests.deadline import PROCESSES_S, until
 from tests.process.commands import kafka_command, klamm
+from tests.process.producer_ids import request_producer_ids
 from tests.process.running import Running, data_directory, running
 
 pytestmark = pytest.mark.process
@@ -119,6 +123,29 @@ def test_an_older_copy_of_the_controllers_disk_deletes_nothing(cluster: Running)
         cluster.start_node(name)
     assert strays(cluster, "broker-1") == ["orders-0.0-stray"]
     assert cluster.records("earlier") == ORDERS
+
+
+def test_after_an_older_copy_no_new_record_is_taken_for_a_retry(tmp_path: Path) -> None:
+    """The broker keeps running, and the copy is used twice. Each producer has the same place in its
+    block of ids."""
+    values = ["one plum", "one fig", "one nut"]
+    idempotent: dict[str, Any] = {"enable.idempotence": True}
+    with running(tmp_path / "dir", controllers=1, brokers=1, secure=False) as cluster:
+        create(cluster, "orders", "1")
+        disk = data_directory(cluster, "controller-1")
+        copy = tmp_path / "copy"
+        for value in values:
+            cluster.stop("controller-1")
+            if copy.exists():
+                shutil.rmtree(disk)
+                shutil.copytree(copy, disk)
+            else:
+                shutil.copytree(disk, copy)
+            cluster.start_node("controller-1")
+            codes = request_producer_ids(cluster.bootstrap_servers, BLOCK_IDS - 1)
+            assert set(codes) == {ErrorCode.NONE}
+            cluster.produce("orders", value, **idempotent)
+        assert cluster.records("orders") == [*ORDERS, *values]
 
 
 def test_the_only_replica_leads_with_a_new_disk_and_with_its_former_one(cluster: Running) -> None:

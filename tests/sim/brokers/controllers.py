@@ -6,6 +6,7 @@ from random import Random
 from uuid import UUID
 
 from broker.replica.isr import IsrAnswer, IsrChange
+from controller.active.id_allocator import ProducerIdAllocator
 from controller.plan import (
     brokers,
     failover,
@@ -140,6 +141,12 @@ class SimulatedControllers:
             ApiError: That is not the broker's registration.
         """
         return brokers.check_epoch(self._view, broker, broker_epoch)
+
+    def new_producer_id(self, allocator: ProducerIdAllocator, broker: NodeId) -> int:
+        """Allocate a block, and return its first id."""
+        decision = allocator.allocate(self._view, broker, self.image.brokers[broker].broker_epoch)
+        self._write(*decision.records)
+        return decision.results.first_producer_id
 
     def begin_shutdown(self, broker: NodeId) -> None:
         self._write(*brokers.begin_shutdown(self._view, self.image.brokers[broker]).records)

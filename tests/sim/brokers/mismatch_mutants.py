@@ -13,7 +13,7 @@ from broker.replica.disk.directory_files import DirectoryFiles
 from broker.replica.disk.last_use import BROKER_EPOCH, LastUse
 from broker.replica.disk.log_directory import LogDirectory
 from broker.replica.disk.strays import FollowedHistory
-from controller.plan import brokers, more_partitions
+from controller.plan import brokers, more_partitions, producer_ids
 from controller.plan.brokers import NO_BROKER_EPOCH, Registration
 from controller.plan.partition_leaders import Changes, Update
 from controller.recovery import epoch_bump
@@ -29,8 +29,8 @@ _history_id = brokers._history_id
 _bump_epochs = epoch_bump.bump_epochs
 
 
-def _with_one_history_id(image: MetadataImage, jump: int, _: UUID) -> MetadataImage:
-    return _bump_epochs(image, jump, UUID(int=10**12))
+def _with_one_history_id(image: MetadataImage, now_ms: int, _: UUID) -> MetadataImage:
+    return _bump_epochs(image, now_ms, UUID(int=10**12))
 
 
 def _whatever_the_epoch(before: BrokerImage | None, asked: Registration) -> UUID:
@@ -38,8 +38,10 @@ def _whatever_the_epoch(before: BrokerImage | None, asked: Registration) -> UUID
     return _history_id(before, replace(asked, previous_broker_epoch=NO_BROKER_EPOCH))
 
 
-def _with_the_former_history_id(image: MetadataImage, jump: int, history_id: UUID) -> MetadataImage:
-    bumped = _bump_epochs(image, jump, history_id)
+def _with_the_former_history_id(
+    image: MetadataImage, now_ms: int, history_id: UUID
+) -> MetadataImage:
+    bumped = _bump_epochs(image, now_ms, history_id)
     return replace(bumped, brokers=image.brokers)
 
 
@@ -80,6 +82,7 @@ def _patch(owner: Any, name: str, value: Any) -> Callable[[], list[Patch]]:
 
 
 RESTORES = "restores"
+NEW_PRODUCERS = "new producers"
 NEW_DISKS = "new disks"
 REPLACEMENTS = "replacements"
 RECREATIONS = "recreations"
@@ -105,6 +108,18 @@ MUTANTS = (
         "a second restore repeats leader epochs that are in the brokers' logs",
         _patch(epoch_bump, "epoch_jump", _returning(EPOCH_JUMP)),
         RESTORES,
+    ),
+    Mutant(
+        "leadership skips no producer ids",
+        "after an old copy of the controllers' disks, a new record is taken for a retry",
+        _patch(producer_ids, "first_of_leadership", lambda next_id, *_: next_id),
+        NEW_PRODUCERS,
+    ),
+    Mutant(
+        "producer ids trust the clock",
+        "an old copy repeats producer ids if the clock is behind them",
+        _patch(producer_ids, "RANDOM_SKIP_MAX", 1),
+        NEW_PRODUCERS,
     ),
     Mutant(
         "history id is not read",

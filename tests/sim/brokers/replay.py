@@ -67,6 +67,7 @@ PROFILES: dict[str, tuple[type[Scenario], type[FaultProfile]]] = {
     "backups": (aftermaths.Changing, aftermaths.Backups),
     "lonely": (records.Records, fault_profiles.Lonely),
     "restores": (restores.Restores, FaultProfile),
+    "new producers": (restores.NewProducers, FaultProfile),
     "new disks": (new_disks.NewDisks, FaultProfile),
     "replacements": (new_disks.Replacements, FaultProfile),
     "recreations": (recreations.Recreations, FaultProfile),

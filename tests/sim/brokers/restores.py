@@ -4,16 +4,22 @@ partitions; and brokers are unregistered."""
 
 import asyncio
 from itertools import count
+from typing import Any
 from uuid import UUID
 
+from broker.replica.partition import Partition
+from controller.active.id_allocator import ProducerIdAllocator
 from controller.recovery import epoch_bump
 from klamm.common.ids import NodeId
+from klamm.common.log.records import NewRecord
 from klamm.common.metadata.image import MetadataImage
+from tests.sim.brokers.broker import SimClock
 from tests.sim.brokers.mismatches import Mismatches, Place, Written, stored_bytes
 from tests.sim.brokers.world import BROKERS, BrokersWorld
 
 FIRST_RESTORE_MS = 1_800_000_000_000
 RESTORE_INTERVAL_MS = 3_600_000
+DAY_MS = 86_400_000
 PARTITIONS_MAX = 4
 KEEPS_RUNNING = 0.2
 """The share of brokers that nobody stops for a restore."""
@@ -21,7 +27,7 @@ KEEPS_RUNNING = 0.2
 
 class Restores(Mismatches):
     STEPS = 12
-    KINDS = (
+    KINDS: tuple[str, ...] = (
         *("create", "create", "delete", "move", "move", "grow", "back_up", "restore", "restore"),
         *("restore_twice", "grow_twice", "old_copy", "kill", "start_all", "unregister"),
     )
@@ -114,9 +120,9 @@ class Restores(Mismatches):
         for broker in self.world.brokers.values():
             if broker.is_up and rng.random() >= KEEPS_RUNNING:
                 broker.end()
-        jump = epoch_bump.epoch_jump(next(self._restore_times_ms))
+        now_ms = next(self._restore_times_ms)
         history_id = UUID(int=rng.getrandbits(128))
-        await self._go_back_to(epoch_bump.bump_epochs(backup, jump, history_id))
+        await self._go_back_to(epoch_bump.bump_epochs(backup, now_ms, history_id))
         for node_id in rng.sample(BROKERS, rng.randint(1, len(BROKERS))):
             await self._start(self.world.brokers[node_id])
         await self._until("all active leaders lead after a restore", self._do_leaders_lead)
@@ -169,3 +175,37 @@ class Restores(Mismatches):
         holders = {it.id for it in brokers if record.value in stored_bytes(it.files, place.name)}
         complete = {*place.row.isr, *place.row.elr}
         return bool(holders) and holders <= set(place.row.replicas) and not complete <= holders
+
+
+class NewProducers(Restores):
+    """Each record is the first of a new idempotent producer, with an id from the controllers. They
+    get old copies of their disks that lack only producer ids, so no record may be lost."""
+
+    STEPS = 5
+    KINDS = ("lose_ids", "lose_ids", "set_clock", "kill")
+
+    def __init__(self, world: BrokersWorld) -> None:
+        super().__init__(world)
+        self._clock = SimClock(world.loop)
+        """That of the controllers."""
+        self._allocator = ProducerIdAllocator(self._clock, world.rng)
+
+    async def _set_clock(self) -> None:
+        self._clock.ahead_ms += self.world.rng.choice((-DAY_MS, DAY_MS))
+
+    async def _lose_ids(self) -> None:
+        """The same copy is used twice, while the brokers keep running."""
+        await self._start_all()
+        await self._until_in_sync()
+        copy = self.world.controllers.image
+        for _ in range(2):
+            await self._write()
+            self.check()
+            await self._go_back_to(copy)
+            self._allocator.on_elected()
+
+    async def _append(self, leader: Partition, record: NewRecord, **_: Any) -> bool:
+        producer_id = self.world.controllers.new_producer_id(self._allocator, self._victim().id)
+        return await super()._append(
+            leader, record, producer_id=producer_id, producer_epoch=0, base_sequence=0
+        )

@@ -27,11 +27,11 @@ T = TypeVar("T")
 class ActiveWorld:
     """An active controller with its quorum and clock."""
 
-    def __init__(self) -> None:
+    def __init__(self, seed: int = 1) -> None:
         self.quorum = FakeQuorum()
         self.clock = FakeClock()
         config = ControllerConfig.for_tests()
-        self.active = ActiveController(self.quorum, config, self.clock, random.Random(1))
+        self.active = ActiveController(self.quorum, config, self.clock, random.Random(seed))
         self.quorum.machine = self.active.log
 
     def lead(self) -> None:

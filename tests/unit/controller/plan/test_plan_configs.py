@@ -295,12 +295,12 @@ def test_blocks_of_producer_ids_never_overlap() -> None:
     epoch = view.image.brokers[NodeId(1)].broker_epoch
     firsts = []
     for _ in range(3):
-        decision = producer_ids.allocate(view, NodeId(1), epoch)
+        decision = producer_ids.allocate(view, NodeId(1), epoch, lowest_id=500)
         firsts.append(decision.results.first_producer_id)
         view = replayed(view, decision.records)
-    assert firsts == [0, 1_000, 2_000]
+    assert firsts == [500, 1_500, 2_500]
     with pytest.raises(ApiError) as raised:
-        producer_ids.allocate(view, NodeId(1), Offset(epoch + 1))
+        producer_ids.allocate(view, NodeId(1), Offset(epoch + 1), lowest_id=500)
     assert raised.value.code is ErrorCode.STALE_BROKER_EPOCH
 
 

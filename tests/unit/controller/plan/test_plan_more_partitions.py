@@ -38,9 +38,10 @@ def test_after_a_restore_a_new_partition_skips_the_epochs_that_it_may_have_had(
 ) -> None:
     """It may have been added once before, after the backup. Otherwise it begins as in Kafka."""
     view = with_topic(cluster(), *PARTITIONS)
-    jump = epoch_jump(now_ms=1_800_000_000_000)
+    now_ms = 1_800_000_000_000
+    jump = epoch_jump(now_ms)
     if is_restored:
-        image = bump_epochs(view.image, jump, UUID(int=5))
+        image = bump_epochs(view.image, now_ms, UUID(int=5))
         view = View().replay(tuple(snapshot.records(image)), image.provenance)
     decision = grow(view, (MorePartitions(name="orders", num_partitions=3),), DRAW)
     added = replayed(view, decision.records).image.topics.by_id[TOPIC].partitions[2]

@@ -52,7 +52,7 @@ NEW = Path("/new")
 
 
 def bumped(image: MetadataImage) -> MetadataImage:
-    return bump_epochs(image, EPOCH_JUMP, HISTORY)
+    return bump_epochs(image, FakeClock().wall_ms(), HISTORY)
 
 
 def path(node: int, root: Path = ROOT) -> Path:

@@ -6,6 +6,7 @@ from random import Random
 
 import pytest
 
+from controller.plan.producer_ids import IDS_PER_MS
 from controller.recovery.epoch_bump import bump_epochs, epoch_jump
 from klamm.common.ids import EPOCH_JUMP, Epoch, Offset, OffsetAndEpoch
 from klamm.common.metadata.image import (
@@ -15,8 +16,11 @@ from klamm.common.metadata.image import (
     TopicsImage,
 )
 from klamm.common.persistent_map import Map
+from tests.clock import FakeClock
 from tests.unit.controller.recovery.directories import HISTORY, OFFSET_JUMP, bumped
 from tests.unit.klamm.common.metadata.histories import history
+
+CLOCK_ID = FakeClock().wall_ms() * IDS_PER_MS
 
 
 def expected_after(image: MetadataImage) -> MetadataImage:
@@ -27,7 +31,7 @@ def expected_after(image: MetadataImage) -> MetadataImage:
         image,
         brokers=Map(brokers),
         topics=TopicsImage(Map(by_id), image.topics.by_name),
-        next_producer_id=image.next_producer_id + OFFSET_JUMP,
+        next_producer_id=CLOCK_ID,
         provenance=replace(image.provenance, offset=Offset(image.provenance.offset + OFFSET_JUMP)),
     )
 
@@ -52,10 +56,11 @@ def test_only_epochs_and_ids_change(seed: int) -> None:
 
 def test_each_restore_has_later_epochs_whichever_backup_it_takes() -> None:
     _, original = history(Random(3), 300)
-    first = bump_epochs(original, 30_000_000, HISTORY)
-    second = bump_epochs(first, 30_000_100, HISTORY)
-    third = bump_epochs(original, 30_000_200, HISTORY)
-    with_slow_clock = bump_epochs(third, EPOCH_JUMP, HISTORY)
+    now_ms = 1_796_225_600_000
+    first = bump_epochs(original, now_ms, HISTORY)
+    second = bump_epochs(first, now_ms + 100_000, HISTORY)
+    third = bump_epochs(original, now_ms + 200_000, HISTORY)
+    with_slow_clock = bump_epochs(third, 0, HISTORY)
     epochs = [leader_epochs(image) for image in (first, second, third, with_slow_clock)]
     assert epochs == [{30_000_000}, {30_000_100}, {30_000_200}, {31_000_200}]
 
@@ -69,13 +74,15 @@ def test_a_later_restore_jumps_further_within_limits() -> None:
 
 def test_ids_increase_even_in_an_empty_state() -> None:
     """There may have been producers and topics after the backup."""
-    assert bumped(EMPTY).next_producer_id == OFFSET_JUMP
+    assert bumped(EMPTY).next_producer_id == CLOCK_ID
     assert bumped(EMPTY).provenance.offset == OFFSET_JUMP
 
 
-def test_an_error_if_no_higher_epoch_or_id_is_left() -> None:
-    with pytest.raises(OverflowError):
-        bumped(replace(EMPTY, next_producer_id=2**63 - 1))
+def test_a_slow_clock_does_not_lower_producer_ids() -> None:
+    assert bumped(replace(EMPTY, next_producer_id=CLOCK_ID + 1)).next_producer_id == CLOCK_ID + 1
+
+
+def test_an_error_if_no_higher_epoch_or_offset_is_left() -> None:
     with pytest.raises(OverflowError):
         bumped(replace(EMPTY, provenance=OffsetAndEpoch(Epoch(1), Offset(2**63 - 1))))
     _, image = history(Random(3), 300)

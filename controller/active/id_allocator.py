@@ -1,0 +1,30 @@
+"""Remembers where the producer ids of a leadership begin; see `controller.plan.producer_ids`."""
+
+from random import Random
+
+from controller.plan import producer_ids
+from controller.plan.decision import Decision
+from controller.plan.view import View
+from klamm.common.clock import Clock
+from klamm.common.ids import NodeId, Offset
+
+
+class ProducerIdAllocator:
+    def __init__(self, clock: Clock, rng: Random) -> None:
+        self._clock = clock
+        self._rng = rng
+        self._first_id: int | None = None
+        """None until a broker asks this leadership for a block."""
+
+    def on_elected(self) -> None:
+        self._first_id = None
+
+    def allocate(
+        self, view: View, broker_id: NodeId, broker_epoch: Offset
+    ) -> Decision[producer_ids.Block]:
+        """See `producer_ids.allocate`."""
+        if self._first_id is None:
+            self._first_id = producer_ids.first_of_leadership(
+                view.image.next_producer_id, self._clock.wall_ms(), self._rng.randrange
+            )
+        return producer_ids.allocate(view, broker_id, broker_epoch, self._first_id)
