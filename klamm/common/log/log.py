@@ -774,7 +774,8 @@ class Log:
         is written.
 
         Args:
-            durably: If False, the indexes are not synced. That is safe if `is_tail_short`.
+            durably: If False, the new index entries of the active segment are not synced. That is
+                safe if `is_tail_short`.
 
         Raises:
             StorageError: This is not a clean shutdown.
@@ -785,7 +786,7 @@ class Log:
             self.undo_failed_append()
             if self._failure.reason is None and self.end_offset > self.log_start_offset:
                 if not durably:
-                    self.flush()
+                    self.checkpoint()  # Recovery may have written the indexes of other segments.
                 with self._failure.writing("write the indexes of"):
                     self._segments.active.indexes.save()
                 if durably:

@@ -223,3 +223,17 @@ async def test_the_recovery_point_stays_while_too_many_open_files_keep_an_index_
     await broker.checkpoint()
     assert checkpoint_files.recovery_point(NAME) == 3 + BLOCK_RECORDS
     assert broker.files.durable()[path] == broker.files.content(path)
+
+
+async def test_a_graceful_stop_syncs_the_indexes_that_recovery_has_written() -> None:
+    broker = Broker()
+    await broker.replicas.manager.load()
+    broker.lead()
+    path = broker.partition.log.active_segment.indexes.time_index_path
+    broker.produce(10)
+    broker.files.kill()
+    replicas = Replicas(DATA, "monday", broker.files)
+    await replicas.manager.load()
+    replicas.publish(partition_image(isr=(ME,), leader_epoch=2))
+    await replicas.manager.stop()
+    assert broker.files.durable()[path] == broker.files.content(path) != b""
