@@ -5,17 +5,20 @@ none of the log's own flags. Each function asserts one thing that decision 57 pr
 """
 
 import struct
+from collections.abc import Container
 from pathlib import Path
+from typing import Any
 
 from broker.replica.disk.log_directory import PARTITION_METADATA, PRODUCERS_SNAPSHOT
 from klamm.common.ids import Offset
 from klamm.common.log import epoch_checkpoint
 from klamm.common.log.checksummed_text import decode_json
 from klamm.common.log.epoch_checkpoint import LEADER_EPOCH_CHECKPOINT
+from klamm.common.log.epochs import EpochChain
 from klamm.common.log.log import Log
 from klamm.common.log.record_batch import iter_batches
 from klamm.common.log.segment_indexes import BLOCK_RECORDS
-from tests.sim.disk import SimFiles
+from tests.sim.disk import Inode, SimFiles
 
 _INDEX_ENTRIES = {".index": struct.Struct(">i4x"), ".timeindex": struct.Struct(">8xi")}
 """Each format reads only the relative offset of an entry."""
@@ -26,58 +29,64 @@ def check_records(disk: SimFiles, log: Log, end: Offset) -> None:
     end = min(end, log.end_offset)
     if end <= log.log_start_offset:
         return
-    for segment in log._segments:
+    # Recovery would also cut the log at the end of an expired segment that is incomplete.
+    expired = [segment for segment in log._segments._detached if disk.exists(segment.path)]
+    for segment in (*expired, *log._segments):
         if segment.base_offset < end:
-            _check_segment(disk, segment.file.path, end)
+            _check_segment(disk, segment.path, end)
     path = log.directory / LEADER_EPOCH_CHECKPOINT
-    for content, durable in disk.unsynced_versions(path):
-        assert _epochs(durable, end) == _epochs(content, end), f"{path} lacks an epoch on the disk"
-    if disk.unsynced_versions(log.directory / PARTITION_METADATA):
+    starts = epoch_checkpoint.decode(_durable_content(disk, path)).starts
+    stored = EpochChain.from_entries(log.epochs.start, starts, end)
+    assert stored.entries == log.epochs.truncate(end).entries, f"{path} lacks an epoch on the disk"
+    if b"topic_id" not in _durable_content(disk, log.directory / PARTITION_METADATA):
         marks = [name for name in disk.list(log.directory) if name.endswith(".younger")]
-        is_marked = any(not disk.unsynced_versions(log.directory / name) for name in marks)
+        is_marked = any(disk.durable_inode(log.directory / name) for name in marks)
         assert is_marked, f"{log.directory} has no topic id on the disk"
 
 
-def check_indexes(disk: SimFiles, log: Log, end: Offset) -> None:
-    """Assert that the index entries which a recovery from `end` would trust are durable."""
+def check_indexes(disk: SimFiles, log: Log, end: Offset, rebuilt: Container[Path]) -> None:
+    """Assert that the written index entries are durable which a recovery from `end` would trust.
+
+    Files that are missing as a whole do no harm. Decision 57 promises nothing for the indexes of
+    the segments in `rebuilt`.
+    """
     for segment in log._segments:
         is_closed = segment is not log.active_segment and segment.end_offset < end
         trusted_end = segment.end_offset if is_closed else _tail_start(end)
-        trusted = trusted_end - segment.base_offset
         for suffix, entry in _INDEX_ENTRIES.items():
-            path = segment.file.path.with_suffix(suffix)
-            for content, durable in disk.unsynced_versions(path):
-                start = _common_bytes(content, durable) // entry.size * entry.size
-                if start + entry.size <= len(content):
-                    (offset,) = entry.unpack_from(content, start)
-                    assert offset >= trusted, f"{path} lacks an entry on the disk"
+            path = segment.path.with_suffix(suffix)
+            file = disk.inode(path)
+            if file is None or segment.path in rebuilt:
+                continue
+            start = _durable_bytes(file) // entry.size * entry.size
+            if start + entry.size <= len(file.content):
+                offset = segment.base_offset + entry.unpack_from(file.content, start)[0]
+                assert offset >= trusted_end, f"{path} lacks an entry on the disk"
 
 
 def check_producers(disk: SimFiles, log: Log, end: Offset) -> None:
     """Assert that a durable snapshot has the producers up to the tail before `end`."""
     needed = max(log.log_start_offset, _tail_start(end))
     path = log.directory / PRODUCERS_SNAPSHOT
-    durable = disk.durable_content(path)
-    snapshot = decode_json(durable) if durable else {"end_offset": 0}
-    assert isinstance(snapshot, dict)
+    durable = _durable_content(disk, path)
+    snapshot: Any = decode_json(durable) if durable else {"end_offset": 0}
     assert snapshot["end_offset"] >= needed, f"{path} ends before offset {needed} on the disk"
 
 
 def _check_segment(disk: SimFiles, path: Path, end: Offset) -> None:
-    for content, durable in disk.unsynced_versions(path):
-        durable_bytes = _common_bytes(content, durable)
+    """After a compaction, a power cut may leave the new file or the former one."""
+    for file in (disk.inode(path), disk.durable_inode(path)):
+        assert file is not None, f"the name of {path} is not on the disk"
+        durable_bytes = _durable_bytes(file)
+        if durable_bytes == len(file.content):
+            continue
         position = 0
-        for header, _ in iter_batches(content):
-            if header.base_offset >= end:
-                break
+        for header, _ in iter_batches(bytes(file.content)):
             position += header.size_bytes
-            assert position <= durable_bytes, (
-                f"{path} lacks offset {header.base_offset} on the disk"
-            )
-
-
-def _epochs(checkpoint: bytes, end: Offset) -> list[tuple[int, int]]:
-    return [start for start in epoch_checkpoint.decode(checkpoint).starts if start[1] < end]
+            if position > durable_bytes:
+                offset = header.base_offset
+                assert offset >= end, f"{path} lacks offset {offset} on the disk"
+                break
 
 
 def _tail_start(end: Offset) -> int:
@@ -85,9 +94,14 @@ def _tail_start(end: Offset) -> int:
     return end - end % BLOCK_RECORDS
 
 
-def _common_bytes(content: bytes, durable: bytes) -> int:
-    """The length of the beginning that both have in common."""
-    if content.startswith(durable):
-        return len(durable)
-    pairs = enumerate(zip(content, durable, strict=False))
-    return next((at for at, (seen, stored) in pairs if seen != stored), len(content))
+def _durable_content(disk: SimFiles, path: Path) -> bytes:
+    file = disk.durable_inode(path)
+    return b"" if file is None else file.durable
+
+
+def _durable_bytes(file: Inode) -> int:
+    """How many of the first bytes of a file are on the disk."""
+    if file.content.startswith(file.durable):
+        return len(file.durable)
+    pairs = enumerate(zip(file.content, file.durable, strict=False))
+    return next((at for at, (seen, stored) in pairs if seen != stored), len(file.content))

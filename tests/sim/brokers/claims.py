@@ -11,6 +11,7 @@ meet. But the simulated disk knows what is durable, so no power has to fail:
 The checks draw no random numbers and do no file operations, so they change no run.
 """
 
+from collections import defaultdict
 from collections.abc import Callable
 from contextlib import AbstractContextManager
 from pathlib import Path
@@ -21,7 +22,9 @@ from broker.replica.disk.directory_files import DirectoryFiles
 from broker.replica.disk.log_directory import LogDirectory, Stored
 from broker.replica.partition import Partition
 from klamm.common.ids import LOG_START, Epoch, NodeId, Offset, TopicId, TopicPartition
+from klamm.common.log.files import Files
 from klamm.common.log.log import Log, LogStamp
+from klamm.common.log.segment_indexes import SegmentIndexes
 from tests.sim.brokers.broker import DATA
 from tests.sim.disk import SimFiles
 from tests.sim.durability import check_indexes, check_producers, check_records
@@ -42,6 +45,8 @@ class FlushClaims:
         """The log that was opened last in each directory of each disk."""
         self._checked: dict[LogStamp, Offset] = {}
         """Up to where each log was found durable. Followers repeat their claim with each fetch."""
+        self._rebuilt: defaultdict[SimFiles, set[Path]] = defaultdict(set)
+        """The segments whose indexes were rebuilt. For membership only."""
         self._backlogs: dict[tuple[TopicId, int, Epoch, NodeId], Offset] = {}
         """The leader's high watermark when each follower was last behind it, or in the ISR."""
 
@@ -52,6 +57,7 @@ class FlushClaims:
         return patched(
             [
                 _after(Log, "__init__", self._on_opened),
+                _after(SegmentIndexes, "rebuild", self._on_rebuilt),
                 (Log, "flush", self._claiming(Log.flush)),
                 (Log, "flushed_offset", property(self._claiming(flushed_offset))),
                 _after(CheckpointFiles, "note_recovery_point", self._on_recovery_point),
@@ -62,7 +68,13 @@ class FlushClaims:
         )
 
     def _on_opened(self, log: Log, *_: object) -> None:
-        self._logs[_disk_of(log), log.directory] = log
+        self._logs[_disk_of(log.files), log.directory] = log
+
+    def _on_rebuilt(self, indexes: SegmentIndexes) -> None:
+        self._rebuilt[_disk_of(indexes._files)].add(indexes._log_file.path)
+
+    def _check_indexes(self, disk: SimFiles, log: Log, end: Offset) -> None:
+        check_indexes(disk, log, end, self._rebuilt[disk])
 
     def _claiming(self, method: Callable[[Log], Offset]) -> Callable[[Log], Offset]:
         def checked(log: Log) -> Offset:
@@ -77,11 +89,11 @@ class FlushClaims:
 
     def _on_recovery_point(self, files: CheckpointFiles, name: TopicPartition, end: Offset) -> None:
         log = self._logs[files._files, DATA / str(name)]
-        self._check(log, "gets a recovery point", end, check_records, check_indexes)
+        self._check(log, "gets a recovery point", end, check_records, self._check_indexes)
 
     def _on_noted(self, directory: LogDirectory, name: TopicPartition, stored: Stored) -> None:
         log = stored.log
-        checks = [check_records, check_indexes]
+        checks: list[Check] = [check_records, self._check_indexes]
         if stored.producers.has_state and directory.is_noted(name, log):
             checks.append(check_producers)
         self._check(log, "is noted as flushed", log.end_offset, *checks)
@@ -107,7 +119,7 @@ class FlushClaims:
 
     def _check(self, log: Log, claim: str, end: Offset, *checks: Check) -> None:
         """Report a failed check to the world, and not to the broker, which might handle it."""
-        disk = _disk_of(log)
+        disk = _disk_of(log.files)
         if log.directory in disk.damaged_directories:
             return  # Files may be missing or unreadable, and repairs need not be durable.
         try:
@@ -119,8 +131,8 @@ class FlushClaims:
             self._world.found(AssertionError(f"{when}, {what}, but {error}"))
 
 
-def _disk_of(log: Log) -> SimFiles:
-    disk = log.files._files if isinstance(log.files, DirectoryFiles) else log.files
+def _disk_of(files: Files) -> SimFiles:
+    disk = files._files if isinstance(files, DirectoryFiles) else files
     assert isinstance(disk, SimFiles)
     return disk
 
