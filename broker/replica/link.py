@@ -9,8 +9,7 @@ from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.fetch import FetchRequest, FetchResponse
 
 FETCH_VERSION = 17
-"""The version with topic ids (13) and the replica's broker epoch (15). Both brokers run the same
-release."""
+"""It has topic ids (13), the replica's broker epoch (15), and Klamm's `unflushed_records`."""
 
 
 class Link(Protocol):

@@ -10,16 +10,16 @@ from tests.unit.broker.replica.brokers import ACTIVE, LAG_MS, NOW_MS
 
 
 class Leading:
-    """A leader with 100 committed records, and one follower outside the ISR."""
+    """A leader with 100 records, and one follower outside the ISR."""
 
-    def __init__(self) -> None:
+    def __init__(self, min_insync: int = 1) -> None:
         self.active = dict(ACTIVE)
         self.state, _ = leader.lead(
             partition_image(replicas=(ME, TWO), isr=(ME,)),
             me=ME,
             end_offset=LOG_START,
             high_watermark=LOG_START,
-            min_insync=1,
+            min_insync=min_insync,
             lag_time_max_ms=LAG_MS,
             now_ms=NOW_MS,
             active=self.active,
@@ -62,6 +62,17 @@ def test_writes_go_on_during_the_flush_and_need_no_further_one() -> None:
     assert not leading.adds_follower
     leading.append(130)
     leading.fetch(120, flushed=100)
+    assert leading.adds_follower
+
+
+def test_the_backlog_includes_what_a_follower_copies_above_a_stalled_high_watermark() -> None:
+    leading = Leading(min_insync=2)
+    del leading.active[TWO]
+    for offset in (0, 50, 100):
+        leading.fetch(offset, flushed=0)
+    leading.active = dict(ACTIVE)
+    assert not leading.adds_follower
+    leading.fetch(100, flushed=100)
     assert leading.adds_follower
 
 
