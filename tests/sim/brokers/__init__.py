@@ -9,6 +9,8 @@ network        requests and responses between nodes: delayed, lost, or cut off
 client         what all simulated clients have in common
 world          runs brokers, a scenario and faults together
 claims         checks in every run that what a broker calls flushed is durable
+acknowledgements
+               checks at each response to acks=all that the ISR has the records
 records        a scenario: producers without transactions, and checks of what was acknowledged
 copies         a scenario: applications that consume, transform and produce in transactions
 groups         a scenario: consumer groups of both protocols

@@ -16,7 +16,6 @@ from uuid import UUID
 from broker.advanced_clock import AdvancedClock
 from broker.api.context import BrokerServices
 from broker.api.list_offsets import offset_for_consumer
-from broker.api.served import APIS
 from broker.app import HEARTBEATS_A_SESSION, UNREACHABLE_MS_MAX
 from broker.control.directory_guard import DirectoryGuard
 from broker.control.session import NOT_REGISTERED, Registration, SessionTimes
@@ -42,6 +41,7 @@ from klamm.common.metadata.delta import MetadataDelta
 from klamm.common.metadata.image import EMPTY, BrokerImage, MetadataImage
 from klamm.common.metadata.records import Endpoint, LogEnd
 from tests.sim import threads
+from tests.sim.brokers.acknowledgements import checked_apis
 from tests.sim.brokers.controllers import PORT, LeaseHeldError, LogReader, host, rack
 from tests.sim.brokers.network import SIZE_BYTES, Link, Reply
 from tests.sim.brokers.session import SimClient, SimSession
@@ -423,7 +423,7 @@ class SimBroker:
             transactions=transactions,
             clock=self.running_clock,
         )
-        self._dispatcher = Dispatcher(APIS, services)
+        self._dispatcher = Dispatcher(checked_apis(self._world), services)
 
     async def wait_for(self, offset: Offset, timeout_ms: int) -> None:
         raise AssertionError("no client asks for changes")
