@@ -6,10 +6,13 @@ first batches in one of two ways:
 - On one connection, as librdkafka does. None may overtake another.
 - Each by itself, as Java's producer does while the leader changes. A leader cannot miss a batch
   that it has never seen, so one may be overtaken. It must then be refused, and not be in the log.
+
+An impatient producer also repeats batches while their first copies are not replicated yet.
 """
 
 import asyncio
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from broker.replica.producer_state import REMEMBERED_BATCHES_MAX, ProducerEpoch
@@ -28,6 +31,8 @@ ON_ONE_CONNECTION = 0.7
 """Share of the producers that send their first batches on one connection."""
 KEY_BYTES = 0, 0, 300
 """A disk that is nearly full refuses a large batch, and takes a small one."""
+PATIENCE_S_MAX = 0.004
+"""How long an impatient producer waits for its first attempt. Replication takes about as long."""
 
 OUT_OF_ORDER = ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER
 
@@ -42,6 +47,7 @@ class Producer(Client):
         """The acknowledged offset of each number. None if only a later number was acknowledged,
         from which librdkafka concludes that this one is stored, too."""
         self.is_done = False
+        self.is_impatient = False
         self._topic = topic
         self._count = count
         self._producer = ProducerEpoch(-1, -1)
@@ -73,6 +79,10 @@ class Producer(Client):
         """Send a batch until it is acknowledged. That of a new producer is given up if it is out of
         order after a later one was acknowledged."""
         sequence = number - self._first
+        if self.is_impatient:
+            with suppress(TimeoutError, RefusedError):
+                async with asyncio.timeout(self.world.rng.uniform(0, PATIENCE_S_MAX)):
+                    await self.append(self.index, self._topic, records, self._producer, sequence)
         while True:
             is_overtaken = is_new and any(later > number for later in self.acked)
             try:

@@ -437,6 +437,15 @@ class NearRecords(Records):
         assert any(reader.reads_nearby for reader in self.readers), "the run proves nothing"
 
 
+class EarlyRetries(Records):
+    """The same with producers that repeat batches before their first copies are replicated."""
+
+    def __init__(self, world: "BrokersWorld") -> None:
+        super().__init__(world)
+        for producer in self.producers:
+            producer.is_impatient = True
+
+
 class Durable(Records):
     """The same with topics whose batches are flushed to the disk before they are acknowledged."""
 

@@ -58,7 +58,7 @@ PROFILES: dict[str, tuple[type[Scenario], type[FaultProfile]]] = {
     "decay": (records.Records, fault_profiles.Decay),
     "truncation": (records.Records, fault_profiles.Truncation),
     "errors": (records.Records, fault_profiles.DiskErrors),
-    "leaders": (records.Records, fault_profiles.Leaders),
+    "leaders": (records.EarlyRetries, fault_profiles.Leaders),
     "successors": (records.Records, fault_profiles.Successors),
     "blackouts": (records.Durable, fault_profiles.Blackouts),
     "wrong years": (records.Records, fault_profiles.WrongYears),

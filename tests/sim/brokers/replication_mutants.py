@@ -6,7 +6,7 @@ from typing import Any
 
 from broker.api import list_offsets, produce
 from broker.replica import follower, leader, producer_state, refused_batches
-from broker.replica.context import FetchedRow, FetchRow
+from broker.replica.context import Appended, FetchedRow, FetchRow
 from broker.replica.follower import FollowerState
 from broker.replica.leader import AdvanceHighWatermark, LeaderState, Step
 from broker.replica.manager import ReplicaManager
@@ -29,6 +29,7 @@ _report = losses.report
 _become_follower = Partition.become_follower
 _read = Partition.read
 _end_of_epoch = Partition.end_of_epoch
+_acknowledge_again = Partition._acknowledge_again
 
 
 def _all_but_the_slowest(state: LeaderState, now_ms: int, active: leader.Active) -> Step:
@@ -135,6 +136,11 @@ def _eligible_for_ever(*of: Any) -> partition_leaders.Rules:
 
 def _anybody(partition: PartitionImage, may_lead: election.MayLead) -> NodeId:
     return next((replica for replica in partition.replicas if may_lead(replica)), NO_NODE)
+
+
+def _one_offset_too_few(self: Partition, duplicate: producer_state.Duplicate) -> Appended:
+    last_offset = Offset(duplicate.last_offset - 1)
+    return _acknowledge_again(self, replace(duplicate, last_offset=last_offset))
 
 
 def _patch(owner: Any, name: str, value: Any) -> Callable[[], list[Patch]]:
@@ -258,6 +264,12 @@ MUTANTS = (
         "batches that an idempotent producer repeats are appended again",
         _patch(producer_state, "check", lambda producers, batch, **__: ErrorCode.NONE),
         RECORDS,
+    ),
+    Mutant(
+        "retries are acknowledged early",
+        "a repeated batch does not wait until the last record of its first copy is replicated",
+        _patch(Partition, "_acknowledge_again", _one_offset_too_few),
+        LEADERS,
     ),
     Mutant(
         "refused batch is overtaken",

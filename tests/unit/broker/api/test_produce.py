@@ -134,6 +134,24 @@ async def test_a_retry_returns_the_first_offset(replicas: Replicas) -> None:
     assert row(send(replicas, request(fenced, acks=1))).error_code == 47
 
 
+@pytest.mark.parametrize("count", [1, 3])
+async def test_a_retry_waits_until_the_isr_has_the_whole_first_copy(
+    replicas: Replicas, count: int
+) -> None:
+    def sent() -> ProduceRequest:
+        return request(batch(*[b"a"] * count, producer_id=5, producer_epoch=0, base_sequence=0))
+
+    first = send(replicas, sent())
+    retry = send(replicas, sent())
+    assert asyncio.isfuture(retry), "it was acknowledged at once"
+    await follow_until(replicas, TWO, count)
+    await follow_until(replicas, THREE, count - 1)
+    assert not retry.done()
+    await follow_until(replicas, THREE, count)
+    assert retry.done()
+    assert row(await first).base_offset == row(await retry).base_offset == 0
+
+
 def test_a_retry_returns_the_first_append_time(replicas: Replicas) -> None:
     replicas.publish(partition_image(), configs={"message.timestamp.type": "LogAppendTime"})
     answers = []
