@@ -25,6 +25,7 @@ mismatches     the base of scenarios in which disks and metadata do not match:
 restores       controllers that go back in time
 new_disks      new and former disks, unreadable files, and a replaced broker that wakes up
 recreations    topics that are created again while slow threads work on their files
+reset_logs     a power failure of the last complete replica, whose empty log has no epoch
 producers,
 applications,
 members,

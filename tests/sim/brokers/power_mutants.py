@@ -32,6 +32,11 @@ def _by_offset(recovery: UncleanRecovery) -> dict[NodeId, Length]:
     return {replica: (NO_EPOCH, offset) for replica, (_, offset) in lengths.items()}
 
 
+def _reset_ranks_last(recovery: UncleanRecovery) -> dict[NodeId, Length]:
+    committed = (end for end in recovery.ends if end.offset <= end.high_watermark)
+    return _lengths(recovery) | {end.replica: (end.last_epoch, end.offset) for end in committed}
+
+
 def _whenever(changes: Any, row: LostReplica, *more: Any) -> None:
     _on_leaders_loss(changes, row._replace(last_epoch=Epoch(2**31 - 1)), *more)
 
@@ -63,6 +68,12 @@ MUTANTS = (
         "the recovery prefers a longer log to one with a later epoch",
         _patch(unclean_recovery, "lengths", _by_offset),
         PROFILE,
+    ),
+    Mutant(
+        "a reset log ranks last",
+        "an empty log without an epoch loses to a shorter log if its end is committed",
+        _patch(unclean_recovery, "lengths", _reset_ranks_last),
+        "reset logs",
     ),
     Mutant(
         "fenced replicas are not awaited",

@@ -493,3 +493,8 @@ def test_a_reset_log_does_not_get_the_epoch_of_a_log_that_was_given_up() -> None
 def test_a_reset_last_leader_is_not_outdone_by_an_emptied_log_with_the_same_end() -> None:
     recovering = with_ends((1, 3), (NO_EPOCH, 3), awaited=(1, 2))
     assert unclean_recovery.may_last_leader_return(recovering._replace(last_known_leader=NodeId(2)))
+
+
+def test_a_reset_log_whose_end_is_committed_wins_against_shorter_logs() -> None:
+    recovering = with_ends((0, 60), (NO_EPOCH, 100), (0, 60), awaited=(1, 2, 3))
+    assert unclean_recovery.longest_logs(recovering) == (2,)
