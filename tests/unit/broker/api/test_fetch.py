@@ -10,10 +10,11 @@ import pytest
 
 from broker.api import fetch
 from klamm.common.errors import ErrorCode
-from klamm.common.ids import Offset
+from klamm.common.ids import NodeId, Offset
 from klamm.common.log.record_batch import iter_batches
 from klamm.common.protocol.messages.fetch import (
     FetchResponse,
+    ReplicaState,
 )
 from tests.unit.broker.api.produce_and_fetch import fetch_from, fetched_row
 from tests.unit.broker.api.worlds import (
@@ -219,3 +220,31 @@ def test_a_refused_replica_can_fetch_again_and_join_the_isr(tmp_path: Path) -> N
     made.publish(partition_image(partition_epoch=2, replicas=(ME, TWO), isr=(ME,)))
     assert fetched_row(fetch_from(made, 0, **asked)).error_code == 0
     assert [change.isr for change, _ in made.proposals.asked] == [(ME, TWO)]
+
+
+def test_a_follower_that_diverges_at_the_log_start_offset_is_told_so(replicas: Replicas) -> None:
+    replicas.partition().delete_before(Offset(2))
+    response = fetch_from(replicas, 2, replica=True, last_epoch=0)
+    assert fetched_row(response).diverging_epoch is not None
+
+
+def test_appends_and_reads_of_consumers_are_counted(replicas: Replicas) -> None:
+    fetch_from(replicas, 0)
+    fetch_from(replicas, 1)
+    counters = replicas.partition().counters
+    assert (counters.appends, counters.reads) == (3, 2)
+
+
+def test_broker_0_is_a_follower_and_not_a_consumer(replicas: Replicas) -> None:
+    def fetch_as_broker_0(offset: int) -> Any:
+        state = ReplicaState(replica_id=0)
+        return fetch_from(replicas, offset, last_epoch=1, wait_ms=0, replica_state=state)
+
+    brokers = ME, NodeId(0)
+    replicas.publish(partition_image(replicas=brokers, leader_epoch=2))
+    assert offsets(fetch_as_broker_0(2)) == [2]
+    fetch_as_broker_0(3)
+    assert replicas.partition().high_watermark == 3
+    assert replicas.partition().counters.reads == 0
+    replicas.publish(partition_image(replicas=(*brokers, TWO), leader=TWO, leader_epoch=3))
+    assert fetched_row(fetch_as_broker_0(2)).error_code == ErrorCode.NOT_LEADER_OR_FOLLOWER

@@ -286,3 +286,14 @@ def test_a_search_in_a_highly_compressed_batch_is_done_in_steps(
     monkeypatch.setattr(timestamp_lookup, "LOOKUP_BYTES_MAX", len(many) - 1)
     assert looked_up(replicas, NOW_MS).error_code == ErrorCode.CORRUPT_MESSAGE
     assert replicas.partition().offline is None
+
+
+@pytest.mark.parametrize("codec", [5, 6, 7])
+def test_an_unknown_codec_is_refused(replicas: Replicas, codec: int) -> None:
+    response = sent(replicas, altered((ATTRIBUTES, "h", codec)))
+    assert response.error_code == ErrorCode.UNSUPPORTED_COMPRESSION_TYPE
+
+
+def test_invalid_records_are_not_compressed_for_the_topic(replicas: Replicas) -> None:
+    replicas.publish(partition_image(replicas=(ME,)), configs={"compression.type": "zstd"})
+    assert sent(replicas, altered(body=b"\xff" * 40)).error_code == ErrorCode.INVALID_RECORD

@@ -7,6 +7,8 @@ import pytest
 
 from broker import records_thread
 from broker.api import opening
+from klamm.common.errors import ApiError
+from tests.deadline import DEADLINE_S
 
 
 async def test_a_trip_ends_after_its_time(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -32,3 +34,14 @@ async def test_a_trip_ends_after_its_time(monkeypatch: pytest.MonkeyPatch) -> No
         release(),
     )
     assert "".join(order) == "aaabaaaa"
+
+
+async def test_no_batch_is_opened_once_the_others_have_grown_by_exactly_the_limit(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(opening, "GROWN_BYTES_MAX", 10)
+    work = opening.Work(1, 0, lambda: memoryview(bytes(10)))
+    async with asyncio.timeout(DEADLINE_S):
+        opened = await opening.open_in_thread({("a", 0): work, ("a", 1): work})
+    assert isinstance(opened["a", 0], memoryview)
+    assert isinstance(opened["a", 1], ApiError)

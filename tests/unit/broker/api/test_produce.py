@@ -14,7 +14,7 @@ from broker.api import produce
 from broker.api.context import ConnectionState
 from broker.api.produce import UnacknowledgedProduceError
 from broker.replica import admission
-from klamm.common.errors import ErrorCode
+from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import Epoch, NodeId, Offset, TopicId
 from klamm.common.log.compression import Compression
 from klamm.common.log.record_batch import build_batch, read_header, read_records
@@ -41,6 +41,7 @@ from tests.unit.broker.api.worlds import (
     batch,
     partition_image,
 )
+from tests.unit.broker.replica.power_cuts import Broker
 
 
 @pytest.fixture
@@ -245,7 +246,7 @@ def test_an_unknown_partition_is_refused(
 
 def test_a_refused_produce_names_the_new_leader(replicas: Replicas) -> None:
     replicas.publish(partition_image(leader=TWO, leader_epoch=4, partition_epoch=4))
-    response = send(replicas, request(batch(b"a"), acks=1))
+    response = send(replicas, request(batch(b"a"), acks=1), version=10)
     hint = row(response).current_leader
     assert hint is not None
     assert (hint.leader_id, hint.leader_epoch) == (TWO, 4)
@@ -410,3 +411,23 @@ def test_records_for_a_recreated_topic_do_not_go_to_the_deleted_one(replicas: Re
         assert isinstance(response, ProduceResponse)
         acknowledged += not response.responses[0].partition_responses[0].error_code
     assert replicas.partition().log.end_offset == acknowledged
+
+
+def test_a_request_with_two_batches_for_a_partition_is_refused(replicas: Replicas) -> None:
+    sent = request(batch(b"a"), batch(b"b"), acks=1)
+    sent.topic_data[0].partition_data[1].index = 0
+    with pytest.raises(ApiError, match="names a partition twice"):
+        send(replicas, sent)
+    assert replicas.partition().log.end_offset == 0
+
+
+@pytest.mark.parametrize("count", [1, 3])
+def test_the_record_that_reaches_flush_messages_is_durable_when_it_is_acknowledged(
+    count: int,
+) -> None:
+    broker = Broker()
+    broker.lead(configs={"flush.messages": str(count)})
+    for offset in range(count):
+        assert row(send(broker.replicas, request(batch(b"a")))).base_offset == offset
+    path = broker.partition.log.active_segment.path
+    assert broker.files.durable().get(path) == broker.files.content(path)

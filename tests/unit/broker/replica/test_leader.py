@@ -383,3 +383,32 @@ def test_replicas_added_by_a_reassignment_do_not_count_as_missing() -> None:
     # The metadata shows the new ISR, and that the reassignment has ended.
     state, _ = leader.on_metadata(state, led_image((1, 2, 3), partition_epoch=8), 1, NOW_MS, ACTIVE)
     assert (state.epoch_state.replication_factor, state.epoch_state.moves) == (3, False)
+
+
+def test_metadata_of_the_same_partition_epoch_does_not_end_a_proposal() -> None:
+    """The controllers may have accepted it, so the new member must have all committed records."""
+    state, _ = proposing(epoch_state((1, 2)), THREE)
+    state, _ = fetch(append(state, 20), TWO, 20)
+    state, _ = leader.on_metadata(state, led_image((1, 2)), 2, NOW_MS + 2 * LAG_MS, ACTIVE)
+    assert state.high_watermark == 10
+
+
+def test_no_follower_leaves_at_the_first_append_after_all_were_idle() -> None:
+    state, _ = fetch(epoch_state(), TWO, 10)
+    state, _ = fetch(state, THREE, 10)
+    later_ms = NOW_MS + 10 * LAG_MS
+    assert not leader.on_time_passed(append(state, 11, later_ms), later_ms, ACTIVE)[1]
+
+
+def test_the_lag_time_begins_again_with_a_fetch_at_the_end_of_the_log() -> None:
+    fetched_ms = NOW_MS + LAG_MS // 4
+    state, _ = fetch(epoch_state((1, 2)), TWO, 10, fetched_ms)
+    state = append(state, 11, fetched_ms)
+    assert not leader.on_time_passed(state, fetched_ms + LAG_MS, ACTIVE)[1]
+
+
+@pytest.mark.parametrize(("proposed", "next_one"), [(TWO, THREE), (THREE, TWO)])
+def test_writes_wait_for_the_follower_that_joins_next(proposed: NodeId, next_one: NodeId) -> None:
+    state, _ = proposing(epoch_state((1,), min_insync=1), proposed)
+    state, _ = fetch(state, next_one, 10)
+    assert leader.waits_for(state, next_one, NOW_MS, ACTIVE)

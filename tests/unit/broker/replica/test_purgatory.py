@@ -50,12 +50,13 @@ async def test_each_partition_of_a_request_gets_its_own_result() -> None:
     assert (purgatory.produces, len(waits)) == (0, 0)
 
 
-async def test_expired_waits_are_removed() -> None:
+@pytest.mark.parametrize("clients", [50, 4 * DEAD_WAITS_MAX])
+async def test_expired_waits_are_removed(clients: int) -> None:
     """The high watermark of a partition may not change for a long time while clients retry."""
     purgatory = Purgatory()
     waits = OffsetWaits()
     for _ in range(20):
-        await asyncio.gather(*(park(purgatory, waits, 9, timeout_ms=0) for _ in range(50)))
+        await asyncio.gather(*(park(purgatory, waits, 9, timeout_ms=0) for _ in range(clients)))
     assert len(waits) == 0
     assert len(waits._heap) <= 2 * DEAD_WAITS_MAX
 

@@ -84,3 +84,10 @@ def test_beyond_the_limit_idle_partitions_are_forgotten(monkeypatch: pytest.Monk
     for producer_id in range(10):
         batches.on_refused(NAME, batch(0, producer_id=producer_id), FULL, 0)
     assert len(batches) == 2
+
+
+def test_a_refusal_is_remembered_for_a_topic_with_the_longest_name() -> None:
+    name = TopicPartition("x" * 249, 0)
+    batches = RefusedBatches()
+    batches.on_refused(name, batch(0), FULL, 0)
+    assert batches.awaited(name, TOPIC_ID, batch(1), 0) == 0
