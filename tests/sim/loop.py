@@ -21,6 +21,7 @@ import copy
 import gc
 import heapq
 import itertools
+import math
 import random
 from collections import deque
 from collections.abc import Callable, Coroutine, Generator
@@ -40,6 +41,9 @@ NODE: contextvars.ContextVar[str] = contextvars.ContextVar("node", default="worl
 
 EXECUTOR_DELAY_MAX_S = 0.004
 """Maximum simulated duration of work in a thread, which is mostly an fsync."""
+
+SKIP_S_MAX = 0.5
+"""At a cancelled timer, a busy loop stalls until the next timer, unless that is further away."""
 
 STEP_S = 0.000_02
 STALL_S = 0.003
@@ -238,16 +242,16 @@ class SimulatedLoop(asyncio.BaseEventLoop):
         if self.is_busy:
             self._now_s += STALL_S if self.rng.random() < STALLS else STEP_S
             while self._timers and self._timers[0][0] <= self._now_s:
-                self._jump()
+                self._jump(self._now_s + SKIP_S_MAX)
         node = ready[0] if len(ready) == 1 else self.rng.choice(ready)
         handle = self._queues[node].popleft()
         self.steps += 1
         if not handle._cancelled:
             handle._run()
 
-    def _jump(self) -> bool:
-        """Advance the clock to the next timer. Returns False if there is none."""
-        while self._timers:
+    def _jump(self, limit_s: float = math.inf) -> bool:
+        """Advance the clock to the next timer. Returns False if there is none up to the limit."""
+        while self._timers and self._timers[0][0] <= limit_s:
             when, _, timer = heapq.heappop(self._timers)
             if timer._cancelled or _node_of(timer) in self._dead:
                 continue

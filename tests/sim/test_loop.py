@@ -86,3 +86,14 @@ def test_work_in_a_thread_completes_after_a_simulated_delay() -> None:
 
 async def _to_thread() -> int:
     return await asyncio.to_thread(lambda: 7)
+
+
+def test_a_cancelled_timer_does_not_take_a_busy_loop_to_a_distant_deadline() -> None:
+    async def main(loop: SimulatedLoop) -> None:
+        loop.is_busy = True
+        async with asyncio.timeout(100):
+            loop.call_later(0, print).cancel()
+            await asyncio.sleep(0)
+        assert loop.time() < 1
+
+    run(0, main)
