@@ -326,10 +326,10 @@ class FetchPlan:
             session.epoch = session.epoch + 1 if session.epoch < EPOCH_MAX else INITIAL_EPOCH + 1
 
     def on_row(self, key: Key) -> FetchPosition | None:
-        """A response has a row for a partition. Returns the position that it responds to; None if
-        the row has to be ignored, because the partition was followed anew or not at all."""
-        followed = self._followed.get(key)
-        if followed is None or followed.asked is None:
+        """A response has a row for a followed partition. Returns the position that it responds to;
+        None if the row has to be ignored, because the partition was followed anew meanwhile."""
+        followed = self._followed[key]
+        if followed.asked is None:
             return None
         self._changed[key] = None
         return followed.asked
