@@ -187,7 +187,7 @@ async def test_recovery_trusts_no_index_entry_that_was_not_synced(writer: str) -
     broker.files.crash(Random(0))
     broker.files.replace_content(path, synced)
     log = (await restarted(broker.files)).log
-    first, *_ = *log.closed_segments(log.end_offset), log.active_segment
+    first = (*log.closed_segments(log.end_offset), log.active_segment)[0]
     assert first.indexes.max_timestamp_ms == NOW_MS + 9_000
 
 
