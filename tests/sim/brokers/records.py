@@ -333,7 +333,8 @@ class Records(Scenario):
         return True
 
     async def _all(self, topic: str, index: int) -> list[Read]:
-        reader = self.readers[0]
+        # The readers still run, and a client remembers the server of only one request.
+        reader = Client(self.world)
         found = []
         position = 0
         end = -1
