@@ -21,7 +21,7 @@ from enum import Enum, auto
 from typing import Protocol
 
 from broker.quotas.replication import ThrottledPartitions
-from broker.replica.fetch_sessions import EPOCH_MAX, INITIAL_EPOCH, NO_SESSION
+from broker.replica.fetch_sessions import EPOCH_MAX, INITIAL_EPOCH, NO_SESSION, PORTION_ROWS
 from broker.replica.follower import FetchPosition
 from broker.replica.throttles import FollowerThrottle
 from klamm.common.config.broker import BrokerConfig
@@ -68,7 +68,7 @@ class Replica(Protocol):
 class FetchState(Enum):
     FETCHING = auto()
     FLUSHING = auto()
-    """It is fetched, too, while its log is flushed so that it can join the ISR."""
+    """Its log is flushed so that it can join the ISR. If writes may wait, it is fetched, too."""
     BACKING_OFF = auto()
     """It is not in the session."""
 
@@ -83,6 +83,8 @@ class _Followed:
     """The position in the last request that had this partition."""
     leader_high_watermark: Offset | None = None
     """The one in the last response; None before the first one on this connection."""
+    may_be_awaited: bool = False
+    """Whether the leader may take it for in sync or caught up, so that writes wait for its rows."""
 
 
 @dataclass(slots=True)
@@ -206,6 +208,7 @@ class FetchPlan:
         """
         followed = self._followed[key]
         position = replica.fetch_position()
+        previous = followed.asked
         followed.asked = position
         if position is None:
             self._release(key, now_ms)
@@ -228,12 +231,24 @@ class FetchPlan:
                 row.partition_max_bytes = self._throttled.max_bytes(key)
             else:
                 self._release(key, now_ms)
+        begins_flush = not replica.is_in_isr and self._begins_flush(draft, key, row)
+        is_one_of_many = begins_flush and len(draft.due) >= PORTION_ROWS
+        if is_one_of_many and not followed.may_be_awaited and position != previous:
+            # The leader does not know that it has caught up, so one row after the flush is enough.
+            self.leave_out(draft, key)
+            return True
+        followed.may_be_awaited |= replica.is_in_isr or _has_caught_up(followed, row)
         session = self._session
         if key in session.to_repeat or row != session.rows.get(key):
             session.to_repeat.discard(key)
             session.rows[key] = row
             draft.rows.setdefault(topic_id, []).append(row)
-        if replica.is_in_isr or not row.unflushed_records:
+        return begins_flush
+
+    def _begins_flush(self, draft: Draft, key: Key, row: FetchPartition) -> bool:
+        """Let a replica outside the ISR become FLUSHING, if that is due. Returns whether it is."""
+        followed = self._followed[key]
+        if not row.unflushed_records:
             return False
         if followed.leader_high_watermark is None or followed.backoff_ms:
             draft.is_urgent = True

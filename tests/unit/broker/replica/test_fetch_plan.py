@@ -2,6 +2,8 @@
 
 from dataclasses import dataclass
 
+import pytest
+
 from broker.replica.fetch_plan import BACKOFF_MIN_MS, FLUSH_POLL_MS, FetchPlan
 from broker.replica.follower import FetchPosition
 from broker.replica.throttles import FollowerThrottle
@@ -128,3 +130,20 @@ def test_a_follower_that_returns_with_an_unflushed_log_does_not_wait_for_a_whole
     following.receive(10, high_watermark=10)
     assert following.request().max_wait_ms > 0
     assert following.flushes == 1
+
+
+@pytest.mark.parametrize("was_in_isr", [False, True])
+def test_one_of_many_saves_its_row_during_the_flush_unless_writes_may_wait_for_it(
+    was_in_isr: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("broker.replica.fetch_plan.PORTION_ROWS", 1)
+    following = Following(is_in_isr=was_in_isr)
+    following.replica.is_in_isr = False
+    following.receive(10, high_watermark=10)
+    assert rows(following.request()) == ([(10, 10)] if was_in_isr else [])
+    following.replica.flushed_offset = Offset(10)
+    following.plan.on_flushed(KEY)
+    assert rows(following.request()) == [(10, 0)]
+    following.receive(12, high_watermark=11)
+    assert rows(following.request()) == [(12, 2)]
+    assert following.flushes == 2
