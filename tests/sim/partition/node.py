@@ -14,6 +14,7 @@ from broker.replica.partition import Partition
 from klamm.common.config.broker import BrokerConfig
 from klamm.common.ids import NodeId
 from klamm.common.log.cleaner import KEY_BYTES
+from klamm.common.log.log import Log
 from klamm.common.turns import Turns
 from tests.clock import FakeClock
 from tests.sim.disk import SimFiles
@@ -213,7 +214,7 @@ class Node:
         full disk."""
         with ExitStack() as stack:
             if self.id == 1:
-                stack.enter_context(mock.patch.object(maintenance, "_is_tail_short", _never))
+                stack.enter_context(mock.patch.object(Log, "is_tail_short", False))
                 for module in (maintenance, compaction):
                     stack.enter_context(
                         mock.patch.object(module, "save_producers_up_to", _save_nothing)
@@ -226,7 +227,3 @@ class Node:
 
 async def _save_nothing(*_: object) -> None:
     pass
-
-
-def _never(_: object) -> bool:
-    return False
