@@ -11,7 +11,7 @@ names of Kafka's message definitions. `results` finds the results for the elemen
 `consumer_protocol` has what members of a group send each other through the broker, and
 `embedded` encodes such structs inside messages and records. `layout` has the fields of a message in
 one version, from which `source` builds the code of readers and writers. `varint` encodes varints,
-`quirks` corrects known encoding errors of clients, and `errors` has the error types.
+and `errors` has the error types.
 
 The input may be any bytes from a client. The result is a complete and valid message, or
 `MalformedFrameError`. Lengths and counts are compared with the remaining bytes before memory is

@@ -45,7 +45,7 @@ NO_LIMIT = 0x7FFFFFFF
 def decode_request(
     api_key: int, api_version: int, body: memoryview, elements_max: int = ELEMENTS_MAX
 ) -> Any:
-    """Decode the body of a request.
+    """Decode the body of a request, as leniently as Kafka does (see `reader`).
 
     Records are views into `body`; all other values are copied.
 
@@ -58,7 +58,7 @@ def decode_request(
 
 
 def decode_response(api_key: int, api_version: int, body: memoryview) -> Any:
-    """Decode the body of a response. As `decode_request`."""
+    """Decode the body of a response. As `decode_request`, but strictly."""
     return _decode(api_key, api_version, RESPONSE, body, ELEMENTS_MAX)
 
 
@@ -133,7 +133,7 @@ def _encode(api_key: int, api_version: int, direction: str, message: object) -> 
 def _make_reader(key: tuple[int, int, str]) -> tuple[Reader, int]:
     layout = message_layout(*key)
     bytes_max = NO_LIMIT if layout.has_records else CONTROL_BYTES_MAX
-    reader = compile_reader(layout, _describe(*key), counts_numbers=key[2] == REQUEST)
+    reader = compile_reader(layout, _describe(*key), from_client=key[2] == REQUEST)
     made = _readers[key] = (reader, bytes_max)
     return made
 
@@ -149,7 +149,7 @@ def _explain(key: tuple[int, int, str], body: memoryview, reason: str) -> str:
     if traced is None:
         layout = message_layout(*key)
         traced = _traced_readers[key] = compile_reader(
-            layout, _describe(*key), traced=True, counts_numbers=key[2] == REQUEST
+            layout, _describe(*key), traced=True, from_client=key[2] == REQUEST
         )
     at = [""]
     try:

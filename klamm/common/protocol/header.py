@@ -16,6 +16,7 @@ from struct import Struct
 
 from klamm.common.protocol.api import API_KEYS, ApiKey
 from klamm.common.protocol.errors import MalformedFrameError
+from klamm.common.protocol.reader import repaired_string
 from klamm.common.protocol.schema import Buffer, Outgoing
 from klamm.common.protocol.varint import finish_uvarint, skip_tagged_fields
 
@@ -45,7 +46,7 @@ def read_request_header(frame: memoryview) -> RequestHeader:
     """Decode the header of a request of any API and version.
 
     Raises:
-        MalformedFrameError: The frame is too short, or the client id is not UTF-8.
+        MalformedFrameError: The frame is too short, or the client id is too long.
     """
     try:
         api_key, api_version, correlation_id, length = _REQUEST.unpack_from(frame)
@@ -57,14 +58,15 @@ def read_request_header(frame: memoryview) -> RequestHeader:
                 raise MalformedFrameError(
                     f"client_id length {length} exceeds the frame of {len(frame)} bytes"
                 )
-            client_id = str(frame[position:end], "utf-8")
+            try:
+                client_id = str(frame[position:end], "utf-8")
+            except UnicodeDecodeError:
+                client_id = repaired_string(frame[position:end])
             position = end
-        elif length != -1:
-            raise MalformedFrameError(f"invalid client_id length {length}")
         api = API_KEYS.get(api_key)
         if api is not None and api_version >= api.flexible_version and api_version in api.versions:
-            position = _skip_tags(frame, position)
-    except (MalformedFrameError, IndexError, struct.error, UnicodeDecodeError) as error:
+            position = _skip_tags(frame, position, in_order=False)
+    except (MalformedFrameError, IndexError, struct.error) as error:
         raise MalformedFrameError(f"request header: {error}") from error
     return RequestHeader(api_key, api_version, correlation_id, client_id, frame[position:])
 
@@ -109,7 +111,7 @@ def read_response_header(
         (correlation_id,) = _CORRELATION_ID.unpack_from(frame)
         position = _CORRELATION_ID.size
         if has_response_tags(api_key, api_version):
-            position = _skip_tags(frame, position)
+            position = _skip_tags(frame, position, in_order=True)
     except (MalformedFrameError, IndexError, struct.error) as error:
         raise MalformedFrameError(f"response header: {error}") from error
     return correlation_id, frame[position:]
@@ -120,11 +122,11 @@ def has_response_tags(api_key: int, api_version: int) -> bool:
     return api_key != ApiKey.API_VERSIONS and API_KEYS[api_key].is_flexible(api_version)
 
 
-def _skip_tags(frame: memoryview, position: int) -> int:
+def _skip_tags(frame: memoryview, position: int, *, in_order: bool) -> int:
     count = frame[position]
     position += 1
     if count == 0:
         return position
     if count > 0x7F:
         count, position = finish_uvarint(frame, count, position)
-    return skip_tagged_fields(frame, count, position)
+    return skip_tagged_fields(frame, count, position, in_order=in_order)

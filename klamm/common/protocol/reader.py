@@ -14,6 +14,18 @@ compared with the remaining bytes before. Counts are compared with the remaining
 the smallest size of an element, before anything is allocated. So memory is limited by the size of
 the frame, and time by ELEMENTS_MAX as well.
 
+What comes from a client is read as Kafka reads it, because a client's author cannot notice an error
+that Kafka accepts; librdkafka, for one, ends several requests with bytes too many. Responses and
+files are read strictly.
+
+                                                  from a client      otherwise
+    bytes after the end                           ignored            refused
+    a string that is not UTF-8                    has U+FFFD         refused
+    a length or presence marker below -1          is null            refused
+    a presence marker of 0, or above 1            is present         refused
+    tags that are out of order, or repeated       the last counts    refused
+    a known tag whose declared length is wrong    its value counts   refused
+
 A reader does not know the name of the field that is invalid, since keeping it would take time.
 After an error, a traced reader, which does, decodes the message again.
 """
@@ -26,7 +38,7 @@ from uuid import UUID
 
 from klamm.common.protocol.errors import MalformedFrameError
 from klamm.common.protocol.layout import FIXED_KINDS, DefaultFactory, FieldLayout, StructLayout
-from klamm.common.protocol.schema import STRING_BYTES_MAX, Kind
+from klamm.common.protocol.schema import STRING_BYTES_MAX, Buffer, Kind
 from klamm.common.protocol.source import Source, UnpackRun
 from klamm.common.protocol.varint import (
     TAGGED_FIELD_BYTES_MIN,
@@ -61,23 +73,37 @@ def uuid_of(raw: bytes) -> UUID:
     return UUID(bytes=raw)
 
 
-def compile_reader(
-    layout: StructLayout, description: str, *, traced: bool = False, counts_numbers: bool = False
-) -> Reader:
-    """Generate a reader. It has to read all bytes that it gets, or raises one of READ_ERRORS.
+def repaired_string(data: Buffer) -> str:
+    """Decode a client's string that is not UTF-8, with U+FFFD in place of the invalid bytes.
 
-    `counts_numbers`: the numbers in arrays count as elements, too. A request may ask something
-    about each, for example the offset of a partition."""
-    generator = _ReaderGenerator(layout, traced, counts_numbers)
+    Raises:
+        MalformedFrameError: That makes it too long for a response or a record.
+    """
+    text = str(data, "utf-8", "replace")
+    if len(text.encode()) > STRING_BYTES_MAX:
+        raise MalformedFrameError(
+            f"the string is not UTF-8, and would exceed {STRING_BYTES_MAX} bytes if it were"
+        )
+    return text
+
+
+def compile_reader(
+    layout: StructLayout, description: str, *, traced: bool = False, from_client: bool = False
+) -> Reader:
+    """Generate a reader. It returns a complete message, or raises one of READ_ERRORS.
+
+    `from_client`: it accepts what Kafka accepts (see above), and the numbers in arrays count as
+    elements, too. A request may ask something about each, for example the offset of a partition."""
+    generator = _ReaderGenerator(layout, traced, from_client)
     reader: Reader = generator.compile(description)
     return reader
 
 
 class _ReaderGenerator:
-    def __init__(self, layout: StructLayout, traced: bool, counts_numbers: bool) -> None:
+    def __init__(self, layout: StructLayout, traced: bool, from_client: bool) -> None:
         self._layout = layout
         self._traced = traced
-        self._counts_numbers = counts_numbers
+        self._from_client = from_client
         self._source = Source()
         self._run = UnpackRun(self._source)
         self._source.namespace |= {
@@ -85,6 +111,7 @@ class _ReaderGenerator:
             "bad": MalformedFrameError,
             "too_many": TooManyElementsError,
             "uuid_of": uuid_of,
+            "repaired_string": repaired_string,
             "finish_uvarint": finish_uvarint,
             "read_uvarint": read_uvarint,
             "skip_tagged_fields": skip_tagged_fields,
@@ -102,8 +129,7 @@ class _ReaderGenerator:
         message = self._struct(self._layout, "")
         self._run.flush()
         self._trace("the end")
-        with source.block("if pos != size:"):
-            source.line("raise bad(f'{size - pos} trailing bytes after the message')")
+        self._refuse_if_strict("pos != size", "{size - pos} trailing bytes after the message")
         source.line(f"return {message}")
         return source.compile("read", "data, at, elements_max", description)
 
@@ -111,6 +137,12 @@ class _ReaderGenerator:
         if self._traced:
             self._run.flush()
             self._source.line(f"at[0] = {path!r}")
+
+    def _refuse_if_strict(self, condition: str, reason: str) -> None:
+        """A check that Kafka does not make. `reason` is the text of an f-string."""
+        if not self._from_client:
+            with self._source.block(f"if {condition}:"):
+                self._source.line(f"raise bad(f'{reason}')")
 
     # Structs and fields.
 
@@ -171,16 +203,16 @@ class _ReaderGenerator:
         present = self._source.name("n")
         self._run.add(present, "b")
         self._run.flush()
-        with self._source.block(f"if {present} == 1:"):
+        self._refuse_if_strict(
+            f"{present} not in (-1, 1)",
+            f"invalid presence marker {{{present}}} for a nullable struct",
+        )
+        with self._source.block(f"if {present} >= 0:"):
             var = self._struct(field.struct, path)
             self._run.flush()
             self._source.line(f"{target} = {var}")
-        with self._source.block(f"elif {present} == -1:"):
-            self._source.line(f"{target} = None")
         with self._source.block("else:"):
-            self._source.line(
-                f"raise bad(f'invalid presence marker {{{present}}} for a nullable struct')"
-            )
+            self._source.line(f"{target} = None")
 
     def _length(self, is_flexible: bool, classic: str, most: int | None = None) -> str:
         """Read a length or count, as the name that holds it: -1 is null, and `most` the limit."""
@@ -205,8 +237,7 @@ class _ReaderGenerator:
         """The branch for a length below 0: null, or refused."""
         with self._source.block(f"if {n} < 0:"):
             if field.is_nullable:
-                with self._source.block(f"if {n} != -1:"):
-                    self._source.line(f"raise bad(f'invalid length {{{n}}}')")
+                self._refuse_if_strict(f"{n} != -1", f"invalid length {{{n}}}")
                 self._source.line(f"{target} = None")
             else:
                 self._source.line(f"raise bad(f'invalid length {{{n}}}: null is not allowed')")
@@ -224,6 +255,11 @@ class _ReaderGenerator:
                     f"raise bad(f'length {{{n}}} exceeds the {{size - pos}} remaining bytes')"
                 )
             match field.kind:
+                case Kind.STRING if self._from_client:
+                    with source.block("try:"):
+                        source.line(f"{target} = str(data[pos:end], 'utf-8')")
+                    with source.block("except UnicodeDecodeError:"):
+                        source.line(f"{target} = repaired_string(data[pos:end])")
                 case Kind.STRING:
                     source.line(f"{target} = str(data[pos:end], 'utf-8')")
                 case Kind.BYTES:
@@ -244,7 +280,7 @@ class _ReaderGenerator:
                     "bytes')"
                 )
             if field.kind in FIXED_KINDS:
-                if self._counts_numbers:
+                if self._from_client:
                     self._spend(n)
                 source.line(
                     f"{target} = list(unpack_from(f'>{{{n}}}{field.kind.value}', data, pos))"
@@ -283,7 +319,8 @@ class _ReaderGenerator:
                 source.line(f"{count}, pos = finish_uvarint(data, {count}, pos)")
             self._spend(count)
             if not layout.tagged:
-                source.line(f"pos = skip_tagged_fields(data, {count}, pos)")
+                in_order = not self._from_client
+                source.line(f"pos = skip_tagged_fields(data, {count}, pos, in_order={in_order})")
                 return
             with source.block(f"if {count} * {TAGGED_FIELD_BYTES_MIN} > size - pos:"):
                 source.line(
@@ -297,8 +334,7 @@ class _ReaderGenerator:
                 source.line(f"{tag}, pos = read_uvarint(data, pos)")
                 source.line(f"{stop}, pos = read_uvarint(data, pos)")
                 source.line(f"{stop} += pos")
-                with source.block(f"if {tag} <= {last}:"):
-                    source.line(f"raise bad(f'tag {{{tag}}} follows tag {{{last}}}')")
+                self._refuse_if_strict(f"{tag} <= {last}", f"tag {{{tag}}} follows tag {{{last}}}")
                 with source.block(f"if {stop} > size:"):
                     source.line(f"raise bad(f'tag {{{tag}}} is longer than the remaining bytes')")
                 source.line(f"{last} = {tag}")
@@ -311,8 +347,9 @@ class _ReaderGenerator:
             with source.block(f"{word} {tag} == {field.tag}:"):
                 self._field(field, var, f"{path}.{field.name}".lstrip("."), layout)
                 self._run.flush()
-                with source.block(f"if pos != {stop}:"):
-                    source.line(f"raise bad(f'tag {{{tag}}} does not match its declared length')")
+                self._refuse_if_strict(
+                    f"pos != {stop}", f"tag {{{tag}}} does not match its declared length"
+                )
             word = "elif"
         with source.block("else:"):
             source.line(f"pos = {stop}")

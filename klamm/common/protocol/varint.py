@@ -54,12 +54,13 @@ def write_uvarint(value: int) -> bytes:
     return bytes(out)
 
 
-def skip_tagged_fields(data: Buffer, count: int, position: int) -> int:
+def skip_tagged_fields(data: Buffer, count: int, position: int, *, in_order: bool) -> int:
     """Skip `count` unknown tagged fields (KIP-482). Returns the position after them.
 
     Raises:
         IndexError: `data` is truncated.
-        MalformedFrameError: There are too many fields, they are not in order, or one is too long.
+        MalformedFrameError: There are too many fields, one is too long, or their tags do not
+            ascend although `in_order` is set.
     """
     size = len(data)
     if count > TAGGED_FIELDS_MAX:
@@ -72,7 +73,7 @@ def skip_tagged_fields(data: Buffer, count: int, position: int) -> int:
     for _ in range(count):
         tag, position = read_uvarint(data, position)
         length, position = read_uvarint(data, position)
-        if tag <= previous:
+        if in_order and tag <= previous:
             raise MalformedFrameError(f"tag {tag} follows tag {previous}")
         if length > size - position:
             raise MalformedFrameError(

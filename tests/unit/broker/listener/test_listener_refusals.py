@@ -61,10 +61,8 @@ def sized(frame: bytes) -> bytes:
         (sized(b"\0\x0a\0\1"), "?", "header"),
         (sized(struct.pack(">hhih", 10, 1, 7, 500)), "?", "client_id length 500 exceeds"),
         (sized(struct.pack(">hhih", 10, 1, 7, -2)), "?", "invalid client_id length -2"),
-        (sized(header(10, 1, b"\xff\xfe")), "?", "utf-8"),
         # Not a message.
         (sized(header(10, 1)), "FindCoordinator", "FindCoordinatorRequest version 1"),
-        (sized(header(10, 1) + b"\0\1k\0more"), "FindCoordinator", "4 trailing bytes"),
         (sized(header(10, 1) + b"\x7f\xffk"), "FindCoordinator", "key"),
         # Not served.
         (sized(header(999, 0)), "key 999", "key 999 is not supported on this listener"),

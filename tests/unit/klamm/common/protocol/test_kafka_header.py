@@ -61,6 +61,10 @@ def test_response_headers_are_the_same_as_in_kafka_python(api_key: ApiKey) -> No
         ("0003 0001 00000007 0000", 1, "", ""),
         # Unknown tags in the header are skipped: one with 2 bytes, and an empty one.
         ("0003 0009 00000007 0000 02 05 02 aabb 06 00 ff", 9, "", "ff"),
+        # As in Kafka: any negative length, a client id in Latin-1, and tags out of order.
+        ("0003 0001 00000007 fffe", 1, None, ""),
+        ("0003 0001 00000007 0002 61e4", 1, "a\ufffd", ""),
+        ("0003 0009 00000007 0000 02 06 00 05 00", 9, "", ""),
         # Unknown versions of ApiVersions are read up to the client id (KIP-511).
         ("0012 0063 00000007 0001 61 00 ff ff", 99, "a", "00 ff ff"),
         # So are unknown APIs.
@@ -85,14 +89,9 @@ def test_headers_of_unknown_versions_are_read_as_far_as_possible(
         "0003 0009 000000",
         "0003 0009 00000007 00",
         "0003 0009 00000007 0004 616263",
-        # The length of the client id is negative, but not null.
-        "0003 0009 00000007 fffe",
-        # The client id is not UTF-8.
-        "0003 0009 00000007 0002 c328 00",
-        # The tags are missing, incomplete, out of order, or too long.
+        # The tags are missing, incomplete, or too long.
         "0003 0009 00000007 0000",
         "0003 0009 00000007 0000 01",
-        "0003 0009 00000007 0000 02 06 00 05 00",
         "0003 0009 00000007 0000 01 05 03 aabb",
         "0003 0009 00000007 0000 ffffffffff",
         "0003 0009 00000007 0000 ffffffff0f",

@@ -77,9 +77,15 @@ def test_incomplete_messages_are_refused(api_key: ApiKey, version: int, directio
 
 @pytest.mark.slow
 @messages
-def test_bytes_after_a_message_are_refused(api_key: ApiKey, version: int, direction: str) -> None:
+def test_bytes_after_the_end_are_ignored_only_in_requests(
+    api_key: ApiKey, version: int, direction: str
+) -> None:
     body = one(api_key, version, direction)
     for more in (b"\0", b"\0\0\0\0", b"\xff" * 9):
+        if direction == REQUEST:
+            message = decode(api_key, version, direction, body + more)
+            assert message == decode(api_key, version, direction, body)
+            continue
         with pytest.raises(MalformedFrameError, match=r"the end: \d trailing bytes"):
             decode(api_key, version, direction, body + more)
 
@@ -127,9 +133,9 @@ def test_unknown_tags_are_skipped(api_key: ApiKey, version: int, direction: str)
     assert decode(api_key, version, direction, body[:-1] + unknown) == message
     many = write_uvarint(200) + b"".join(write_uvarint(100 + tag) + b"\0" for tag in range(200))
     assert decode(api_key, version, direction, body[:-1] + many) == message
+    for unordered in (b"\x02\x64\x00\x64\x00", b"\x02\x65\x00\x64\x00"):
+        assert check(api_key, version, direction, body[:-1] + unordered) == (direction == REQUEST)
     for bad in (
-        b"\x02\x64\x00\x64\x00",  # The same tag twice.
-        b"\x02\x65\x00\x64\x00",  # Out of order.
         b"\x01\x64\x04abc",  # Longer than the rest of the message.
         b"\x05\x64\x00",  # More tags than there are.
         b"\xff\xff\xff\xff\x1f",  # More than 32 bits.
@@ -160,8 +166,11 @@ TOPIC_ID = "00" * 16
         # A topic: id, name, tags.
         ("02" + "00" * 8, r"topics: 1 elements cannot fit in the 8 remaining bytes"),
         ("02" + TOPIC_ID + "09" + "61" * 4, r"topics\[\].name: length 8 exceeds the 4 remaining"),
-        ("02" + TOPIC_ID + "03c328" + "00", r"topics\[\].name: 'utf-8' codec can't decode"),
-        ("02" + TOPIC_ID + "04eda080" + "00", r"topics\[\].name: 'utf-8' codec can't decode"),
+        pytest.param(
+            "02" + TOPIC_ID + "818001" + "ff" * 16_384,
+            "name: the string is not UTF-8, and would exceed 32767 bytes",
+            id="too long after its repair",
+        ),
         (
             "02" + TOPIC_ID + "81800200" + "00" * 32768,
             r"name: length 32768 exceeds the limit of 32767",
@@ -169,7 +178,6 @@ TOPIC_ID = "00" * 16
         ("02" + TOPIC_ID + "00" + "01", r"topics\[\] tags: 1 tagged fields cannot fit in 0 bytes"),
         # After the topics.
         ("01" + "00", "include_topic_authorized_operations: index out of range|unpack"),
-        ("01" + "0000" + "00" + "00", "the end: 1 trailing bytes after the message"),
     ],
 )
 def test_the_error_names_the_field_and_what_is_wrong(body: str, says: str) -> None:
@@ -183,8 +191,32 @@ def test_null_is_refused_if_the_version_does_not_allow_it() -> None:
     assert decode_request(ApiKey.METADATA, 1, null).topics is None
     with pytest.raises(MalformedFrameError, match="null is not allowed"):
         decode_request(ApiKey.METADATA, 0, null)
-    with pytest.raises(MalformedFrameError, match="invalid length -2"):
-        decode_request(ApiKey.METADATA, 1, memoryview(b"\xff\xff\xff\xfe"))
+
+
+@pytest.mark.parametrize(
+    ("version", "body", "topics"),
+    [
+        pytest.param(13, "00000000 01 00 00", None, id="all topics, from librdkafka 2.16"),
+        pytest.param(1, "fffffffe", None, id="another negative length"),
+        pytest.param(1, "00000001 0002 61e4", [MetadataRequestTopic(name="a\ufffd")], id="Latin-1"),
+    ],
+)
+def test_requests_are_read_as_kafka_reads_them(version: int, body: str, topics: object) -> None:
+    assert decode(ApiKey.METADATA, version, REQUEST, bytes.fromhex(body)).topics == topics
+
+
+@pytest.mark.parametrize(
+    ("api_key", "version", "body", "says"),
+    [
+        (ApiKey.SASL_AUTHENTICATE, 0, "0000 fffe 00000000", "invalid length -2"),
+        (ApiKey.SASL_AUTHENTICATE, 0, "0000 0001 e4 00000000", "'utf-8' codec can't decode"),
+        (ApiKey.API_VERSIONS, 3, "0000 01 00000000 01 03 02 0100", "match its declared length"),
+        (ApiKey.DESCRIBE_TOPIC_PARTITIONS, 0, "00000000 01 fe 00", "invalid presence marker -2"),
+    ],
+)
+def test_responses_are_read_strictly(api_key: ApiKey, version: int, body: str, says: str) -> None:
+    with pytest.raises(MalformedFrameError, match=says):
+        decode(api_key, version, RESPONSE, bytes.fromhex(body))
 
 
 def test_messages_without_records_have_a_maximum_size() -> None:

@@ -115,11 +115,8 @@ def test_tags_of_fetch_responses_name_the_leader() -> None:
     [
         # The field cluster_id is tag 0: the size, the length of the string, the string.
         ("01 00 03 0263", "tag 0 is longer than the remaining bytes"),
-        ("01 00 01 0263", "cluster_id: tag 0 does not match its declared length"),
-        ("01 00 03 0263 00", "cluster_id: tag 0 does not match its declared length"),
         ("01 00 02 0463", "cluster_id: length 3 exceeds the 1 remaining bytes"),
-        # Known and unknown tags; out of order; an unknown tag that is too long.
-        ("02 07 00 00 02 0263", "tag 0 follows tag 7"),
+        # An unknown tag that is too long.
         ("01 07 05 aabb", "tag 7 is longer than the remaining bytes"),
         ("7f 07 00", "127 tagged fields cannot fit in 2 bytes"),
     ],
@@ -128,3 +125,11 @@ def test_a_tagged_field_with_a_wrong_size_is_refused(tags: str, says: str) -> No
     body = b"".join(encode_request(ApiKey.FETCH, 12, FetchRequest()))[:-1] + bytes.fromhex(tags)
     with pytest.raises(MalformedFrameError, match=says):
         decode_request(ApiKey.FETCH, 12, memoryview(body))
+
+
+@pytest.mark.parametrize(
+    "tags", ["01 00 01 0263", "02 07 00 00 02 0263", "02 00 02 0262 00 02 0263"]
+)
+def test_the_order_and_declared_length_of_known_tags_do_not_matter_in_requests(tags: str) -> None:
+    body = b"".join(encode_request(ApiKey.FETCH, 12, FetchRequest()))[:-1] + bytes.fromhex(tags)
+    assert decode_request(ApiKey.FETCH, 12, memoryview(body)).cluster_id == "c"
