@@ -2,7 +2,10 @@
 
 If authentication fails, the error is delayed by `connection.failed.authentication.delay.ms`, does
 not reveal whether the user exists, and the connection is closed. Until then, no other request is
-handled. SASL messages without Kafka's request header, as sent before Kafka 1.0, are not supported.
+handled.
+
+After SaslHandshake 0, which clients of 2024 still choose, the messages are raw: each is a frame by
+itself, without a header, and a failure has no response (KIP-43).
 """
 
 import asyncio
@@ -33,10 +36,8 @@ def handshake(
         return SaslHandshakeResponse(error_code=ErrorCode.ILLEGAL_SASL_STATE)
     answer = SaslHandshakeResponse(mechanisms=list(authentication.mechanisms))
     try:
-        if context.api_version < WITH_HEADERS_VERSION:
-            why = "SASL messages without a request header are not supported (Kafka before 1.0)"
-            raise ApiError(ErrorCode.UNSUPPORTED_VERSION, why)
-        authentication.choose_mechanism(request.mechanism)
+        is_raw = context.api_version < WITH_HEADERS_VERSION
+        authentication.choose_mechanism(request.mechanism, is_raw=is_raw)
     except KlammError as error:
         _fail(context, authentication, error)
         answer.error_code = ErrorCode.ILLEGAL_SASL_STATE
@@ -77,7 +78,7 @@ def _fail(context: RequestContext, authentication: Authentication, error: KlammE
     )
 
 
-APIS = (
-    Api(ApiKey.SASL_HANDSHAKE, handshake, Rule()),
-    Api(ApiKey.SASL_AUTHENTICATE, authenticate, Rule()),
-)
+AUTHENTICATE = Api(ApiKey.SASL_AUTHENTICATE, authenticate, Rule(), is_change=True, is_alone=True)
+"""Its outcome decides what the next frame is, and whether that is allowed."""
+
+APIS = (Api(ApiKey.SASL_HANDSHAKE, handshake, Rule()), AUTHENTICATE)

@@ -3,6 +3,7 @@
     PLAINTEXT   unknown: User:ANONYMOUS
     SSL         the subject of the client's certificate, if it has one
     SASL_…      SaslHandshake chooses a mechanism ─▶ SaslAuthenticate, once or more
+                (after SaslHandshake 0, raw messages instead)
                 until the client is authenticated, of other APIs only ApiVersions is answered
 
 A session may end (`connections.max.reauth.ms`, or when a token expires). The client then
@@ -104,6 +105,8 @@ class Authentication:
         """The user; empty before authentication."""
         self.has_failed = False
         """Authentication has failed: the connection is closed, and nothing more is answered."""
+        self.expects_raw_message = False
+        """The next frame is a message of the mechanism, and not a request. It may be a password."""
         self.on_authenticated: Callable[[], None] = lambda: None
         """Called whenever the client has authenticated."""
         self._of = authenticator
@@ -144,8 +147,8 @@ class Authentication:
             return f"the session of {self.principal} has expired without re-authentication"
         return ""
 
-    def choose_mechanism(self, mechanism: str) -> None:
-        """SaslHandshake: choose a mechanism.
+    def choose_mechanism(self, mechanism: str, *, is_raw: bool = False) -> None:
+        """SaslHandshake: choose a mechanism. `is_raw`: its messages will have no header.
 
         Raises:
             ApiError: ILLEGAL_SASL_STATE, UNSUPPORTED_SASL_MECHANISM.
@@ -170,6 +173,7 @@ class Authentication:
                 f"{self.principal} previously authenticated with {self._authenticated_by}"
             )
         self._mechanism = mechanism
+        self.expects_raw_message = is_raw
         self._scram = None
         self._token_refusal = ""
 
@@ -183,6 +187,11 @@ class Authentication:
         """
         if not self._mechanism:
             raise ApiError(ErrorCode.ILLEGAL_SASL_STATE, "SaslHandshake must be sent first")
+        if len(message) > self._sasl.request_bytes_max:  # Only frames of strangers are that small.
+            raise AuthenticationError(
+                f"a message of {len(message)} bytes exceeds "
+                f"sasl.server.max.receive.size={self._sasl.request_bytes_max}"
+            )
         try:
             step = await self._step(message)
         except (ScramError, TokenError) as error:
@@ -203,6 +212,7 @@ class Authentication:
         self.principal = principal
         self._authenticated_by = self._mechanism
         self._mechanism = ""
+        self.expects_raw_message = False
         self._authenticated_ms = now_ms
         self.on_authenticated()
         return step.answer, min(known, default=0)
