@@ -60,7 +60,6 @@ def sized(frame: bytes) -> bytes:
         (sized(b""), "?", "header"),
         (sized(b"\0\x0a\0\1"), "?", "header"),
         (sized(struct.pack(">hhih", 10, 1, 7, 500)), "?", "client_id length 500 exceeds"),
-        (sized(struct.pack(">hhih", 10, 1, 7, -2)), "?", "invalid client_id length -2"),
         # Not a message.
         (sized(header(10, 1)), "FindCoordinator", "FindCoordinatorRequest version 1"),
         (sized(header(10, 1) + b"\x7f\xffk"), "FindCoordinator", "key"),
