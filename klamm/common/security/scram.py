@@ -65,6 +65,8 @@ class ServerSession:
         self._mechanism = mechanism
         self._nonce = nonce
         self._transcript = ""
+        self._channel = _CHANNEL
+        """The header of the client's first message, as its second one repeats it."""
         self._kept: ScramCredential | None = None
 
     def user(self, message: bytes) -> str:
@@ -80,7 +82,9 @@ class ServerSession:
 
     def challenge(self, message: bytes, kept: ScramCredential) -> bytes:
         """The response to the client's first message, with the stored credential of that user."""
-        _, first, _, _ = _matched(_CLIENT_FIRST, message)
+        authorized, first, _, _ = _matched(_CLIENT_FIRST, message)
+        if authorized is not None:
+            self._channel = b64encode(f"n,a={authorized},".encode()).decode()
         self._kept = kept
         asked = f"r={self._nonce},s={b64encode(kept.salt).decode()},i={kept.iterations}"
         self._transcript = f"{first},{asked}"
@@ -90,7 +94,9 @@ class ServerSession:
         """Check the proof in the client's second message. Returns the response to it."""
         assert self._kept is not None, "after the challenge"
         without_proof, channel, nonce, proof = _matched(_CLIENT_FINAL, message)
-        if channel != _CHANNEL or not hmac.compare_digest(nonce.encode(), self._nonce.encode()):
+        # Kafka does not compare the header, so a client may always send the usual one.
+        is_same_channel = channel in (self._channel, _CHANNEL)
+        if not is_same_channel or not hmac.compare_digest(nonce.encode(), self._nonce.encode()):
             raise ScramError("the nonce or the channel binding has changed")
         signed = f"{self._transcript},{without_proof}".encode()
         signature = _hmac(self._mechanism, self._kept.stored_key, signed)

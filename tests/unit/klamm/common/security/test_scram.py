@@ -1,6 +1,6 @@
 """SCRAM: the examples in the RFCs, and invalid messages."""
 
-from base64 import b64decode
+from base64 import b64decode, b64encode
 
 import pytest
 
@@ -50,6 +50,27 @@ def test_client_and_server_authenticate_each_other(mechanism: ScramMechanism, us
     client.check(answer)
     with pytest.raises(ScramError, match="does not know the user"):
         client.check(b"v=" + b"A" * 44)
+
+
+@pytest.mark.parametrize(
+    ("repeated", "is_accepted"), [(b"n,a=alice,", True), (b"n,,", True), (b"n,a=root,", False)]
+)
+def test_a_user_may_name_itself_as_the_authorization_identity(
+    repeated: bytes, is_accepted: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    server = ServerSession(SHA_256, "new")
+    first = b"n,a=alice,n=alice,r=c"
+    assert server.user(first) == "alice"
+    challenge = server.challenge(first, kept("secret"))
+    client = ClientSession(SHA_256, "alice", "secret", "c")
+    with monkeypatch.context() as patch:
+        patch.setattr("klamm.common.security.scram._CHANNEL", b64encode(repeated).decode())
+        proof = client.prove(challenge)
+    if is_accepted:
+        client.check(server.verify(proof))
+    else:
+        with pytest.raises(ScramError, match="channel binding"):
+            server.verify(proof)
 
 
 def test_invalid_proofs_are_refused() -> None:
