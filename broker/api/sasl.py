@@ -78,7 +78,8 @@ def _fail(context: RequestContext, authentication: Authentication, error: KlammE
     )
 
 
+# Their outcomes decide what the next frame is, and whether it is allowed.
+HANDSHAKE = Api(ApiKey.SASL_HANDSHAKE, handshake, Rule(), is_change=True, is_alone=True)
 AUTHENTICATE = Api(ApiKey.SASL_AUTHENTICATE, authenticate, Rule(), is_change=True, is_alone=True)
-"""Its outcome decides what the next frame is, and whether that is allowed."""
 
-APIS = (Api(ApiKey.SASL_HANDSHAKE, handshake, Rule()), AUTHENTICATE)
+APIS = (HANDSHAKE, AUTHENTICATE)

@@ -184,7 +184,7 @@ class _FaultyApi:
             self._api,
             handle=self._handle,
             is_change=self._api.is_change or waits,
-            is_alone=waits,
+            is_alone=self._api.is_alone or waits,
         )
 
     def _handle(

@@ -11,5 +11,5 @@ coverage.py   the engine that is guided by coverage
 whole_controller.py   a controller with simulated time, disk and sockets, for controller_requests.py
 
 The targets are in controller_requests.py, kafka_codec.py, log_files.py, metadata_records.py,
-quorum_messages.py, record_batches.py, small_files.py and snapshots.py.
+quorum_messages.py, record_batches.py, sasl_messages.py, small_files.py and snapshots.py.
 """

@@ -7,6 +7,7 @@ from tests.fuzz import (
     metadata_records,
     quorum_messages,
     record_batches,
+    sasl_messages,
     small_files,
     snapshots,
 )
@@ -18,6 +19,7 @@ TARGETS: dict[str, Target] = {
         quorum_messages,
         metadata_records,
         record_batches,
+        sasl_messages,
         log_files,
         snapshots,
         small_files,
