@@ -23,8 +23,14 @@ class ReadableBytes:
         """For all readers: grows whenever data has been loaded from the disk for one of them."""
         self._uncommitted: deque[tuple[Offset, int]] = deque()
         """For each batch above the high watermark: its end offset, and `appended` after it."""
+        self._segment = Offset(0)
 
-    def on_appended(self, size_bytes: int, end_offset: Offset) -> None:
+    def on_appended(self, size_bytes: int, end_offset: Offset, segment: Offset) -> None:
+        """`segment` is the base offset of the active segment. A new one is a change, because a
+        fetch in the former one has nothing more to wait for."""
+        if segment != self._segment:
+            self._segment = segment
+            self.appended += CHANGE_BYTES
         self.appended += size_bytes
         self._uncommitted.append((end_offset, self.appended))
 

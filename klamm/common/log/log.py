@@ -505,6 +505,15 @@ class Log:
         with reading(segment):
             return segment.indexes.offset_at(segment.indexes.position_of(start) + size_bytes)
 
+    def bytes_between(self, start: Offset, end: Offset) -> int | None:
+        """The size of the batches from the one that contains `start` up to `end`; None if they
+        reach the end of a closed segment. Raises as `read`."""
+        segment = self._segments.find(start)
+        if segment is not self._segments.active and end >= segment.end_offset:
+            return None
+        with reading(segment):
+            return segment.indexes.position_of(end) - segment.indexes.position_of(start)
+
     def skip_damage(self, offset: Offset) -> Offset:
         """The end offset of the damaged batch that contains `offset`; or `offset`, if the batch is
         whole. Afterwards, the batch has a header with which readers can step over it.

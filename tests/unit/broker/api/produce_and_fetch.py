@@ -84,6 +84,7 @@ def fetch_from(
     wait_ms: int = 60_000,
     min_bytes: int = 1,
     max_bytes: int = 1 << 20,
+    response_bytes: int = 2**31 - 1,
     topic: str = TOPIC,
     topic_id: UUID = TOPIC_ID,
     **more: Any,
@@ -99,6 +100,7 @@ def fetch_from(
     request = FetchRequest(
         max_wait_ms=wait_ms,
         min_bytes=min_bytes,
+        max_bytes=response_bytes,
         topics=[FetchTopic(topic=topic, topic_id=topic_id, partitions=[asked])],
         **more,
     )

@@ -16,6 +16,7 @@ from klamm.common.protocol.messages.fetch import (
     FetchResponse,
     ReplicaState,
 )
+from tests.deadline import DEADLINE_S
 from tests.unit.broker.api.produce_and_fetch import fetch_from, fetched_row
 from tests.unit.broker.api.worlds import (
     ME,
@@ -163,6 +164,44 @@ async def test_only_committed_bytes_count_for_min_bytes(replicas: Replicas) -> N
     assert not waiting.done(), "records must not be returned before they are committed"
     fetch_from(replicas, 5, replica=True, last_epoch=1, wait_ms=0)
     assert offsets(await waiting) == [2, 3, 4]
+
+
+SIZE = len(batch(b"a"))
+
+
+@pytest.mark.parametrize(
+    ("min_bytes", "partition_bytes", "response_bytes", "waits"),
+    [
+        pytest.param(SIZE + 1, SIZE + 1, 10_000, False, id="the partition's limit"),
+        pytest.param(SIZE + 1, 10_000, SIZE + 1, False, id="the response's limit"),
+        pytest.param(10_000, 10_000, SIZE + 1, False, id="above the response's limit"),
+        pytest.param(SIZE + 2, SIZE + 1, 10_000, True, id="above the partition's limit"),
+        pytest.param(2 * SIZE + 1, 2 * SIZE + 1, 10_000, True, id="the rest is uncommitted"),
+    ],
+)
+async def test_bytes_that_a_limit_has_cut_off_count_for_min_bytes(
+    replicas: Replicas, min_bytes: int, partition_bytes: int, response_bytes: int, waits: bool
+) -> None:
+    response = fetch_from(
+        replicas, 0, min_bytes=min_bytes, max_bytes=partition_bytes, response_bytes=response_bytes
+    )
+    assert isinstance(response, asyncio.Future) == waits
+
+
+async def test_a_fetch_does_not_wait_in_a_closed_segment(replicas: Replicas) -> None:
+    waiting = fetch_from(replicas, 1, min_bytes=10_000)
+    replicas.partition().log.roll()
+    replicas.partition().append_as_leader(batch(b"d"), needs_in_sync=False)
+    fetch_from(replicas, 4, replica=True, last_epoch=1, wait_ms=0)
+    assert offsets(await asyncio.wait_for(waiting, DEADLINE_S)) == [1, 2]
+    assert offsets(fetch_from(replicas, 2, min_bytes=10_000)) == [2]
+    assert not fetch_from(replicas, 3, min_bytes=10_000).done()
+
+
+async def test_a_follower_does_not_wait_at_the_end_of_a_leader_epoch(replicas: Replicas) -> None:
+    replicas.publish(partition_image(leader_epoch=2, replicas=(ME, TWO)))
+    replicas.partition().append_as_leader(batch(b"d"), needs_in_sync=False)
+    assert offsets(fetch_from(replicas, 2, replica=True, last_epoch=1, min_bytes=2 * SIZE)) == [2]
 
 
 async def test_available_records_are_returned_at_the_deadline(replicas: Replicas) -> None:
