@@ -26,6 +26,7 @@ small_disks.py         file systems of a few megabytes
 full_disk_scenario.py  the way out of a full disk; full_disk_client.py is its client
 doc_pages.py           runs a page of the documentation
 toolchains.py          runs Kafka's Java tools, and examples in other languages
+older_clients          installs older releases of clients, and has a program for each
 oracle                 Apache Kafka's controller, which gets the same events as Klamm's
 namespaces             controllers with a network namespace each, under faults
 soak.py                the command that runs these faults for longer

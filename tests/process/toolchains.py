@@ -11,6 +11,7 @@ import pytest
 from tests.deadline import PROCESSES_S
 
 JARS = Path("build/kafka-jars")
+JAVA = "java", "-XX:TieredStopAtLevel=1", "-cp", f"{JARS}/*"  # The option shortens its start.
 needs_java = pytest.mark.skipif(
     shutil.which("java") is None or not JARS.exists(), reason="needs Java and `make kafka-jars`"
 )
@@ -21,8 +22,7 @@ TIMEOUT_S = 800
 
 def kafka_tool(name: str, *options: str) -> str:
     """The output of one of Kafka's tools."""
-    java = "java", "-XX:TieredStopAtLevel=1", "-cp", f"{JARS}/*"  # The option shortens its start.
-    command = [*java, f"org.apache.kafka.tools.{name}", *options]
+    command = [*JAVA, f"org.apache.kafka.tools.{name}", *options]
     return subprocess.run(
         command, capture_output=True, text=True, timeout=PROCESSES_S, check=True
     ).stdout
@@ -30,14 +30,19 @@ def kafka_tool(name: str, *options: str) -> str:
 
 def fetched(example: str, fetch: str, directory: Path) -> Path:
     """A copy of an example with its client library."""
-    tool = fetch.split()[0]
-    if shutil.which(tool) is None:
-        pytest.skip(f"needs {tool}")
     project = shutil.copytree(EXAMPLES / example, directory / "project")
-    done = run(project, fetch.split())
-    if done.returncode:
-        pytest.skip(f"`{fetch}` cannot fetch the client: {done.stdout[-300:]}{done.stderr[-300:]}")
+    fetch_client(project, fetch.split())
     return project
+
+
+def fetch_client(project: Path, command: Sequence[str]) -> None:
+    """Run a command that downloads a client library. Skips the test if it is missing or fails."""
+    if shutil.which(command[0]) is None:
+        pytest.skip(f"needs {command[0]}")
+    done = run(project, command)
+    if done.returncode:
+        output = f"{done.stdout[-300:]}{done.stderr[-300:]}"
+        pytest.skip(f"`{' '.join(command)}` cannot fetch the client: {output}")
 
 
 def run(

@@ -1,6 +1,7 @@
 """What unmodified Kafka clients see of a cluster.
 
 test_clients.py              common clients with their default settings
+test_older_clients.py        older releases, compared with what they do on Apache Kafka
 test_java.py                 Kafka's Java clients, and Kafka Streams
 test_groups.py               consumer groups, while their coordinators are killed
 test_share_groups.py         share groups, and their dead letter queue
