@@ -23,7 +23,7 @@ from klamm.common.security import scram
 from tests.fuzz.mutation import mutate
 from tests.unit.broker.api.one_broker import OneBroker, RawClient
 from tests.unit.broker.listener.live import SASL_KEYS
-from tests.unit.klamm.common.security.test_tokens import publish, signed
+from tests.unit.klamm.common.security.issuer import publish, signed
 
 SCRAM = {mechanism.name.replace("_", "-"): mechanism for mechanism in ScramMechanism}
 MECHANISMS = ("PLAIN", *SCRAM, "OAUTHBEARER")

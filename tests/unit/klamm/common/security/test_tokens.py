@@ -2,37 +2,27 @@
 
 import asyncio
 import hmac
-import json
 import threading
-import time
 from base64 import urlsafe_b64encode
 from pathlib import Path
 from typing import Any
 
-import jwt
 import pytest
-from cryptography.hazmat.primitives.asymmetric import rsa
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
-from jwt.algorithms import RSAAlgorithm
 
 from klamm.common.config.security import OauthConfig
 from klamm.common.security import tokens
 from klamm.common.security.tokens import Token, TokenError, TokenVerifier, token_of
 from tests.clock import FakeClock
 from tests.deadline import DEADLINE_S
-
-KEY, OTHER = (rsa.generate_private_key(65_537, 2_048) for _ in range(2))
-DAY_S = 86_400
-EXPIRES_S = int(time.time()) + DAY_S
-CLAIMS = {"sub": "alice", "aud": "klamm", "iss": "us", "exp": EXPIRES_S}
-
-
-def publish(path: Path, *names: str) -> None:
-    keys = [
-        {**json.loads(RSAAlgorithm.to_jwk(KEY.public_key())), "kid": name, "alg": "RS256"}
-        for name in names
-    ]
-    path.write_text(json.dumps({"keys": keys}))
+from tests.unit.klamm.common.security.issuer import (
+    DAY_S,
+    EXPIRES_S,
+    KEY,
+    OTHER,
+    publish,
+    signed,
+)
 
 
 @pytest.fixture
@@ -52,11 +42,6 @@ def verifier(tmp_path: Path, clock: FakeClock) -> TokenVerifier:
         refresh_ms=60_000,
     )
     return TokenVerifier(config, clock)
-
-
-def signed(key: Any = KEY, algorithm: str = "RS256", kid: str = "one", **claims: Any) -> str:
-    left = {name: value for name, value in {**CLAIMS, **claims}.items() if value is not None}
-    return jwt.encode(left, key, algorithm, headers={"kid": kid})
 
 
 async def test_a_valid_token(verifier: TokenVerifier) -> None:
