@@ -23,7 +23,7 @@ from broker.coordination.result import Answers, CoordinatorResult, Ticket
 from broker.groups.group import NEVER_MS, Client, Group, GroupKey, GroupRecord, GroupState, Now
 from broker.groups.group_records import CLASSIC_GROUP, ClassicGroupValue, ClassicMemberValue
 from klamm.common.errors import ApiError, ErrorCode
-from klamm.common.protocol.consumer_protocol import assignment, encode_assignment, subscription
+from klamm.common.protocol.consumer_protocol import assignment, encode_assignment, subscribed_topics
 from klamm.common.protocol.messages.join_group import (
     JoinGroupRequest,
     JoinGroupResponse,
@@ -381,9 +381,9 @@ class ClassicGroup(Group[Member]):
         """Whether a member subscribes to the topic. For members with an unknown embedded protocol,
         the answer is yes."""
         subscriptions = [
-            subscription(member.metadata(self.protocol)) for member in self.members.values()
+            subscribed_topics(member.metadata(self.protocol)) for member in self.members.values()
         ]
-        return any(known is None or topic in known.topics for known in subscriptions)
+        return any(topics is None or topic in topics for topics in subscriptions)
 
     def give_up(self, code: ErrorCode) -> Answers:
         self.state = GroupState.DEAD

@@ -38,14 +38,24 @@ class Assignment:
 
 
 _LAST_VERSION = 3
-_SUBSCRIPTION = Embedded(Subscription, _LAST_VERSION)
-_ASSIGNMENT = Embedded(Assignment, _LAST_VERSION)
+_SUBSCRIPTION = Embedded(Subscription, _LAST_VERSION, from_client=True)
+_FIRST_SUBSCRIPTION = Embedded(Subscription, 0, from_client=True)
+_ASSIGNMENT = Embedded(Assignment, _LAST_VERSION, from_client=True)
 
 
 def subscription(metadata: bytes) -> Subscription | None:
     """Decode the metadata that a member has joined with; None if it is not in this format."""
     try:
         return _SUBSCRIPTION.read(metadata)
+    except MalformedFrameError:
+        return None
+
+
+def subscribed_topics(metadata: bytes) -> list[str] | None:
+    """The topics in a member's metadata; None if it is not in this format. As in Kafka, it needs
+    only the fields of version 0, whichever version it states."""
+    try:
+        return _FIRST_SUBSCRIPTION.read(metadata).topics
     except MalformedFrameError:
         return None
 

@@ -19,10 +19,20 @@ VERSION_BYTES = 2
 class Embedded(Generic[Message]):
     """The codec of one such struct, a dataclass like those in `messages/`."""
 
-    def __init__(self, cls: type[Message], last_version: int, *, is_flexible: bool = False) -> None:
+    def __init__(
+        self,
+        cls: type[Message],
+        last_version: int,
+        *,
+        is_flexible: bool = False,
+        from_client: bool = False,
+    ) -> None:
+        """`from_client`: it is read as leniently as a request, and a later version as the last one,
+        to which it can only have added fields."""
         self._cls = cls
         self._last_version = last_version
         self._is_flexible = is_flexible
+        self._from_client = from_client
         self._readers: dict[int, Reader] = {}
         self._writers: dict[int, Writer] = {}
 
@@ -30,15 +40,18 @@ class Embedded(Generic[Message]):
         """Decode a struct that begins with its version.
 
         Raises:
-            MalformedFrameError: The struct is invalid, or has a later version.
+            MalformedFrameError: The struct is invalid, or has an unknown version.
         """
         version = int.from_bytes(data[:VERSION_BYTES], signed=True)
+        if self._from_client:
+            version = min(version, self._last_version)
         if len(data) < VERSION_BYTES or not 0 <= version <= self._last_version:
             raise MalformedFrameError(f"{self._cls.__name__}: unsupported version {version}")
         reader = self._readers.get(version)
         if reader is None:
             layout = layout_of(self._cls, version, self._is_flexible)
-            reader = self._readers[version] = compile_reader(layout, self._cls.__name__)
+            reader = compile_reader(layout, self._cls.__name__, from_client=self._from_client)
+            self._readers[version] = reader
         try:
             message: Message = reader(memoryview(data)[VERSION_BYTES:], [], ELEMENTS_MAX)
         except READ_ERRORS as error:
