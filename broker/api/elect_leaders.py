@@ -1,6 +1,7 @@
 """ElectLeaders (key 43): sent to the active controller. Source: KIP-183, KIP-460."""
 
 from itertools import groupby
+from operator import itemgetter
 
 from broker.api.changes import change, check_count, request_id
 from broker.api.context import BrokerServices, RequestContext
@@ -33,22 +34,28 @@ async def handle(
         for topic_partition in request.topic_partitions or ()
         for number in topic_partition.partitions
     ]
-    wire = _request(request, rows)
+    wire = _request(request, [(topic, number) for topic, number in rows if number >= 0])
     wire.principal = context.principal
     wire.request_id = request_id(context)
-    if request.topic_partitions is not None and not rows:
-        return ElectLeadersResponse()
+    unknown = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
+    results = [
+        (topic, PartitionResult(partition_id=number, error_code=unknown))
+        for topic, number in rows
+        if number < 0  # The controllers' numbers have no sign.
+    ]
 
     async def call(timeout_ms: int) -> pb.ElectLeadersResponse:
         wire.timeout_ms = timeout_ms
         return await services.controllers.elect_leaders(wire, timeout_ms)
 
-    response = await change(services, request.timeout_ms, call)
-    response.results.sort(key=lambda result: result.topic)
+    if wire.all or wire.partitions:
+        response = await change(services, request.timeout_ms, call)
+        results += ((result.topic, _result(result)) for result in response.results)
+    results.sort(key=itemgetter(0))
     return ElectLeadersResponse(
         replica_election_results=[
-            ReplicaElectionResult(topic=topic, partition_result=list(map(_result, results)))
-            for topic, results in groupby(response.results, key=lambda result: result.topic)
+            ReplicaElectionResult(topic=topic, partition_result=[result for _, result in of_topic])
+            for topic, of_topic in groupby(results, key=itemgetter(0))
         ]
     )
 
@@ -56,8 +63,6 @@ async def handle(
 def _request(request: ElectLeadersRequest, rows: list[tuple[str, int]]) -> pb.ElectLeadersRequest:
     if request.election_type not in _TYPES:
         raise ApiError(ErrorCode.INVALID_REQUEST, f"unknown election type {request.election_type}")
-    if any(number < 0 for _, number in rows):
-        raise ApiError(ErrorCode.INVALID_REQUEST, "the partition index must not be negative")
     return pb.ElectLeadersRequest(
         election_type=_TYPES[request.election_type],
         partitions=[pb.PartitionReference(topic=topic, partition=number) for topic, number in rows],

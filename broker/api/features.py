@@ -27,6 +27,9 @@ _TYPES = {
 }
 """Indexed by Kafka's numbers."""
 
+_TIMEOUT_MS = 60_000
+"""For requests without a timeout, which Kafka serves: it ignores that field."""
+
 
 async def update(
     services: BrokerServices, context: RequestContext, request: UpdateFeaturesRequest
@@ -34,11 +37,10 @@ async def update(
     """Change feature levels, and wait until this broker's image includes them."""
     if not request.feature_updates:
         return UpdateFeaturesResponse()
+    # As in Kafka, the last update of a feature counts.
+    updates = {feature_update.feature: feature_update for feature_update in request.feature_updates}
     wire = pb.UpdateFeaturesRequest(
-        updates=[
-            _update(feature_update, context.api_version)
-            for feature_update in request.feature_updates
-        ],
+        updates=[_update(last, context.api_version) for last in updates.values()],
         validate_only=request.validate_only,
         principal=context.principal,
         request_id=request_id(context),
@@ -48,11 +50,8 @@ async def update(
         wire.timeout_ms = timeout_ms
         return await services.controllers.update_features(wire, timeout_ms=timeout_ms)
 
-    await change(services, request.timeout_ms, call)
-    results = [
-        UpdatableFeatureResult(feature=feature_update.feature)
-        for feature_update in request.feature_updates
-    ]
+    await change(services, request.timeout_ms if request.timeout_ms > 0 else _TIMEOUT_MS, call)
+    results = [UpdatableFeatureResult(feature=feature) for feature in updates]
     return UpdateFeaturesResponse(results=results)
 
 

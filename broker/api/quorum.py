@@ -13,6 +13,9 @@ from klamm.common.protocol.messages.add_raft_voter import AddRaftVoterRequest, A
 from klamm.common.protocol.messages.describe_quorum import (
     DescribeQuorumRequest,
     DescribeQuorumResponse,
+    PartitionData,
+    RequestTopicData,
+    TopicData,
 )
 from klamm.common.protocol.messages.remove_raft_voter import (
     RemoveRaftVoterRequest,
@@ -39,12 +42,21 @@ async def describe_quorum(
         for row in topic.partitions
     ]
     if asked != [(METADATA_TOPIC, 0)]:
-        raise ApiError(ErrorCode.INVALID_REQUEST, f"only {METADATA_TOPIC}-0 has a quorum")
+        return DescribeQuorumResponse(topics=list(map(_without_quorum, request.topics)))
     try:
         quorum = await services.controllers.describe_quorum_by_leader()
     except KlammError as error:
         raise ApiError(code_of(error), str(error)) from error
     return kafka_quorum.describe_response(quorum)
+
+
+def _without_quorum(topic: RequestTopicData) -> TopicData:
+    code = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
+    partitions = [
+        PartitionData(partition_index=row.partition_index, error_code=code)
+        for row in topic.partitions
+    ]
+    return TopicData(topic_name=topic.topic_name, partitions=partitions)
 
 
 async def unregister_broker(

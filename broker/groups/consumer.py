@@ -695,7 +695,7 @@ def validate(request: ConsumerGroupHeartbeatRequest) -> None:
         wrong = "MemberEpoch is invalid."
     elif epoch == STATIC_LEAVE_EPOCH and request.instance_id is None:
         wrong = "InstanceId can't be null."
-    elif epoch == JOIN_EPOCH and request.rebalance_timeout_ms < 0:
+    elif epoch == JOIN_EPOCH and request.rebalance_timeout_ms == -1:
         wrong = "RebalanceTimeoutMs must be provided in first request."
     elif epoch == JOIN_EPOCH and (request.topic_partitions is None or request.topic_partitions):
         wrong = "TopicPartitions must be empty when (re-)joining."

@@ -26,6 +26,9 @@ from klamm.common.metadata.quotas import (
 )
 from klamm.common.metadata.records import ClientQuotaRecord, MetadataRecord, QuotaEntity
 
+_ROUNDING_ERROR = 1e-6
+"""As in Kafka, a quota may exceed a whole number by so much."""
+
 _WHOLE = {
     PRODUCER_BYTE_RATE: (2**63 - 1, "a LONG"),
     CONSUMER_BYTE_RATE: (2**63 - 1, "a LONG"),
@@ -136,7 +139,7 @@ def _check_value(key: str, value: float) -> None:
     largest, kind = _WHOLE.get(key, (math.inf, ""))
     if value > largest:
         raise _invalid(f"Proposed value for {key} is too large for {kind}.")
-    if kind and value != int(value):
+    if kind and (value < 1 or value % 1 > _ROUNDING_ERROR):
         raise _invalid(f"{key} cannot be a fractional value.")
 
 

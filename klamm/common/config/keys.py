@@ -5,6 +5,7 @@ Names, types and defaults are Kafka's; Klamm's own keys begin with `klamm.`.
 Source: https://kafka.apache.org/documentation/#brokerconfigs and #topicconfigs.
 """
 
+import re
 from collections.abc import Callable
 from dataclasses import dataclass
 from enum import Enum
@@ -16,6 +17,9 @@ LONG_MAX = 2**63 - 1
 Value = bool | int | float | str | tuple[str, ...]
 
 Number = TypeVar("Number", int, float)
+
+_JAVA_SUFFIX = re.compile(r"(?<=[\d.])[dDfF]$")
+"""Kafka also reads numbers that are written as in Java's source: 0.5f."""
 
 
 class Kind(Enum):
@@ -73,7 +77,7 @@ class ConfigKey:
                 self._check_range(whole)
                 return whole
             case Kind.DOUBLE:
-                number = self._number(float, text)
+                number = self._number(float, _JAVA_SUFFIX.sub("", text))
                 self._check_range(number)
                 return number
             case Kind.STRING | Kind.PASSWORD:

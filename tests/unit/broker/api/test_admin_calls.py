@@ -151,8 +151,9 @@ async def test_describe_quorum(one: OneBroker, version: int) -> None:
     (state,) = answer.topics[0].partitions
     voters = [(voter.replica_id, voter.log_end_offset) for voter in state.current_voters]
     assert (answer.error_code, state.leader_id, voters) == (0, 1, [(1, 7)])
-    other = await ask(one, ApiKey.DESCRIBE_QUORUM, DescribeQuorumRequest(), version)
-    assert other.error_code == ErrorCode.INVALID_REQUEST
+    asked[0].topic_name = "orders"
+    other = await ask(one, ApiKey.DESCRIBE_QUORUM, DescribeQuorumRequest(topics=asked), version)
+    assert other.topics[0].partitions[0].error_code == ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
 
 
 async def test_change_voters(one: OneBroker, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -49,6 +49,15 @@ async def test_an_election_is_sent_to_the_controllers(one: OneBroker, version: i
     ]
 
 
+async def test_a_negative_partition_does_not_stop_the_other_elections(one: OneBroker) -> None:
+    create(one, "orders", 1)
+    (topic,) = (await ask(one, ELECT, election(-1, 0))).replica_election_results
+    assert {row.partition_id: row.error_code for row in topic.partition_result} == {
+        -1: ErrorCode.UNKNOWN_TOPIC_OR_PARTITION,
+        0: ErrorCode.ELECTION_NOT_NEEDED,
+    }
+
+
 async def test_unclean_elections_of_all_partitions(one: OneBroker) -> None:
     await ask(one, ELECT, ElectLeadersRequest(election_type=1, topic_partitions=None))
     (asked,) = one.controllers.asked
@@ -59,7 +68,6 @@ async def test_unclean_elections_of_all_partitions(one: OneBroker) -> None:
     ("request_", "failure", "code"),
     [
         (election(0, kind=7), None, ErrorCode.INVALID_REQUEST),
-        (election(-1), None, ErrorCode.INVALID_REQUEST),
         (election(0), UnreachableError("nobody leads"), ErrorCode.REQUEST_TIMED_OUT),
     ],
 )
