@@ -28,6 +28,7 @@ from klamm.common.metadata.codec import features_to_proto
 from klamm.common.metadata.features import supported
 from klamm.common.net.kafka_link import KafkaLink
 from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.results import error_finder
 from klamm.local_cluster.processes import ports
 from klamm.v1 import controller_pb2 as pb
 from klamm.v1 import controller_pb2_grpc, records_pb2
@@ -90,12 +91,13 @@ class Node(ABC):
 
     @classmethod
     @asynccontextmanager
-    async def running(cls, directory: Path) -> AsyncIterator["Node"]:
-        """Format an empty directory, and run a node in it. Its output goes to `log` there."""
+    async def running(cls, directory: Path, settings: str = "") -> AsyncIterator["Node"]:
+        """Format an empty directory, and run a node in it, with more lines of properties. Its
+        output goes to `log` there."""
         with closing(ports.PortLocks()) as locks:
             node = cls(*ports.choose_ports(0, 1, locks))
             file = directory / "server.properties"
-            file.write_text(PROPERTIES.format(host=HOST, node=node, directory=directory))
+            file.write_text(PROPERTIES.format(host=HOST, node=node, directory=directory) + settings)
             with (directory / "log").open("w") as log:
                 output: Any = {"stdout": log, "stderr": subprocess.STDOUT}
                 formatting = [*cls.STORAGE, "format", "-t", CLUSTER_ID, "-c", str(file)]
@@ -125,8 +127,34 @@ class Node(ABC):
 
     async def ask(self, key: ApiKey, **fields: Any) -> Any:
         """Send a request of a client to the node's own broker, and return the response."""
+        return await self.ask_in(key, key.max_version, fields)
+
+    async def ask_in(self, key: ApiKey, version: int, fields: dict[str, Any]) -> Any:
+        """As `ask`, in any version. Raises OSError if the broker closes the connection."""
         with closing(await KafkaLink.connect("oracle", HOST, self.port, DEADLINE_MS)) as link:
-            return await link.ask(key, key.max_version, message(key, fields), DEADLINE_MS)
+            return await link.ask(key, version, message(key, fields), DEADLINE_MS)
+
+    async def ask_until_served(self, key: ApiKey, version: int, fields: dict[str, Any]) -> Any:
+        """As `ask_in`, again and again until the response has no error."""
+        async with asyncio.timeout(PROCESSES_S):
+            while True:
+                response = await self.ask_in(key, version, fields)
+                if not error_finder(key, version)(response):
+                    return response
+                await asyncio.sleep(0.02)
+
+    async def create_topic(
+        self, name: str, partitions: int = 1, configs: Sequence[dict[str, str]] = ()
+    ) -> UUID:
+        """Create a topic on the node's own broker, and wait until it is served. Returns its id."""
+        topic = {"name": name, "num_partitions": partitions, "replication_factor": 1}
+        topics = [topic | {"configs": list(configs)}]
+        created = await self.ask(ApiKey.CREATE_TOPICS, topics=topics, timeout_ms=DEADLINE_MS)
+        rows = [{"partition_index": index, "timestamp": -1} for index in range(partitions)]
+        offsets = {"replica_id": -1, "topics": [{"name": name, "partitions": rows}]}
+        await self.ask_until_served(ApiKey.LIST_OFFSETS, 1, offsets)
+        topic_id: UUID = created.topics[0].topic_id
+        return topic_id
 
     async def set_config(self, topic: str, name: str, value: str) -> int:
         configs = [{"name": name, "value": value}]
