@@ -86,8 +86,9 @@ class Nodes:
         self._ports = ports
         self._running: dict[Server, BaseProcess] = {}
 
-    def start(self, server: Server, kafkas: Mapping[str, str]) -> None:
-        """Start a node with the properties of a Kafka server. Does not wait until it serves."""
+    def start(self, server: Server, kafkas: Mapping[str, str], jaas_file: str) -> None:
+        """Start a node with the properties of a Kafka server, and the JAAS file of its JVM, which
+        has the users for SASL. Does not wait until it serves."""
         home = self._home(server)
         is_first_start = not home.exists()
         home.mkdir(parents=True, exist_ok=True)
@@ -102,6 +103,11 @@ class Nodes:
         has_users = "AbstractAuthorizerIntegrationTest" in kafkas.get("principal.builder.class", "")
         if has_users:
             del properties["principal.builder.class"]
+        has_sasl = "sasl.mechanism.controller.protocol" in kafkas
+        if has_sasl:
+            _, _, section = Path(jaas_file).read_text().partition("KafkaServer {")
+            properties["sasl.jaas.config"] = " ".join(section.partition("}")[0].split())
+        if has_users or has_sasl:
             properties["super.users"] += ";User:ANONYMOUS"  # Between brokers and controllers.
         lines = (f"{key}={_escape(value)}\n" for key, value in sorted(properties.items()))
         (home / "server.properties").write_text("".join(lines))
@@ -190,6 +196,9 @@ class Nodes:
             "klamm.liveness.port": "0",
             "klamm.http.port": str(self._ports.of(server, HTTP)),
         }
+        if protocols := kafkas.get("listener.security.protocol.map"):  # gRPC has no SASL.
+            without_sasl = protocols.replace(f"{of_quorum}:SASL_", f"{of_quorum}:")
+            properties["listener.security.protocol.map"] = without_sasl
         if is_broker:  # Some tests look into the directory.
             first = (kafkas.get("log.dirs") or kafkas["log.dir"]).split(",")[0]
             properties["log.dirs"] = str(self.directory.parent / first)

@@ -258,8 +258,8 @@ class _Worker:
     def on_port(self, server: dict[str, Any], listener: str) -> int:
         return self._run.ports.of(Server(**server), listener)
 
-    def on_start(self, server: dict[str, Any], properties: dict[str, str]) -> None:
-        self._nodes.start(Server(**server), properties)
+    def on_start(self, server: dict[str, Any], properties: dict[str, str], jaas_file: str) -> None:
+        self._nodes.start(Server(**server), properties, jaas_file)
 
     def on_stop(self, server: dict[str, Any]) -> None:
         self._nodes.stop(Server(**server))

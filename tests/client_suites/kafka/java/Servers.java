@@ -38,7 +38,8 @@ public final class Servers {
         }
         Map<String, String> properties = new HashMap<>();
         config(server).originals().forEach((key, value) -> properties.put(key, String.valueOf(value)));
-        Suite.call("start", identity(server), properties);
+        String jaasFile = System.getProperty("java.security.auth.login.config");
+        Suite.call("start", identity(server), properties, jaasFile == null ? "" : jaasFile);
         if (server instanceof ControllerServer controller) {
             String listener = controller.config().controllerListenerNames().get(0);
             controller.socketServerFirstBoundPortFuture().complete(port(server, listener));

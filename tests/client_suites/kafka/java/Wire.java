@@ -14,6 +14,7 @@ import org.apache.kafka.common.DirectoryId;
 import org.apache.kafka.common.Node;
 import org.apache.kafka.common.TopicPartition;
 import org.apache.kafka.common.message.ListOffsetsRequestData;
+import org.apache.kafka.common.message.SaslHandshakeRequestData;
 import org.apache.kafka.common.metadata.FeatureLevelRecord;
 import org.apache.kafka.common.metadata.PartitionRecord;
 import org.apache.kafka.common.metadata.RegisterBrokerRecord;
@@ -27,7 +28,9 @@ import org.apache.kafka.common.requests.ListOffsetsResponse;
 import org.apache.kafka.common.requests.MetadataRequest;
 import org.apache.kafka.common.requests.MetadataResponse;
 import org.apache.kafka.common.requests.RequestHeader;
+import org.apache.kafka.common.requests.SaslHandshakeRequest;
 import org.apache.kafka.common.security.auth.SecurityProtocol;
+import org.apache.kafka.common.test.JaasUtils;
 import org.apache.kafka.image.MetadataDelta;
 import org.apache.kafka.image.MetadataImage;
 import org.apache.kafka.image.MetadataProvenance;
@@ -46,7 +49,11 @@ public final class Wire {
     private Wire() {}
 
     static boolean canAsk(BrokerServer broker) {
-        return broker.config().interBrokerSecurityProtocol() == SecurityProtocol.PLAINTEXT;
+        return broker.config().interBrokerSecurityProtocol() == SecurityProtocol.PLAINTEXT || hasSasl(broker);
+    }
+
+    private static boolean hasSasl(BrokerServer broker) {
+        return broker.config().interBrokerSecurityProtocol() == SecurityProtocol.SASL_PLAINTEXT;
     }
 
     /** The server itself if it is a broker that runs; otherwise any such broker. */
@@ -55,23 +62,35 @@ public final class Wire {
     }
 
     /** Sends a request to the listener of other brokers, on which no ACL stands in the way. */
-    @SuppressWarnings("unchecked")
     static <T extends AbstractResponse> T ask(BrokerServer broker, AbstractRequest request) {
         if (!canAsk(broker)) {
-            throw Internals.missing("a PLAINTEXT listener");
+            throw Internals.missing("a listener without TLS");
         }
         int port = Servers.port(broker, broker.config().interBrokerListenerName().value());
         try (Socket socket = new Socket("localhost", port)) {
             socket.setSoTimeout(TIMEOUT_MS);
-            RequestHeader header = new RequestHeader(request.apiKey(), request.version(), "internals", 1);
-            ByteBuffer message = request.serializeWithHeader(header);
-            ByteBuffer frame = ByteBuffer.allocate(Integer.BYTES + message.remaining());
-            socket.getOutputStream().write(frame.putInt(message.remaining()).put(message).array());
-            DataInputStream input = new DataInputStream(socket.getInputStream());
-            return (T) AbstractResponse.parseResponse(ByteBuffer.wrap(input.readNBytes(input.readInt())), header);
+            if (hasSasl(broker)) {
+                ask(socket, new SaslHandshakeRequest(new SaslHandshakeRequestData().setMechanism("PLAIN"), (short) 0));
+                String login = "\0" + JaasUtils.KAFKA_PLAIN_ADMIN + "\0" + JaasUtils.KAFKA_PLAIN_ADMIN_PASSWORD;
+                exchange(socket, ByteBuffer.wrap(login.getBytes()));
+            }
+            return ask(socket, request);
         } catch (IOException error) {
             throw new UncheckedIOException(error);
         }
+    }
+
+    @SuppressWarnings("unchecked")
+    private static <T extends AbstractResponse> T ask(Socket socket, AbstractRequest request) throws IOException {
+        RequestHeader header = new RequestHeader(request.apiKey(), request.version(), "internals", 1);
+        return (T) AbstractResponse.parseResponse(exchange(socket, request.serializeWithHeader(header)), header);
+    }
+
+    private static ByteBuffer exchange(Socket socket, ByteBuffer message) throws IOException {
+        ByteBuffer frame = ByteBuffer.allocate(Integer.BYTES + message.remaining());
+        socket.getOutputStream().write(frame.putInt(message.remaining()).put(message).array());
+        DataInputStream input = new DataInputStream(socket.getInputStream());
+        return ByteBuffer.wrap(input.readNBytes(input.readInt()));
     }
 
     static MetadataResponse metadata(BrokerServer broker) {
