@@ -68,10 +68,13 @@ class PartitionEvents(NamedTuple):
 class PartitionWatches:
     """Runs the watches of one controller."""
 
-    def __init__(self, quorum: Quorum, metadata: DecisionLog, freshness: Freshness) -> None:
+    def __init__(
+        self, quorum: Quorum, metadata: DecisionLog, freshness: Freshness, staleness: StalenessCheck
+    ) -> None:
         self._quorum = quorum
         self._metadata = metadata
         self._freshness = freshness
+        self._staleness = staleness
         self._turns = Turns()
 
     async def run(
@@ -88,8 +91,7 @@ class PartitionWatches:
             UnreachableError: This controller is not part of a majority, or has not caught up.
         """
         _validate(topics)
-        staleness = StalenessCheck(self._quorum)
-        await staleness.run_if_due()
+        await self._staleness.run()
         loading = asyncio.create_task(self._image_at(position))
         try:
             while not (await asyncio.wait([loading], timeout=PROGRESS_MS / 1_000))[0]:
@@ -110,7 +112,7 @@ class PartitionWatches:
                 yield PartitionEvents(events, position, position.phase is Phase.WITHIN_BATCH)
                 reported = position.phase
                 due_s = now_s() + PROGRESS_MS / 1_000
-            await staleness.run_if_due()
+            await self._staleness.run_if_due()
             if is_done:
                 feed.share(self._metadata.image)
                 wait_ms = max(1, round((due_s - now_s()) * 1_000))

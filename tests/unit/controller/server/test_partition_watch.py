@@ -4,6 +4,7 @@ import asyncio
 import random
 from collections.abc import Sequence
 from contextlib import aclosing
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -23,7 +24,7 @@ from klamm.common.metadata.image import EMPTY, MetadataImage
 from klamm.common.metadata.records import Cause
 from klamm.common.rpc.status import BadRequestError
 from klamm.v1 import metadata_pb2 as pb
-from tests.deadline import DEADLINE_S
+from tests.deadline import DEADLINE_S, wait_until
 from tests.unit.controller.fake_quorum import FakeQuorum
 from tests.unit.controller.server.fakes import FakeMetadata
 from tests.unit.klamm.common.metadata.histories import history
@@ -42,7 +43,8 @@ class Controller:
         """The image after each record."""
         self.batch_ends: list[Offset] = []
         freshness = Freshness(self.quorum, self.data, SystemClock())
-        self.watches = PartitionWatches(self.quorum, self.data, freshness)
+        staleness = watch.StalenessCheck(self.quorum)
+        self.watches = PartitionWatches(self.quorum, self.data, freshness, staleness)
 
     def commit(self, batches: int) -> None:
         for _ in range(batches):
@@ -184,6 +186,33 @@ async def test_a_watch_does_not_say_synced_while_it_waits_for_its_image(
     async with aclosing(controller.watches.run((), start)) as parts:
         part = await anext(parts)
     assert (part.is_fragment, part.is_synced) == (True, False)
+
+
+async def test_watches_share_all_checks_but_their_first(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The shared check outlives the watch that has begun it, and its error ends all others."""
+    monkeypatch.setattr(watch, "CONFIRM_INTERVAL_MS", 0)
+    controller = Controller(0)
+    read_index = AsyncMock(return_value=0)
+    monkeypatch.setattr(controller.quorum, "read_index", read_index)
+    watches = [controller.watches.run((), NEW) for _ in range(10)]
+    for parts in watches:
+        await anext(parts)
+    response = asyncio.get_running_loop().create_future()
+
+    async def wait_for_response(_: int) -> None:
+        await response
+
+    read_index.reset_mock()
+    read_index.side_effect = wait_for_response
+    first, *others = (asyncio.ensure_future(anext(parts)) for parts in watches)
+    await wait_until(lambda: read_index.call_count == 1)
+    first.cancel()
+    others.append(asyncio.ensure_future(anext(controller.watches.run((), NEW))))
+    await wait_until(lambda: read_index.call_count == 2)
+    response.set_exception(UnreachableError("no majority"))
+    errors = await asyncio.gather(*others, return_exceptions=True)
+    assert {type(error) for error in errors} == {UnreachableError}
+    assert read_index.call_count == 2
 
 
 async def test_a_watch_ends_if_its_controller_stays_behind_the_leader(
