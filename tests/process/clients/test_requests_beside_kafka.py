@@ -118,11 +118,13 @@ async def test_only_the_listed_requests_are_refused(nodes: tuple[Node, Node]) ->
         await node.ask_until_served(ApiKey.INIT_PRODUCER_ID, 0, USUAL[ApiKey.INIT_PRODUCER_ID])
     refused = []
     count = 0
-    async for description, *request in odd_requests(nodes[1]):
-        ours, theirs = await asyncio.gather(*(errors_of(node, *request) for node in nodes))
+    async for description, key, version, fields in odd_requests(nodes[1]):
+        ours, theirs = await asyncio.gather(
+            *(errors_of(node, key, version, fields) for node in nodes)
+        )
         count += 1
         if (ours and not theirs) or ("closed" in ours and "closed" not in theirs):
-            refused.append(f"{description} in version {request[1]}: {ours}; Kafka: {theirs}")
+            refused.append(f"{description} in version {version}: {ours}; Kafka: {theirs}")
             print(refused[-1], flush=True)
     print(f"Of {count} requests, only Klamm refuses {len(refused)}.")
     assert [line for line in refused if not any(re.match(known, line) for known in KNOWN)] == []
