@@ -15,7 +15,7 @@ Source: the operations are those of Kafka's ControllerApis.
 """
 
 import urllib.parse
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any, NamedTuple
 from uuid import UUID
@@ -60,13 +60,15 @@ class Action(NamedTuple):
     name: str = CLUSTER
     shown_name: str = ""
     """The name to show in error messages instead, if the caller may not learn the real one."""
+    is_prefix: bool = False
+    """The action is on every possible resource whose name begins with `name`."""
 
     def __str__(self) -> str:
         """For example `CREATE the topic orders`."""
         of_cluster = self.resource_type is AclResourceType.CLUSTER
         kind = self.resource_type.name.lower()
         named = "cluster" if of_cluster else f"{kind} {self.shown_name or self.name}"
-        return f"{self.operation.name} the {named}"
+        return f"{self.operation.name} the {named}{ANYTHING if self.is_prefix else ''}"
 
 
 ActionsOf = Callable[[Any, MetadataImage], Iterable[Action]]
@@ -114,15 +116,28 @@ def _alter_configs(
 def _describe_topics(request: metadata.DescribeTopicsRequest, _: MetadataImage) -> Iterable[Action]:
     """The actions of DescribeTopics. DESCRIBE_CONFIGS is one, since the response has configs."""
     operations = (AclOperation.DESCRIBE, AclOperation.DESCRIBE_CONFIGS)
-    return [
-        _topic(operation, name) for name in request.names or (ANYTHING,) for operation in operations
-    ]
+    return _topics(operations, request.names, request.name_prefix)
+
+
+def _list_topics(request: metadata.ListTopicsRequest, _: MetadataImage) -> Iterable[Action]:
+    return _topics([AclOperation.DESCRIBE], (), request.name_prefix)
 
 
 def _watch_partitions(
     request: metadata.WatchPartitionsRequest, _: MetadataImage
 ) -> Iterable[Action]:
-    return [_topic(AclOperation.DESCRIBE, name) for name in request.topics or (ANYTHING,)]
+    operations = [AclOperation.DESCRIBE]
+    if request.with_configs:
+        operations.append(AclOperation.DESCRIBE_CONFIGS)
+    return _topics(operations, request.topics, request.name_prefix)
+
+
+def _topics(operations: Sequence[AclOperation], names: Sequence[str], prefix: str) -> list[Action]:
+    """The operations on the named topics; without names, on all that have the prefix."""
+    if names:
+        distinct = dict.fromkeys(names)
+        return [_topic(operation, name) for name in distinct for operation in operations]
+    return [_topic(operation, prefix)._replace(is_prefix=True) for operation in operations]
 
 
 def _topic(operation: AclOperation, name: str) -> Action:
@@ -167,9 +182,9 @@ METHODS: Mapping[str, tuple[Action, ...] | ActionsOf] = {
     "MetadataService/ListUsers": (_DESCRIBE,),
     "MetadataService/ListConfigs": (
         Action(AclOperation.DESCRIBE_CONFIGS),
-        Action(AclOperation.DESCRIBE_CONFIGS, AclResourceType.GROUP, ANYTHING),
+        Action(AclOperation.DESCRIBE_CONFIGS, AclResourceType.GROUP, "", is_prefix=True),
     ),
-    "MetadataService/ListTopics": (_topic(AclOperation.DESCRIBE, ANYTHING),),
+    "MetadataService/ListTopics": _list_topics,
     "MetadataService/DescribeTopics": _describe_topics,
     "MetadataService/WatchPartitions": _watch_partitions,
     # These return the whole metadata, including SCRAM credentials.
@@ -364,8 +379,8 @@ def principal_of(rules: PrincipalRules, certificate: bytes) -> str:
 
 
 def _allows(authorizer: Authorizer, who: Requester, action: Action) -> bool:
-    if action.name == ANYTHING:
-        allowed = authorizer.allows_all(who, *action[:2])
+    if action.is_prefix:
+        allowed = authorizer.allows_all(who, *action[:3])
     else:
         allowed = authorizer.allows(who, *action[:3])
     if allowed:

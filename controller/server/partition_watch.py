@@ -3,7 +3,7 @@
     image at an offset ──▶ PRESENT events ──▶ log from there, replayed ──▶ CREATED, CHANGED, DELETED
 
 A record has only the fields that change, so each watch replays the records about its topics on an
-image of its own.
+image of its own. On request, it also has an event for each config of these topics.
 
 The records of a decision are in one batch, so a response that ends where a batch ends has only
 whole decisions. One that ends within a batch is marked as a fragment.
@@ -13,7 +13,7 @@ The work is divided into steps, and all watches share one `Turns`.
 
 import asyncio
 import heapq
-from collections.abc import AsyncGenerator, Iterator, Sequence
+from collections.abc import AsyncGenerator, Iterator
 from itertools import islice
 from typing import NamedTuple
 from uuid import UUID
@@ -24,13 +24,14 @@ from controller.quorum.quorum import Quorum
 from controller.server import responses
 from controller.server.freshness import WAIT_MS_MAX, Freshness
 from controller.server.watch import CONFIRM_INTERVAL_MS, READ_BYTES_MAX, StalenessCheck
-from controller.server.watch_position import NEW, Phase, Position
+from controller.server.watch_position import NEW, Phase, Position, Selection
 from klamm.common.ids import Epoch, Offset, OffsetAndEpoch, TopicId
 from klamm.common.log.record_batch import iter_batches, walk_records
 from klamm.common.log.records import Record
 from klamm.common.metadata.codec import replay_record
 from klamm.common.metadata.delta import MetadataDelta
 from klamm.common.metadata.image import MetadataImage, TopicImage
+from klamm.common.metadata.records import ResourceType
 from klamm.common.rpc.status import BadRequestError
 from klamm.common.turns import TURN_MS, Turns
 from klamm.v1 import metadata_pb2 as pb
@@ -38,7 +39,9 @@ from klamm.v1 import records_pb2
 
 TOPICS_MAX = 1_000
 EVENTS_MAX = 1_000
-"""In one response. An event has about 70 bytes; with the longest texts, 900."""
+"""In one response. An event has about 70 bytes; with the longest texts, 900. Values of configs
+can be far longer, so a response also ends after CONFIG_CHARACTERS_MAX of them."""
+CONFIG_CHARACTERS_MAX = 64 * 1024
 
 SORTED_NAMES_MAX = 5_000
 """How many names of topics are sorted in one step."""
@@ -78,28 +81,25 @@ class PartitionWatches:
         self._turns = Turns()
 
     async def run(
-        self, topics: Sequence[str], position: Position
+        self, selection: Selection, position: Position
     ) -> AsyncGenerator[PartitionEvents, None]:
         """Yield the events after `position`, without end.
-
-        Args:
-            topics: The names of the topics to watch; empty for all.
 
         Raises:
             BadRequestError: The topics are invalid, or the position is beyond the end of the log.
             CompactedError: The log no longer has the position.
             UnreachableError: This controller is not part of a majority, or has not caught up.
         """
-        _validate(topics)
+        _validate(selection.names)
         await self._staleness.run()
-        loading = asyncio.create_task(self._image_at(position))
+        loading = asyncio.create_task(self._image_at(selection, position))
         try:
             while not (await asyncio.wait([loading], timeout=PROGRESS_MS / 1_000))[0]:
                 # A fragment, because any other response would claim that nothing has changed.
                 yield PartitionEvents([], position, is_fragment=True)
         finally:
             loading.cancel()
-        feed = _Feed(loading.result(), frozenset(topics), position)
+        feed = _Feed(loading.result(), selection, position)
         del loading  # It would keep the first image for as long as the watch runs.
         now_s = asyncio.get_running_loop().time
         due_s = now_s()
@@ -120,12 +120,13 @@ class PartitionWatches:
                 if feed.end < self._quorum.high_watermark:
                     steps = feed.changes(self._quorum.read_committed(feed.end, READ_BYTES_MAX))
 
-    async def _image_at(self, position: Position) -> MetadataImage:
+    async def _image_at(self, selection: Selection, position: Position) -> MetadataImage:
         """An image with the topics as they were before the batch of `position`."""
         image = await self._freshness.image(pb.Consistency())
         if position == NEW:
             return image
-        if position.offset < image.provenance.offset and self._same_topics(position.offset, image):
+        is_past = position.offset < image.provenance.offset
+        if is_past and self._same_topics(selection, position.offset, image):
             then = OffsetAndEpoch(image.provenance.epoch, position.offset)
             return MetadataDelta(image).apply(then)
         exact = pb.Consistency(
@@ -136,15 +137,14 @@ class PartitionWatches:
         except BadRequestError:
             raise BadRequestError({"resume_token": "is beyond the end of the log"}) from None
 
-    def _same_topics(self, since: Offset, image: MetadataImage) -> bool:
+    def _same_topics(self, selection: Selection, since: Offset, image: MetadataImage) -> bool:
         """Whether a short look shows that no topic has changed. That is usual after a failover of
         the controllers, and saves the replay of a snapshot."""
         end = since
         batches = self._quorum.read_committed(since, READ_BYTES_MAX)
         for header, batch in iter_batches(memoryview(batches)[:READ_BYTES_MAX]):
             if not header.is_control and any(
-                _parsed(record).WhichOneof("record") in _TOPIC_RECORDS
-                for record in walk_records(batch)
+                _may_matter(selection, _parsed(record)) for record in walk_records(batch)
             ):
                 return False
             end = header.next_offset
@@ -164,13 +164,16 @@ class PartitionWatches:
         """
         now_s = asyncio.get_running_loop().time
         events: list[pb.PartitionEvent] = []
+        config_characters = 0
         await self._turns.wait()
         end_s = now_s() + TURN_MS / 1_000
         for position, event in steps:
             if event is not None:
                 events.append(event)
+                config_characters += len(event.config_value)
+            is_full = len(events) >= EVENTS_MAX or config_characters >= CONFIG_CHARACTERS_MAX
             ends_fragments = reported is Phase.WITHIN_BATCH and position.phase is Phase.SYNCED
-            if ends_fragments or len(events) >= EVENTS_MAX or now_s() >= end_s:
+            if ends_fragments or is_full or now_s() >= end_s:
                 return position, events, False
         return position, events, True
 
@@ -178,9 +181,9 @@ class PartitionWatches:
 class _Feed:
     """Makes the steps of one watch. Only the watched topics of its image are kept up to date."""
 
-    def __init__(self, image: MetadataImage, names: frozenset[str], start: Position) -> None:
+    def __init__(self, image: MetadataImage, selection: Selection, start: Position) -> None:
         self._image = image
-        self._names = names
+        self._selection = selection
         self._start = start
         self.end = image.provenance.offset
         """The end of the batches that were replayed."""
@@ -196,19 +199,31 @@ class _Feed:
             return
         start = self._start._replace(offset=self.end)
         self._start = Position(self.end, Phase.SYNCED)
-        names = iter(self._names or self._image.topics.by_name)
+        names = iter(self._selection.names or self._image.topics.by_name)
         runs = []
         while run := list(islice(names, SORTED_NAMES_MAX)):
-            runs.append(sorted(name for name in run if name >= start.topic))
+            selected = filter(self._selection.includes, run)
+            runs.append(sorted(name for name in selected if name >= start.topic))
             yield start, None
         for name in heapq.merge(*runs):
             if (topic := self._image.topics.named(name)) is not None:
-                for number in range(
-                    start.sent if name == start.topic else 0, len(topic.partitions)
-                ):
-                    event = _event(pb.PARTITION_EVENT_TYPE_PRESENT, topic, number, self.end)
-                    yield Position(self.end, Phase.PRESENT, name, number + 1), event
+                skipped = start.sent if name == start.topic else 0
+                for sent, event in enumerate(self._present_events(topic, skipped), skipped + 1):
+                    yield Position(self.end, Phase.PRESENT, name, sent), event
         yield self._start, None
+
+    def _present_events(self, topic: TopicImage, skipped: int) -> Iterator[pb.PartitionEvent]:
+        """A topic's partitions, and then its configs, without the first `skipped` of all these."""
+        for number in range(skipped, len(topic.partitions)):
+            yield _event(pb.PARTITION_EVENT_TYPE_PRESENT, topic, number, self.end)
+        skipped_configs = max(0, skipped - len(topic.partitions))
+        for key, value in self._configs(self._image, topic)[skipped_configs:]:
+            yield _config_event(topic, key, value, self.end)
+
+    def _configs(self, image: MetadataImage, topic: TopicImage) -> list[tuple[str, str]]:
+        if not self._selection.with_configs:
+            return []
+        return sorted(image.config(ResourceType.TOPIC, topic.name).items())
 
     def changes(self, batches: bytes) -> Iterator[Step]:
         """Replay batches from `end` on. What is before the start of the watch makes no events."""
@@ -224,34 +239,65 @@ class _Feed:
 
     def _replay(self, record: Record, epoch: Epoch) -> Iterator[Step]:
         parsed = _parsed(record)
-        kind = parsed.WhichOneof("record") or ""
-        if kind not in _TOPIC_RECORDS:
+        if not _may_matter(self._selection, parsed):
             return
-        topic_id = TopicId(UUID(bytes=getattr(parsed, kind).topic_id))
-        before = self._image.topics.by_id.get(topic_id)
-        name = parsed.topic.name if before is None else before.name
-        if self._names and name not in self._names:
+        before = self._image
+        name = _topic_name(parsed, before)
+        if not name or not self._selection.includes(name):
             return
-        delta = MetadataDelta(self._image)
+        delta = MetadataDelta(before)
         replay_record(delta, record)
         self._image = delta.apply(OffsetAndEpoch(epoch, Offset(record.offset + 1)))
-        topic = self._image.topics.by_id.get(topic_id, before)
+        topic = self._image.topics.named(name) or before.topics.named(name)
         assert topic is not None, "a record was replayed for a topic that never existed"
-        if kind == "remove_topic":
-            type_ = pb.PARTITION_EVENT_TYPE_DELETED
-            numbers = [*range(len(topic.partitions))]
-        elif kind == "partition_change":
-            type_ = pb.PARTITION_EVENT_TYPE_CHANGED
-            numbers = [change.partition for change in parsed.partition_change.changes]
-        else:
-            type_ = pb.PARTITION_EVENT_TYPE_CREATED
-            numbers = [new.partition for new in parsed.partition.partitions]
-        for sent, number in enumerate(numbers, 1):
-            if (position := Position(record.offset, Phase.WITHIN_BATCH, sent=sent)) > self._start:
-                yield position, _event(type_, topic, number, record.offset)
+        for sent, event in enumerate(self._events(parsed, record.offset, topic, before), 1):
+            position = Position(record.offset, Phase.WITHIN_BATCH, sent=sent)
+            yield (position, event) if position > self._start else (self._start, None)
+
+    def _events(
+        self,
+        record: records_pb2.MetadataRecord,
+        offset: Offset,
+        topic: TopicImage,
+        before: MetadataImage,
+    ) -> Iterator[pb.PartitionEvent]:
+        """The events of a record. `topic` is as the record has left it, or as it was last."""
+        match record.WhichOneof("record"):
+            case "partition":
+                for new in record.partition.partitions:
+                    yield _event(pb.PARTITION_EVENT_TYPE_CREATED, topic, new.partition, offset)
+            case "partition_change":
+                for change in record.partition_change.changes:
+                    yield _event(pb.PARTITION_EVENT_TYPE_CHANGED, topic, change.partition, offset)
+            case "config":
+                value = record.config.value if record.config.HasField("value") else None
+                yield _config_event(topic, record.config.key, value, offset)
+            case "remove_topic":
+                for number in range(len(topic.partitions)):
+                    yield _event(pb.PARTITION_EVENT_TYPE_DELETED, topic, number, offset)
+                for key, _ in self._configs(before, topic):
+                    yield _config_event(topic, key, None, offset)
 
 
-def _validate(topics: Sequence[str]) -> None:
+def _may_matter(selection: Selection, record: records_pb2.MetadataRecord) -> bool:
+    """Whether a watch needs the record, provided that it watches the record's topic."""
+    if record.config.resource_type == records_pb2.CONFIG_RESOURCE_TYPE_TOPIC:
+        return selection.with_configs
+    return record.WhichOneof("record") in _TOPIC_RECORDS
+
+
+def _topic_name(record: records_pb2.MetadataRecord, image: MetadataImage) -> str | None:
+    """The topic that a record is about; None if the image does not have it."""
+    kind = record.WhichOneof("record") or ""
+    if kind == "config":
+        return record.config.resource_name
+    if kind == "topic":
+        return record.topic.name
+    topic = image.topics.by_id.get(TopicId(UUID(bytes=getattr(record, kind).topic_id)))
+    return None if topic is None else topic.name
+
+
+def _validate(topics: frozenset[str]) -> None:
     if len(topics) > TOPICS_MAX:
         raise BadRequestError({"topics": f"at most {TOPICS_MAX} are allowed, got {len(topics)}"})
     if "" in topics:
@@ -272,4 +318,17 @@ def _event(
         topic_id=topic.topic_id.bytes,
         partition=responses.partition(partition, lasting_offline_reason(topic.name, partition)),
         offset=offset,
+    )
+
+
+def _config_event(
+    topic: TopicImage, key: str, value: str | None, offset: Offset
+) -> pb.PartitionEvent:
+    return pb.PartitionEvent(
+        type=pb.PARTITION_EVENT_TYPE_CONFIG,
+        topic=topic.name,
+        topic_id=topic.topic_id.bytes,
+        offset=offset,
+        config_key=key,
+        config_value=value,
     )

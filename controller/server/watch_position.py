@@ -1,14 +1,15 @@
 """How far a WatchPartitions call has got, and the token with which a caller resumes there.
 
-    cluster id : cluster uid : offset : phase : topic : sent : topics' checksum : checksum
+    cluster id : cluster uid : offset : phase : topic : sent : selection's checksum : checksum
 
 All controllers make the same events in the same order, so a token is valid at any of them. The uid
 is empty until the first leader of a new cluster has written it.
 """
 
+import json
 import re
 import zlib
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from enum import IntEnum
 from typing import NamedTuple
 
@@ -19,9 +20,21 @@ from klamm.common.rpc.status import BadRequestError
 
 _TOKEN_BODY = re.compile(
     r"(?P<cluster_id>.*):(?P<cluster_uid>[\w-]*):(?P<offset>\d{1,18}):(?P<phase>[012])"
-    r":(?P<topic>[\w.-]*):(?P<sent>\d{1,9}):(?P<topics>[0-9a-f]{8})",
+    r":(?P<topic>[\w.-]*):(?P<sent>\d{1,9}):(?P<selection>[0-9a-f]{8})",
     re.ASCII,
 )
+
+
+class Selection(NamedTuple):
+    """What a watch is about."""
+
+    names: frozenset[str] = frozenset()
+    """Of the topics; empty for all."""
+    name_prefix: str = ""
+    with_configs: bool = False
+
+    def includes(self, topic: str) -> bool:
+        return topic.startswith(self.name_prefix) and (not self.names or topic in self.names)
 
 
 class Phase(IntEnum):
@@ -54,17 +67,17 @@ NEW = Position(Offset(0), Phase.PRESENT)
 class Tokens:
     """Converts between positions and the tokens of one query."""
 
-    def __init__(self, identity: Callable[[], Identity], topics: Iterable[str]) -> None:
+    def __init__(self, identity: Callable[[], Identity], selection: Selection) -> None:
         """
         Args:
             identity: Returns the cluster's identity. A controller with an empty log learns the
                 cluster uid only after the watch has begun.
-            topics: The names of the watched topics, in any order.
         """
         self._identity = identity
         self._issuer = Identity()
         """The cluster that has issued the token with which the watch began."""
-        self._topics = _checksum("\n".join(sorted(set(topics))))
+        names, name_prefix, with_configs = selection
+        self._selection = _checksum(json.dumps([sorted(names), name_prefix, with_configs]))
 
     def token(self, position: Position) -> str:
         """The token for the response that ends at `position`.
@@ -75,7 +88,7 @@ class Tokens:
         check_issuer("resume_token", self._issuer, self._identity())
         cluster_id, cluster_uid = self._identity().completed_by(self._issuer)
         offset, phase, topic, sent = position
-        body = f"{cluster_id}:{cluster_uid}:{offset}:{phase.value}:{topic}:{sent}:{self._topics}"
+        body = f"{cluster_id}:{cluster_uid}:{offset}:{phase.value}:{topic}:{sent}:{self._selection}"
         return f"{body}:{_checksum(body)}"
 
     def position(self, token: str) -> Position:
@@ -93,9 +106,10 @@ class Tokens:
             raise BadRequestError({"resume_token": reason})
         self._issuer = Identity(parts["cluster_id"], parts["cluster_uid"])
         check_issuer("resume_token", self._issuer, self._identity())
-        if parts["topics"] != self._topics:
+        if parts["selection"] != self._selection:
             reason = (
-                "belongs to a watch on different topics; pass the same topics, or omit the token"
+                "belongs to a watch on different topics; pass the same topics, name_prefix and "
+                "with_configs, or omit the token"
             )
             raise BadRequestError({"resume_token": reason})
         offset = Offset(int(parts["offset"]))

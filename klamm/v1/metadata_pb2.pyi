@@ -133,6 +133,10 @@ class _PartitionEventTypeEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Pa
     """Its leader, ISR or replicas have changed. Its partition_epoch is one higher than before."""
     PARTITION_EVENT_TYPE_DELETED: _PartitionEventType.ValueType  # 4
     """Its topic was deleted."""
+    PARTITION_EVENT_TYPE_CONFIG: _PartitionEventType.ValueType  # 5
+    """Only if requested: a config of the topic itself was set when the watch began, or has been set or
+    removed since. Deleting a topic removes its configs. The event has no partition.
+    """
 
 class PartitionEventType(_PartitionEventType, metaclass=_PartitionEventTypeEnumTypeWrapper):
     """Why a partition is sent."""
@@ -147,6 +151,10 @@ PARTITION_EVENT_TYPE_CHANGED: PartitionEventType.ValueType  # 3
 """Its leader, ISR or replicas have changed. Its partition_epoch is one higher than before."""
 PARTITION_EVENT_TYPE_DELETED: PartitionEventType.ValueType  # 4
 """Its topic was deleted."""
+PARTITION_EVENT_TYPE_CONFIG: PartitionEventType.ValueType  # 5
+"""Only if requested: a config of the topic itself was set when the watch began, or has been set or
+removed since. Deleting a topic removes its configs. The event has no partition.
+"""
 Global___PartitionEventType: _TypeAlias = PartitionEventType  # noqa: Y015
 
 @_typing.final
@@ -1050,12 +1058,15 @@ class DescribeTopicsRequest(_message.Message):
     PAGE_SIZE_FIELD_NUMBER: _builtins.int
     PAGE_TOKEN_FIELD_NUMBER: _builtins.int
     WITH_EFFECTIVE_CONFIGS_FIELD_NUMBER: _builtins.int
+    NAME_PREFIX_FIELD_NUMBER: _builtins.int
     page_size: _builtins.int
     """The maximum number of topics to return; 0 means 100. Values above 1,000 count as 1,000."""
     page_token: _builtins.str
     """next_page_token of the previous response; empty for the first page."""
     with_effective_configs: _builtins.bool
     """Whether to fill Topic.effective_configs."""
+    name_prefix: _builtins.str
+    """Only topics whose names begin with this."""
     @_builtins.property
     def consistency(self) -> Global___Consistency:
         """How up to date the response must be."""
@@ -1072,10 +1083,11 @@ class DescribeTopicsRequest(_message.Message):
         page_size: _builtins.int = ...,
         page_token: _builtins.str = ...,
         with_effective_configs: _builtins.bool = ...,
+        name_prefix: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["consistency", b"consistency"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["consistency", b"consistency", "names", b"names", "page_size", b"page_size", "page_token", b"page_token", "with_effective_configs", b"with_effective_configs"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["consistency", b"consistency", "name_prefix", b"name_prefix", "names", b"names", "page_size", b"page_size", "page_token", b"page_token", "with_effective_configs", b"with_effective_configs"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1293,12 +1305,18 @@ class WatchPartitionsRequest(_message.Message):
 
     TOPICS_FIELD_NUMBER: _builtins.int
     RESUME_TOKEN_FIELD_NUMBER: _builtins.int
+    NAME_PREFIX_FIELD_NUMBER: _builtins.int
+    WITH_CONFIGS_FIELD_NUMBER: _builtins.int
     resume_token: _builtins.str
     """Empty to begin with the present state. Otherwise the resume_token of the last response that was
     received for the same topics, from any controller: the watch continues with the next event. If
     the log no longer reaches back that far, the call fails with OUT_OF_RANGE, reason COMPACTED. A
     token that is damaged, or belongs to other topics, fails with INVALID_ARGUMENT.
     """
+    name_prefix: _builtins.str
+    """Only topics whose names begin with this. A resume_token needs the same value."""
+    with_configs: _builtins.bool
+    """Whether to send events of the type CONFIG, too. A resume_token needs the same value."""
     @_builtins.property
     def topics(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Names of the topics, which need not exist yet; at most 1,000. Empty for all topics."""
@@ -1308,10 +1326,12 @@ class WatchPartitionsRequest(_message.Message):
         *,
         topics: _abc.Iterable[_builtins.str] | None = ...,
         resume_token: _builtins.str = ...,
+        name_prefix: _builtins.str = ...,
+        with_configs: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["resume_token", b"resume_token", "topics", b"topics"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["name_prefix", b"name_prefix", "resume_token", b"resume_token", "topics", b"topics", "with_configs", b"with_configs"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1374,6 +1394,8 @@ class PartitionEvent(_message.Message):
     TOPIC_ID_FIELD_NUMBER: _builtins.int
     PARTITION_FIELD_NUMBER: _builtins.int
     OFFSET_FIELD_NUMBER: _builtins.int
+    CONFIG_KEY_FIELD_NUMBER: _builtins.int
+    CONFIG_VALUE_FIELD_NUMBER: _builtins.int
     type: Global___PartitionEventType.ValueType
     """Why it is sent."""
     topic: _builtins.str
@@ -1381,7 +1403,11 @@ class PartitionEvent(_message.Message):
     topic_id: _builtins.bytes
     """The id of its topic; 16 bytes."""
     offset: _builtins.int
-    """Offset of the record that made the change; for PRESENT, the end offset of the state."""
+    """Offset of the record that made the change; in the present state, the end offset of that state."""
+    config_key: _builtins.str
+    """For CONFIG: the name of the config in Kafka."""
+    config_value: _builtins.str
+    """For CONFIG: its value; absent if it was removed."""
     @_builtins.property
     def partition(self) -> Global___Partition:
         """The whole partition as it is afterwards; for DELETED, as it was last."""
@@ -1394,12 +1420,16 @@ class PartitionEvent(_message.Message):
         topic_id: _builtins.bytes = ...,
         partition: Global___Partition | None = ...,
         offset: _builtins.int = ...,
+        config_key: _builtins.str = ...,
+        config_value: _builtins.str | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["partition", b"partition"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_config_value", b"_config_value", "config_value", b"config_value", "partition", b"partition"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["offset", b"offset", "partition", b"partition", "topic", b"topic", "topic_id", b"topic_id", "type", b"type"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_config_value", b"_config_value", "config_key", b"config_key", "config_value", b"config_value", "offset", b"offset", "partition", b"partition", "topic", b"topic", "topic_id", b"topic_id", "type", b"type"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__config_value: _TypeAlias = _typing.Literal["config_value"]  # noqa: Y015
+    _WhichOneofArgType__config_value: _TypeAlias = _typing.Literal["_config_value", b"_config_value"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__config_value) -> _WhichOneofReturnType__config_value | None: ...
 
 Global___PartitionEvent: _TypeAlias = PartitionEvent  # noqa: Y015
 

@@ -545,7 +545,13 @@ class ControllerClient:
         )
 
     def watch_partitions(
-        self, topics: Sequence[str] = (), resume_token: str = "", timeout_ms: int = TIMEOUT_MS
+        self,
+        topics: Sequence[str] = (),
+        resume_token: str = "",
+        timeout_ms: int = TIMEOUT_MS,
+        *,
+        name_prefix: str = "",
+        with_configs: bool = False,
     ) -> AsyncGenerator[metadata.WatchPartitionsResponse, None]:
         """The partitions as they are now, and then each change, until closed.
 
@@ -558,8 +564,11 @@ class ControllerClient:
             resume_token: From the last response of an earlier watch of the same topics, to continue
                 after it.
             timeout_ms: How long to try other controllers.
+            name_prefix: Watch only topics whose names begin with this.
+            with_configs: Also yield events of the type CONFIG, for the topics' own configs.
 
         Raises:
+            ApiError: The caller lacks a right on one of these topics, or has lost it.
             UnreachableError: No controller with a majority has responded for `timeout_ms`.
             CompactedError: The changes that were not received yet are no longer in the log. Begin
                 a new watch.
@@ -572,7 +581,12 @@ class ControllerClient:
             node: Node, last: metadata.WatchPartitionsResponse | None
         ) -> "Stream[metadata.WatchPartitionsResponse]":
             token = resume_token if last is None else last.resume_token
-            request = metadata.WatchPartitionsRequest(topics=topics, resume_token=token)
+            request = metadata.WatchPartitionsRequest(
+                topics=topics,
+                resume_token=token,
+                name_prefix=name_prefix,
+                with_configs=with_configs,
+            )
             return node.metadata.WatchPartitions(request)
 
         return self._follow(call, WATCH_SILENCE_MS_MAX, timeout_ms)

@@ -58,6 +58,10 @@ class Requester(NamedTuple):
     """The client's IP address."""
 
 
+_Question = tuple[Requester, AclOperation, AclResourceType, str, bool]
+"""The last two are a name, and whether it stands for all names that begin with it."""
+
+
 class _Index:
     """The ACLs for one type of resource, indexed by name."""
 
@@ -98,9 +102,7 @@ class Authorizer:
         self._latest = acls
         self._acls: Acls = Map()
         self._by_type: dict[AclResourceType, _Index] = {}
-        self._cache: dict[tuple[Requester, AclOperation, AclResourceType, str | None], bool] = {}
-        """Cached results, by user, operation, resource type and name. The name None stands for all
-        resources of the type."""
+        self._cache: dict[_Question, bool] = {}
 
     @property
     def acls(self) -> Acls:
@@ -120,15 +122,18 @@ class Authorizer:
     ) -> bool:
         """Whether the user may do this with the named resource."""
         self._update_index()
-        key = (who, operation, resource_type, name)
+        key = (who, operation, resource_type, name, False)
         allowed = self._cache.get(key)
         if allowed is None:
             allowed = self._decide(who, operation, self._entries(resource_type, name))
-            if len(self._cache) >= CACHED_MAX:
-                self._cache.clear()
-            if len(name) <= CACHED_NAME_CHARACTERS_MAX:
-                self._cache[key] = allowed
+            self._remember(key, name, allowed)
         return allowed
+
+    def _remember(self, key: _Question, name: str, allowed: bool) -> None:
+        if len(self._cache) >= CACHED_MAX:
+            self._cache.clear()
+        if len(name) <= CACHED_NAME_CHARACTERS_MAX:
+            self._cache[key] = allowed
 
     def allowed(
         self, who: Requester, resource_type: AclResourceType, name: str = CLUSTER
@@ -161,23 +166,31 @@ class Authorizer:
         return self._config.allows_without_acls
 
     def allows_all(
-        self, who: Requester, operation: AclOperation, resource_type: AclResourceType
+        self,
+        who: Requester,
+        operation: AclOperation,
+        resource_type: AclResourceType,
+        prefix: str = "",
     ) -> bool:
-        """Whether the user may do this with every possible resource of this type."""
+        """Whether the user may do this with every possible resource of this type whose name begins
+        with `prefix`."""
         self._update_index()
-        key = (who, operation, resource_type, None)
+        key = (who, operation, resource_type, prefix, True)
         allowed = self._cache.get(key)
         if allowed is None:
             index = self._by_type.get(resource_type, _Index())
             of_all = index.literal.get(ANYTHING, ())
-            allowed = self._cache[key] = all(
+            # Each such name has the same ACLs as one of these names or prefixes.
+            names = (name for name in index.literal if name.startswith(prefix))
+            prefixes = (prefix, *(longer for longer in index.prefixed if longer.startswith(prefix)))
+            allowed = all(
                 self._decide(who, operation, entries)
                 for entries in (
-                    of_all,
-                    *(tuple(index.of(name)) for name in index.literal),
-                    *((*of_all, *index.over(prefix)) for prefix in index.prefixed),
+                    *(tuple(index.of(name)) for name in names),
+                    *((*of_all, *index.over(start)) for start in prefixes),
                 )
             )
+            self._remember(key, prefix, allowed)
         return allowed
 
     def _update_index(self) -> None:

@@ -12,7 +12,7 @@ from controller.plan.offline_reasons import lasting_offline_reason
 from controller.server import partition_watch, responses, watch
 from controller.server.freshness import Freshness
 from controller.server.partition_watch import PartitionEvents, PartitionWatches
-from controller.server.watch_position import NEW, Phase, Position, Tokens
+from controller.server.watch_position import NEW, Phase, Position, Selection, Tokens
 from klamm.common.clock import SystemClock
 from klamm.common.errors import KlammError, UnreachableError
 from klamm.common.identity import Identity
@@ -21,7 +21,7 @@ from klamm.common.log.record_batch import build_batch
 from klamm.common.log.records import NewRecord
 from klamm.common.metadata.codec import encode
 from klamm.common.metadata.image import EMPTY, MetadataImage
-from klamm.common.metadata.records import Cause
+from klamm.common.metadata.records import Cause, ResourceType
 from klamm.common.rpc.status import BadRequestError
 from klamm.v1 import metadata_pb2 as pb
 from tests.deadline import DEADLINE_S, wait_until
@@ -30,6 +30,12 @@ from tests.unit.controller.server.fakes import FakeMetadata
 from tests.unit.klamm.common.metadata.histories import history
 
 Partitions = dict[tuple[bytes, int], tuple[str, pb.Partition]]
+
+EVERYTHING = Selection()
+
+
+def named(topics: Sequence[str]) -> Selection:
+    return Selection(frozenset(topics))
 
 
 class Controller:
@@ -63,11 +69,11 @@ class Controller:
         self.data.set_image(self.images[-1])
 
     async def watch(
-        self, topics: Sequence[str] = (), start: Position = NEW, later_batches: int = 0
+        self, selection: Selection = EVERYTHING, start: Position = NEW, later_batches: int = 0
     ) -> list[PartitionEvents]:
         """The responses up to the end of the log. Meanwhile, `later_batches` are committed."""
         found = []
-        async with aclosing(self.watches.run(topics, start)) as parts:
+        async with aclosing(self.watches.run(selection, start)) as parts:
             async for part in parts:
                 found.append(part)
                 if part.position.offset:  # The present state has been chosen.
@@ -106,7 +112,7 @@ async def test_a_watch_has_each_state_once_and_continues_after_any_response(
     controller.commit(30)
     first = controller.data.image
     topics = [topic.name for topic in first.topics][::2] if seed % 2 else []
-    sent = await controller.watch(topics, later_batches=30)
+    sent = await controller.watch(named(topics), later_batches=30)
     events = events_of(sent)
 
     view: Partitions = {}
@@ -132,12 +138,12 @@ async def test_a_watch_has_each_state_once_and_continues_after_any_response(
     assert not left
 
     monkeypatch.setattr(partition_watch, "TURN_MS", 5)
-    tokens = Tokens(lambda: Identity("abc", "first"), topics)
+    tokens = Tokens(lambda: Identity("abc", "first"), named(topics))
     with_events = [index for index, part in enumerate(sent) if part.events]
     for index in random.Random(seed).choices(with_events, k=5):
         for cut in (index, random.Random(index).randrange(index, len(sent))):
             token = tokens.token(sent[cut].position)
-            rest = await controller.watch(topics, tokens.position(token))
+            rest = await controller.watch(named(topics), tokens.position(token))
             assert events_of(rest) == events_of(sent[cut + 1 :]), token
 
 
@@ -175,6 +181,41 @@ async def test_a_response_is_a_fragment_or_ends_at_a_state_that_existed(
         last_fragment = part if part.is_fragment and part.events else None
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(4))
+async def test_a_watch_has_the_configs_of_its_prefix_and_continues_after_each(
+    seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(partition_watch, "TURN_MS", 0)
+    controller = Controller(seed)
+    controller.commit(40)
+    configured = [
+        name for kind, name in controller.data.image.configs if kind is ResourceType.TOPIC
+    ]
+    prefix = min(configured)[:-1] if seed % 2 else ""
+    selection = Selection(name_prefix=prefix, with_configs=True)
+    sent = await controller.watch(selection, later_batches=40)
+    monkeypatch.setattr(partition_watch, "TURN_MS", 5)
+    configs: dict[tuple[str, str], str] = {}
+    for index, part in enumerate(sent):
+        for event in part.events:
+            assert event.topic.startswith(prefix)
+            if event.type != pb.PARTITION_EVENT_TYPE_CONFIG:
+                continue
+            configs[event.topic, event.config_key] = event.config_value
+            if not event.HasField("config_value"):
+                del configs[event.topic, event.config_key]
+            rest = await controller.watch(selection, part.position)
+            assert events_of(rest) == events_of(sent[index + 1 :])
+        if part.is_synced:
+            assert configs == {
+                (name, key): value
+                for (kind, name), own in controller.images[part.position.offset].configs.items()
+                if kind is ResourceType.TOPIC and name.startswith(prefix)
+                for key, value in own.items()
+            }
+
+
 async def test_a_watch_does_not_say_synced_while_it_waits_for_its_image(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -183,7 +224,7 @@ async def test_a_watch_does_not_say_synced_while_it_waits_for_its_image(
     controller.commit(5)
     controller.data.set_image(EMPTY)
     start = Position(controller.batch_ends[0], Phase.SYNCED)
-    async with aclosing(controller.watches.run((), start)) as parts:
+    async with aclosing(controller.watches.run(EVERYTHING, start)) as parts:
         part = await anext(parts)
     assert (part.is_fragment, part.is_synced) == (True, False)
 
@@ -194,7 +235,7 @@ async def test_watches_share_all_checks_but_their_first(monkeypatch: pytest.Monk
     controller = Controller(0)
     read_index = AsyncMock(return_value=0)
     monkeypatch.setattr(controller.quorum, "read_index", read_index)
-    watches = [controller.watches.run((), NEW) for _ in range(10)]
+    watches = [controller.watches.run(EVERYTHING, NEW) for _ in range(10)]
     for parts in watches:
         await anext(parts)
     response = asyncio.get_running_loop().create_future()
@@ -207,7 +248,7 @@ async def test_watches_share_all_checks_but_their_first(monkeypatch: pytest.Monk
     first, *others = (asyncio.ensure_future(anext(parts)) for parts in watches)
     await wait_until(lambda: read_index.call_count == 1)
     first.cancel()
-    others.append(asyncio.ensure_future(anext(controller.watches.run((), NEW))))
+    others.append(asyncio.ensure_future(anext(controller.watches.run(EVERYTHING, NEW))))
     await wait_until(lambda: read_index.call_count == 2)
     response.set_exception(UnreachableError("no majority"))
     errors = await asyncio.gather(*others, return_exceptions=True)
@@ -224,7 +265,7 @@ async def test_a_watch_ends_if_its_controller_stays_behind_the_leader(
     controller.commit(5)
 
     async def follow() -> None:
-        async for _ in controller.watches.run((), NEW):
+        async for _ in controller.watches.run(EVERYTHING, NEW):
             controller.quorum.index = Offset(controller.quorum.high_watermark + 1)
 
     with pytest.raises(UnreachableError, match="controller 1 is behind"):
@@ -234,7 +275,7 @@ async def test_a_watch_ends_if_its_controller_stays_behind_the_leader(
 @pytest.mark.parametrize(
     ("topics", "start", "change", "message"),
     [
-        (["a"] * 1_001, NEW, {}, "topics: at most 1000"),
+        (list(map(str, range(1_001))), NEW, {}, "topics: at most 1000"),
         ([""], NEW, {}, "topics: a name must not be empty"),
         ([], Position(Offset(999), Phase.SYNCED), {}, "resume_token: is beyond the end of the log"),
         (
@@ -253,15 +294,17 @@ async def test_a_watch_is_refused(
     controller.commit(5)
     vars(controller.quorum).update(change)
     with pytest.raises(KlammError, match=message):
-        await controller.watch(topics, start)
+        await controller.watch(named(topics), start)
 
 
 POSITION = Position(Offset(17), Phase.PRESENT, "a", 3)
-TOKEN = Tokens(lambda: Identity("abc", "first"), ["a", "b"]).token(POSITION)
+TOKEN = Tokens(lambda: Identity("abc", "first"), named(["a", "b"])).token(POSITION)
 
 
 def test_a_token_is_valid_for_the_same_topics_in_any_order() -> None:
-    assert Tokens(lambda: Identity("abc", "first"), ["b", "a", "b"]).position(TOKEN) == POSITION
+    assert (
+        Tokens(lambda: Identity("abc", "first"), named(["b", "a", "b"])).position(TOKEN) == POSITION
+    )
 
 
 @pytest.mark.parametrize(
@@ -277,11 +320,11 @@ def test_the_token_of_another_query_is_refused(
     cluster_id: str, topics: list[str], message: str
 ) -> None:
     with pytest.raises(BadRequestError, match=f"resume_token: {message}"):
-        Tokens(lambda: Identity(cluster_id, "first"), topics).position(TOKEN)
+        Tokens(lambda: Identity(cluster_id, "first"), named(topics)).position(TOKEN)
 
 
 def test_a_token_that_is_damaged_anywhere_is_refused() -> None:
-    tokens = Tokens(lambda: Identity("abc", "first"), ["a", "b"])
+    tokens = Tokens(lambda: Identity("abc", "first"), named(["a", "b"]))
     for index in range(1, len(TOKEN) + 1):
         for replacement in ("", "0", "1", ":", "ä"):
             changed = TOKEN[: index - 1] + replacement + TOKEN[index:]

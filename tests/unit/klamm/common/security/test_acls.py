@@ -2,6 +2,7 @@
 
 import random
 import tracemalloc
+from itertools import combinations
 
 import pytest
 
@@ -133,6 +134,19 @@ def test_when_a_user_may_do_something_with_all_resources(
     made = authorizer(*rules, everyone=everyone)
     assert made.allows_all(ALICE, READ, TOPIC) is may
     assert made.allows_all(Requester("User:root", "x"), READ, TOPIC)
+
+
+@pytest.mark.parametrize("everyone", [False, True])
+def test_a_prefix_is_allowed_if_every_name_with_it_is(everyone: bool) -> None:
+    rules = [
+        f"{who} * read {pattern}"
+        for who in ("allow alice", "deny alice", "allow bob")
+        for pattern in ("*", "a", "a*", "ab", "ab*", "abb", "abb*", "b*")
+    ]
+    for pair in combinations(rules, 2):
+        made = authorizer(*pair, everyone=everyone)
+        may = all(made.allows(ALICE, READ, TOPIC, name) for name in ("ab", "abb", "abbx", "abx"))
+        assert made.allows_all(ALICE, READ, TOPIC, "ab") is may, pair
 
 
 def test_new_acls_apply_at_once() -> None:

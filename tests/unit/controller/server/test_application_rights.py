@@ -1,0 +1,113 @@
+"""An application lists and watches its own topics and their configs, without a node's rights."""
+
+import asyncio
+from pathlib import Path
+from typing import Any
+from uuid import uuid4
+
+import grpc.aio
+import pytest
+
+from klamm.common.metadata.access import AclOperation, AclResourceType, PatternType, Permission
+from klamm.common.metadata.codec import features_to_proto
+from klamm.common.metadata.features import supported
+from klamm.v1 import admin_pb2, controller_pb2
+from klamm.v1 import metadata_pb2 as pb
+from klamm.v1.admin_pb2_grpc import AdminServiceStub
+from klamm.v1.controller_pb2_grpc import ControllerServiceStub
+from klamm.v1.metadata_pb2_grpc import MetadataServiceStub
+from tests.deadline import DEADLINE_S
+from tests.unit.controller.server.secured import CLUSTER_ID, on_cluster, secured
+
+WATCH = pb.WatchPartitionsRequest(name_prefix="app.", with_configs=True)
+DESCRIBE = pb.DescribeTopicsRequest(name_prefix="app.")
+
+
+def on_prefix(
+    prefix: str, operation: AclOperation, permission: Permission = Permission.ALLOW
+) -> Any:
+    return on_cluster("app", operation, permission) | {
+        "resource_type": AclResourceType.TOPIC,
+        "resource_name": prefix,
+        "pattern_type": PatternType.PREFIXED,
+    }
+
+
+async def start_broker(channel: grpc.aio.Channel) -> Any:
+    """Imitate a broker until it is unfenced. Returns its session."""
+    stub: Any = ControllerServiceStub(channel)
+    registration = controller_pb2.RegisterBrokerRequest(
+        cluster_id=CLUSTER_ID,
+        broker_id=9,
+        incarnation_id=uuid4().bytes,
+        features=features_to_proto(supported()),
+    )
+    registration.endpoints.add(name="PLAINTEXT", host="h", port=1, security_protocol="PLAINTEXT")
+    epoch = (await stub.RegisterBroker(registration)).broker_epoch
+    session = stub.Session()
+    await session.write(
+        controller_pb2.SessionRequest(broker_id=9, broker_epoch=epoch, applied_offset=2**40)
+    )
+    while (await session.read()).is_fenced:
+        pass
+    return session
+
+
+async def create(channel: grpc.aio.Channel, *names: str) -> None:
+    topics = [
+        admin_pb2.NewTopic(name=name, replication_factor=1, configs={"retention.ms": "7"})
+        for name in names
+    ]
+    await AdminServiceStub(channel).CreateTopics(admin_pb2.CreateTopicsRequest(topics=topics))
+
+
+async def next_configs(watch: Any) -> list[str]:
+    events: list[pb.PartitionEvent] = []
+    while True:
+        response = await watch.read()
+        events += response.events
+        if events and response.synced:
+            return [f"{event.topic} {event.config_value}" for event in events if event.config_key]
+
+
+async def assert_denied(call: Any, action: str) -> None:
+    with pytest.raises(grpc.aio.AioRpcError, match=f"is not authorized to {action}"):
+        await call
+
+
+@pytest.mark.slow
+async def test_an_application_needs_only_the_rights_on_its_topics(tmp_path: Path) -> None:
+    keys = {
+        "broker_session_timeout_ms": "600000",
+        "klamm_fast_failover_enable": "false",
+        "allow_everyone_if_no_acl_found": "false",
+    }
+    async with secured(tmp_path, 1, **keys) as cluster, asyncio.timeout(DEADLINE_S):
+        admin = cluster.channel("admin")
+        app: Any = MetadataServiceStub(cluster.channel("app"))
+        await cluster.alter_acls(added=[on_prefix("app.", AclOperation.DESCRIBE)])
+        session = await start_broker(admin)
+        await create(admin, "a", "app.one", "other")
+        listed = await app.ListTopics(pb.ListTopicsRequest(name_prefix="app."))
+        assert [topic.name for topic in listed.topics] == ["app.one"]
+        without_configs = app.WatchPartitions(pb.WatchPartitionsRequest(name_prefix="app."))
+        assert await next_configs(without_configs) == []
+        await assert_denied(app.WatchPartitions(WATCH).read(), r"DESCRIBE_CONFIGS the topic app.\*")
+        await assert_denied(app.DescribeTopics(DESCRIBE), "DESCRIBE_CONFIGS")
+
+        await cluster.alter_acls(added=[on_prefix("app.", AclOperation.DESCRIBE_CONFIGS)])
+        assert [topic.name for topic in (await app.DescribeTopics(DESCRIBE)).topics] == ["app.one"]
+        watch = app.WatchPartitions(WATCH)
+        assert await next_configs(watch) == ["app.one 7"]
+        await create(admin, "another", "app.two")
+        assert await next_configs(watch) == ["app.two 7"]
+        await assert_denied(app.ListTopics(pb.ListTopicsRequest(name_prefix="app")), "DESCRIBE")
+        by_names = pb.WatchPartitionsRequest(topics=["app.one", "other"], name_prefix="app.")
+        await assert_denied(app.WatchPartitions(by_names).read(), "DESCRIBE the topic other")
+        await assert_denied(app.Watch(pb.WatchRequest()).read(), "CLUSTER_ACTION")
+
+        denial = on_prefix("app.secret", AclOperation.DESCRIBE_CONFIGS, Permission.DENY)
+        await cluster.alter_acls(added=[denial])
+        await create(admin, "app.secret")
+        await assert_denied(next_configs(watch), "DESCRIBE_CONFIGS")
+        session.cancel()
