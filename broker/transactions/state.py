@@ -207,8 +207,8 @@ def ended(
         now_ms: Since 1970.
 
     Raises:
-        ApiError: As `added`; INVALID_TXN_STATE: no transaction is open, or the last one has ended
-            the other way.
+        ApiError: As `added`; INVALID_TXN_STATE: no transaction is open, or the producer has ended
+            the last one the other way.
     """
     if known is None:
         raise _unknown(producer)
@@ -218,6 +218,10 @@ def ended(
     if is_v2 and known.status in COMPLETE and producer == known.previous_producer:
         if known.status is complete:
             return known
+        if is_commit:
+            # The coordinator has aborted the transaction. Applications recover from being fenced,
+            # but not from INVALID_TXN_STATE (KAFKA-20785).
+            raise _fenced(known)
         raise ApiError(ErrorCode.INVALID_TXN_STATE, f"the transaction is {known.status.title}")
     known = _checked(known, producer)
     if known.status is not Status.ONGOING:

@@ -55,10 +55,6 @@ completed."""
 HASTY = 12
 """Number of transactions of `EarlyAbort`."""
 
-ENDS = ApiKey.END_TXN
-"""The request that may fail with INVALID_TXN_STATE, because the coordinator has aborted the
-transaction after its timeout."""
-
 HURRIED = 40
 """Number of transactions of `PartitionsAtOnce`."""
 
@@ -164,8 +160,8 @@ class Application(Transactional):
                 self.refusals += 1
                 if error.code not in ENDED:
                     raise
-                if error.code is ErrorCode.INVALID_TXN_STATE and error.key is not ENDS:
-                    raise  # A partition that has come to the transaction was forgotten.
+                if error.code is ErrorCode.INVALID_TXN_STATE:
+                    raise  # It is fatal for real clients.
                 if error.code in FENCED and self._scenario.instances[self._index] != number:
                     return
                 await asyncio.sleep(self.world.rng.uniform(*AGAIN_S))

@@ -181,7 +181,8 @@ def test_in_version_2_the_epoch_increases_with_each_transaction(is_commit: bool)
     )
     with pytest.raises(ApiError) as raised:
         state.ended(done, MINE, not is_commit, 2, state.NO_ID, NOW_MS)
-    assert raised.value.code is ErrorCode.INVALID_TXN_STATE
+    expected = ErrorCode.INVALID_TXN_STATE if is_commit else ErrorCode.PRODUCER_FENCED
+    assert raised.value.code is expected
     # The next transaction has begun, and the request is late.
     later = state.added(done, done.producer, frozenset([TWO]), 2, NOW_MS)
     with pytest.raises(ApiError) as raised:
@@ -235,7 +236,7 @@ def test_a_producer_goes_on_after_its_transaction_took_too_long(
     assert state.ended(done, late, ABORT, 2, state.NO_ID, NOW_MS).producer == after
     with pytest.raises(ApiError) as raised:
         state.ended(done, late, COMMIT, 2, state.NO_ID, NOW_MS)
-    assert raised.value.code is ErrorCode.INVALID_TXN_STATE
+    assert raised.value.code is ErrorCode.PRODUCER_FENCED, "Kafka Streams recovers from this one"
     assert state.added(done, ProducerEpoch(*after), frozenset([TWO]), 2, NOW_MS).partitions == {TWO}
 
 
