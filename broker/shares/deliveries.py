@@ -20,7 +20,7 @@ Source: Kafka's SharePartition; KIP-1191 (dead letters), KIP-1206 (limit of reco
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from enum import IntEnum
-from itertools import groupby
+from itertools import groupby, takewhile
 from operator import attrgetter, itemgetter
 from typing import NamedTuple
 
@@ -68,6 +68,9 @@ class Run(NamedTuple):
     """When the lock expires."""
     is_rejected: bool = False
     """While they are archiving: a member has rejected them."""
+    fetch_size: int = 0
+    """How many records came in their last fetch before they became suspect. 0 if that is not known,
+    because it is not stored."""
 
     @property
     def size(self) -> int:
@@ -83,6 +86,11 @@ class Limits(NamedTuple):
     """How many offsets after the first unfinished one may be acquired."""
     renews: bool = True
     has_dead_letters: bool = False
+
+    @property
+    def suspect_from(self) -> int:
+        """Records that were delivered this often are suspected of making members fail."""
+        return max(2, -(-self.deliveries_max // 2))
 
 
 class Acquired(NamedTuple):
@@ -163,47 +171,40 @@ class Deliveries:
             read: The first offset that was read from the log, and the last one.
             batches: Those that have records for the group. Other available offsets in `read` are
                 archived: the log has no records there, or only those of aborted transactions.
-
-        Records that were delivered often are delivered in smaller and smaller parts, the last time
-        alone: so others do not suffer if they make members crash.
         """
-        locks: list[Run] = []
-        after: list[Run] = []
-        left = wanted.records_max
-        suspect_from = max(2, -(-limits.deliveries_max // 2))
         first_new = self.runs[-1].last + 1 if self.runs else self.start
-        end = min(read[0] + wanted.records_max, self.start + limits.locks_max)
-        for run in self._readable(read, _joined(batches, range(first_new, end))):
-            after.append(run)
-            if run.state is not State.AVAILABLE or left <= 0:
-                continue
-            has_room = run.deliveries or run.first < self.start + limits.locks_max
-            is_suspect = run.deliveries >= suspect_from
-            count = run.size
-            if not has_room or (is_suspect and locks):
-                left = 0
-                continue
-            if is_suspect:
-                count = max(1, count >> (run.deliveries - suspect_from + 1))
-                if run.deliveries == limits.deliveries_max - 1:
-                    count = 1
-            if wanted.is_exact:
-                count = min(count, left)
-            lock = Run(
+        locks_end = self.start + limits.locks_max
+        new = range(first_new, min(read[0] + wanted.records_max, locks_end))
+        runs = list(self._readable(read, _joined(batches, new)))
+        offered = [
+            run
+            for run in runs
+            if run.state is State.AVAILABLE and (run.deliveries or run.first < locks_end)
+        ]
+        chosen, fetch_size = _chosen(offered, wanted, limits)
+        until_ms = now_ms + limits.lock_ms
+        locks = {
+            run.first: Run(
                 run.first,
-                run.first + count - 1,
+                run.last,
                 State.ACQUIRED,
                 run.deliveries + 1,
                 member,
-                now_ms + limits.lock_ms,
+                until_ms,
+                fetch_size=fetch_size,
             )
-            after.pop()
-            after += [lock, run._replace(first=lock.last + 1)] if count < run.size else [lock]
-            locks.append(lock)
-            left = 0 if is_suspect else left - count
+            for run in chosen
+        }
+        after: list[Run] = []
+        for run in runs:
+            changed = locks.get(run.first, run)
+            after.append(changed)
+            if changed.last < run.last:
+                after.append(run._replace(first=changed.last + 1))
         self._put(after)
         self._finish()
-        return [part for lock in _merged(locks) for part in _divided(lock, batches, wanted)]
+        merged = _merged(locks.values())
+        return [part for lock in merged for part in _divided(lock, batches, wanted)]
 
     def _readable(self, read: tuple[int, int], batches: Sequence[Batch]) -> Iterator[Run]:
         """All runs in `read`. What is available, but not in a batch, is archived."""
@@ -325,7 +326,7 @@ class Deliveries:
         unlocked = (
             Run(run.first, run.last, State.AVAILABLE, run.deliveries - 1)
             if run.state is State.ACQUIRED
-            else run._replace(is_rejected=False)
+            else Run(run.first, run.last, run.state, run.deliveries)
             for run in self.runs
         )
         return _merged(unlocked)
@@ -380,6 +381,43 @@ def with_reasons(stored: Iterable[Run], limits: Limits) -> Iterator[Run]:
         yield run._replace(is_rejected=is_rejected)
 
 
+def _chosen(offered: Sequence[Run], wanted: Wanted, limits: Limits) -> tuple[list[Run], int]:
+    """The records for one fetch, from the beginning of `offered`, and their `Run.fetch_size`.
+
+    Suspect records come without others, in parts that are halved with each delivery, and the last
+    time alone. So a record that makes members crash does not use up the deliveries of others.
+    """
+    if not offered:
+        return [], 0
+    head = offered[0]
+    if head.deliveries < limits.suspect_from:
+        alike = takewhile(lambda run: run.deliveries < limits.suspect_from, offered)
+        chosen = _up_to(alike, wanted.records_max, is_exact=wanted.is_exact)
+        fetch_size = sum(run.size for run in chosen)
+    else:
+        suspects = list(takewhile(lambda run: run.deliveries >= limits.suspect_from, offered))
+        fetch_size = head.fetch_size or sum(run.size for run in suspects)
+        halvings = head.deliveries - limits.suspect_from + 1
+        is_last = head.deliveries >= limits.deliveries_max - 1
+        part_size = 1 if is_last else max(1, fetch_size >> halvings)
+        alike = takewhile(lambda run: run.deliveries <= head.deliveries, suspects)
+        part = _up_to(alike, part_size, is_exact=True)
+        chosen = _up_to(part, wanted.records_max, is_exact=wanted.is_exact)
+    return chosen, fetch_size
+
+
+def _up_to(runs: Iterable[Run], count: int, *, is_exact: bool) -> list[Run]:
+    """The runs with the first `count` records. Unless `is_exact`, the last run stays whole."""
+    taken = []
+    for run in runs:
+        if count <= 0:
+            break
+        is_cut = is_exact and run.size > count
+        taken.append(run._replace(last=run.first + count - 1) if is_cut else run)
+        count -= run.size
+    return taken
+
+
 def _answered(run: Run, answer: int, limits: Limits, now_ms: int) -> Run:
     if answer == Answer.RELEASE:
         return _released(run, limits)
@@ -396,9 +434,9 @@ def _answered(run: Run, answer: int, limits: Limits, now_ms: int) -> Run:
 
 def _released(run: Run, limits: Limits) -> Run:
     """Available again, unless it was delivered too often."""
-    state = State.AVAILABLE
-    if run.deliveries >= limits.deliveries_max:
-        state = State.ARCHIVING if limits.has_dead_letters else State.ARCHIVED
+    if run.deliveries < limits.deliveries_max:
+        return run._replace(state=State.AVAILABLE, member="", until_ms=0)
+    state = State.ARCHIVING if limits.has_dead_letters else State.ARCHIVED
     return Run(run.first, run.last, state, run.deliveries)
 
 

@@ -1,6 +1,7 @@
 """What share groups do with records: none is with two members or delivered too often, and a refused
 acknowledgement changes nothing."""
 
+from collections.abc import Callable
 from random import Random
 
 import pytest
@@ -119,6 +120,47 @@ def test_suspicious_records_are_delivered_in_smaller_parts_and_then_alone() -> N
     assert take(deliveries, 9) == [Acquired(0, 4, 4)]
     deliveries = Deliveries(0, [Run(0, 9, State.AVAILABLE, 4)])
     assert take(deliveries, 9) == [Acquired(0, 0, 5)]
+
+
+def fetches_until_done(jobs: range, fails: Callable[[int, int], bool]) -> dict[int, list[int]]:
+    """Work off jobs that are a batch each. `fails` gets a job's offset and its delivery count.
+    Returns the sizes of the fetches, by delivery count."""
+    deliveries = Deliveries(0)
+    batches = [(offset, offset) for offset in jobs]
+    sizes: dict[int, list[int]] = {}
+    while parts := deliveries.acquire("a", (0, jobs[-1]), batches, Wanted(500, 500), LIMITS, 0):
+        (count,) = {part.deliveries for part in parts}
+        offsets = [offset for part in parts for offset in range(part.first, part.last + 1)]
+        sizes.setdefault(count, []).append(len(offsets))
+        for offset in offsets:
+            answer(deliveries, offset, offset, RELEASE if fails(offset, count) else ACCEPT)
+    return sizes
+
+
+@pytest.mark.parametrize("jobs", [range(100), range(0, 200, 2)], ids=["dense", "between markers"])
+def test_after_an_outage_jobs_come_in_halves_and_poisoned_ones_alone(jobs: range) -> None:
+    sizes = fetches_until_done(jobs, lambda offset, count: count <= 3 or offset in (10, 12))
+    assert sizes == {1: [100], 2: [100], 3: [100], 4: [50, 50], 5: [1, 1]}
+
+
+def test_scattered_jobs_that_fail_come_together() -> None:
+    sizes = fetches_until_done(range(100), lambda offset, count: count <= 3 and offset % 5 == 0)
+    assert sizes == {1: [100], 2: [20], 3: [20], 4: [10, 10]}
+
+
+def test_a_last_delivery_does_not_join_other_suspicious_records() -> None:
+    deliveries = Deliveries(0, [Run(0, 1, State.AVAILABLE, 3), Run(2, 9, State.AVAILABLE, 4)])
+    assert take(deliveries, 19) == [Acquired(0, 1, 4)]
+    assert take(deliveries, 19) == [Acquired(2, 2, 5)]
+
+
+def test_the_parts_are_halved_with_each_further_delivery() -> None:
+    limits = Limits(deliveries_max=10)
+    deliveries = Deliveries(0)
+    for size in (80, 80, 80, 80, 80, 40, 20, 10, 5, 1):
+        (part,) = take(deliveries, 79, limits=limits)
+        assert (part.first, part.last) == (0, size - 1)
+        answer(deliveries, part.first, part.last, RELEASE, limits=limits)
 
 
 def test_whole_batches_unless_the_member_wants_an_exact_number() -> None:
