@@ -1,7 +1,7 @@
 """What a share group has done with the records of one partition: who has locked which of them, and
 how often each was delivered (KIP-932). Pure.
 
-    available ── acquired by a member ──┬── accepted ───────────────────▶ acknowledged
+    available ── acquired by a member ──┬── accepted ───────────────────▶ archived
         ▲                               ├── rejected ───────────────────▶ archived
         └── released, or not answered ──┴── … for the last time ────────▶ archived
 
@@ -35,6 +35,7 @@ class State(IntEnum):
     AVAILABLE = 0
     ACQUIRED = 1
     ACKNOWLEDGED = 2
+    """Only read from stored state. Accepted records are archived; see `_archived`."""
     ARCHIVING = 3
     """It is being written to the topic for dead letters."""
     ARCHIVED = 4
@@ -212,7 +213,7 @@ class Deliveries:
         for first, last in (*batches, (read[1] + 1, read[1])):
             for run in self._spans(offset, first - 1):
                 is_missing = run.state is State.AVAILABLE
-                yield run._replace(state=State.ARCHIVED) if is_missing else run
+                yield _archived(run) if is_missing else run
             yield from self._spans(max(offset, first), last)
             offset = max(offset, last + 1)
 
@@ -316,7 +317,7 @@ class Deliveries:
     def archive(self, written: Iterable[Run]) -> None:
         """These dead letters were written."""
         for run in self.dead_letters(written):
-            self._put([Run(run.first, run.last, State.ARCHIVED, run.deliveries)])
+            self._put([_archived(run)])
         self._finish()
 
     # What the next leader has to know.
@@ -426,18 +427,24 @@ def _answered(run: Run, answer: int, limits: Limits, now_ms: int) -> Run:
             why = "Renewing acquisition locks is not enabled for the group."
             raise ApiError(ErrorCode.INVALID_RECORD_STATE, why)
         return run._replace(until_ms=now_ms + limits.lock_ms)
-    state = State.ACKNOWLEDGED if answer == Answer.ACCEPT else State.ARCHIVED
     if answer == Answer.REJECT and limits.has_dead_letters:
         return Run(run.first, run.last, State.ARCHIVING, run.deliveries, is_rejected=True)
-    return Run(run.first, run.last, state, run.deliveries)
+    return _archived(run)
 
 
 def _released(run: Run, limits: Limits) -> Run:
     """Available again, unless it was delivered too often."""
     if run.deliveries < limits.deliveries_max:
         return run._replace(state=State.AVAILABLE, member="", until_ms=0)
-    state = State.ARCHIVING if limits.has_dead_letters else State.ARCHIVED
-    return Run(run.first, run.last, state, run.deliveries)
+    if limits.has_dead_letters:
+        return Run(run.first, run.last, State.ARCHIVING, run.deliveries)
+    return _archived(run)
+
+
+def _archived(run: Run) -> Run:
+    """Finished records keep neither their outcome nor their delivery count, so that they merge.
+    Each acknowledgement stores all runs, and thousands of records can finish behind a slow one."""
+    return Run(run.first, run.last, State.ARCHIVED)
 
 
 def _merged(runs: Iterable[Run]) -> list[Run]:

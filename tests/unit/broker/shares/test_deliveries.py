@@ -193,6 +193,24 @@ def test_the_next_leader_delivers_locked_records_again() -> None:
     assert take(following, 9, "b") == [Acquired(0, 3, 1), Acquired(6, 7, 1), Acquired(8, 9, 2)]
 
 
+@pytest.mark.parametrize("has_dead_letters", [False, True])
+def test_all_that_is_finished_behind_a_long_job_is_one_run(has_dead_letters: bool) -> None:
+    """Each acknowledgement stores all runs."""
+    limits = Limits(deliveries_max=2, has_dead_letters=has_dead_letters)
+    deliveries = Deliveries(0)
+    take(deliveries, 9, limits=limits)
+    answer(deliveries, 1, 9, *[ACCEPT, REJECT, GAP] * 2, *[RELEASE] * 3, limits=limits)
+    take(deliveries, 9, limits=limits)
+    answer(deliveries, 7, 9, ACCEPT, RELEASE, ACCEPT, limits=limits)
+    if has_dead_letters:
+        stored = deliveries.stored()
+        deliveries = Deliveries(deliveries.start, stored)  # The next leader.
+        pending = deliveries.dead_letters(stored)
+        assert [(run.first, run.deliveries) for run in pending] == [(2, 1), (5, 1), (8, 2)]
+        deliveries.archive(pending)
+    assert deliveries.stored() == [Run(1, 9, State.ARCHIVED)]
+
+
 def test_deleted_records_are_finished() -> None:
     deliveries = Deliveries(0)
     take(deliveries, 9)
