@@ -241,7 +241,7 @@ class Deliveries:
         self, member: str, given: Acknowledgement, limits: Limits, now_ms: int
     ) -> None:
         if given.last < self.start:
-            return  # Deleted from the log meanwhile, for instance.
+            return  # As in Kafka, whether they were deleted, accepted or given up meanwhile.
         first = max(given.first, self.start)
         if not self.runs or first < self.runs[0].first:
             why = "The request batch offsets are not found in the cache."

@@ -211,6 +211,19 @@ def test_all_that_is_finished_behind_a_long_job_is_one_run(has_dead_letters: boo
     assert deliveries.stored() == [Run(1, 9, State.ARCHIVED)]
 
 
+def test_a_late_acceptance_is_refused_until_the_start_has_passed_the_dead_letter() -> None:
+    """As in Kafka."""
+    limits = Limits(has_dead_letters=True)
+    deliveries = Deliveries(0, [Run(0, 0, State.AVAILABLE, 4)])
+    take(deliveries, 9, limits=limits)
+    deliveries.expire(limits.lock_ms, limits)
+    with pytest.raises(ApiError, match="INVALID_RECORD_STATE"):
+        answer(deliveries, 0, 0, ACCEPT, limits=limits)
+    deliveries.archive(deliveries.stored())
+    answer(deliveries, 0, 0, ACCEPT, limits=limits)
+    assert (deliveries.start, deliveries.runs) == (1, [])
+
+
 def test_deleted_records_are_finished() -> None:
     deliveries = Deliveries(0)
     take(deliveries, 9)
