@@ -329,7 +329,6 @@ class ShareGroup(Group[ShareMemberValue]):
         raise ApiError(ErrorCode.GROUP_ID_NOT_FOUND, why)
 
     check_commit: Callable[..., None] = _has_no_offsets
-    check_fetch: Callable[..., None] = _has_no_offsets
 
 
 def validate(request: ShareGroupHeartbeatRequest) -> None:

@@ -25,6 +25,7 @@ from klamm.common.protocol.messages.describe_share_group_offsets import (
     DescribeShareGroupOffsetsRequestGroup,
 )
 from klamm.common.protocol.messages.offset_delete import OffsetDeleteRequest
+from klamm.common.protocol.messages.offset_fetch import OffsetFetchRequest, OffsetFetchRequestGroup
 from klamm.common.protocol.messages.share_acknowledge import (
     AcknowledgementBatch,
     AcknowledgePartition,
@@ -273,6 +274,15 @@ async def test_invalid_acknowledgements(
 async def test_a_share_group_has_no_offsets_of_consumers_to_delete(member: Member) -> None:
     response = await member.client.ask(ApiKey.OFFSET_DELETE, 0, OffsetDeleteRequest(group_id="g"))
     assert response.error_code == ErrorCode.GROUP_ID_NOT_FOUND
+
+
+async def test_a_consumer_that_fetches_the_offsets_of_a_share_group_gets_none(
+    member: Member,
+) -> None:
+    asked = OffsetFetchRequestGroup(group_id="g", member_id="consumer", member_epoch=1)
+    response = await member.client.ask(ApiKey.OFFSET_FETCH, 9, OffsetFetchRequest(groups=[asked]))
+    (group,) = response.groups
+    assert (group.error_code, group.topics) == (ErrorCode.NONE, [])
 
 
 async def test_unknown_partitions_get_an_error(member: Member) -> None:
