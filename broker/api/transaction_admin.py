@@ -30,6 +30,9 @@ from klamm.common.protocol.messages.list_transactions import (
     ListTransactionsResponse,
 )
 
+UNUSED_STATES = frozenset({"PrepareEpochFence", "Dead"})
+"""Kafka's transient states. They are valid filters, although no transaction has them here."""
+
 STEPS_FOR_AN_ID_MAX = 25_000_000
 """Limit for the instructions of a pattern times the characters of an id. Matching one id cannot be
 interrupted, and the batches of producers wait for the same thread."""
@@ -75,7 +78,7 @@ async def list_all(
 ) -> ListTransactionsResponse:
     """Return the transactions that this broker coordinates, and that the client may see."""
     now_ms = services.clock.wall_ms()
-    titles = {status.title for status in Status}
+    titles = {status.title for status in Status} | UNUSED_STATES
     states = set(request.state_filters)
     producer_ids = set(map(str, request.producer_id_filters))  # See broker/collisions.py.
     found = {

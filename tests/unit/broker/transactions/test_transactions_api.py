@@ -437,6 +437,7 @@ async def test_transactions_are_described_and_listed(one: OneBroker) -> None:
     both = ["other Empty", "payments Ongoing"]
     assert await listed(one) == (both, [])
     assert await listed(one, state_filters=["Ongoing", "Odd"]) == (both[1:], ["Odd"])
+    assert await listed(one, state_filters=["PrepareEpochFence", "Dead"]) == ([], [])
     assert await listed(one, producer_id_filters=[mine.producer_id]) == (both[1:], [])
     assert await listed(one, duration_filter=60_000) == (both[:1], []), (
         "as in Kafka: it began at -1"
