@@ -12,7 +12,7 @@
     many_partitions.py  failovers and restarts of brokers with 10,000 partitions; Klamm and Kafka
     moves.py            what copying replicas over slow links does to a writer; Klamm and Kafka
     replays.py          what reading old records from a slow disk does to a writer; Klamm and Kafka
-    queues.py           a share group with a backlog and dead letters; Klamm and Kafka
+    queues.py           a share group with a backlog, and with a wide topic; Klamm and Kafka
     sizing.py           cores, memory and open files of nodes, by replicas, clients and records
     large_logs.py       memory, writes and restarts of a broker with 1 GB and with 20 GB
     startup.py          the start of a cluster until its first acknowledged record, and its memory

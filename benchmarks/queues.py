@@ -1,6 +1,6 @@
 """A queue with a backlog, rejections and several workers; Klamm and Apache Kafka.
 
-    python -m benchmarks.queues                 about six minutes
+    python -m benchmarks.queues                 about eight minutes
 
 Three controllers and three brokers (`nodes.py`), one system at a time. Jobs of 10 bytes wait in 12
 partitions with three replicas. Each job is a batch, as if they were sent one at a time. Four
@@ -9,7 +9,12 @@ which are copied to a dead-letter topic.
 
 In each round a new group works off the same backlog. A round is timed from its first job until all
 jobs are acknowledged and all dead letters are written. The rounds of the first half minute only
-warm up the cluster. Prints a table for docs/explanation/performance.md.
+warm up the cluster.
+
+Then one worker keeps up with a wide topic: in each wave, every one of 150 partitions gets a job,
+and the worker accepts them. So an acknowledgement changes the state of many partitions.
+
+Prints a table for docs/explanation/performance.md.
 """
 
 import argparse
@@ -42,11 +47,15 @@ from benchmarks.wire_client import Partition, is_in_sync
 JOBS = "jobs"
 DEAD = "dlq.jobs"
 PARTITIONS = 12
+WIDE = "wide"
+WIDE_PARTITIONS = 150
 WORKERS = 4
 WRITERS = 8
 REJECTS_EVERY = 20
 HEARTBEAT_MS = 200
 """With the default of 5 s, a round would mostly measure how long workers wait for partitions."""
+FETCH_WAIT_MS = 5
+"""With the default of 500 ms, a wave would mostly measure fetches from brokers without jobs."""
 POLL_S = 0.05
 CHECK_EVERY_S = 0.01
 """Nothing announces the last dead letter, so the end of a round is polled for."""
@@ -61,7 +70,30 @@ GROUP_CONFIGS = {
 RATE = Row("jobs a second", Unit.COUNT)
 CPU = Row("CPU time of the brokers for 100,000 jobs")
 MEMORY = Row("memory of the largest broker afterwards", Unit.MEGABYTES)
-ROWS = RATE, CPU, MEMORY
+BACKLOG_ROWS = RATE, CPU, MEMORY
+
+WIDE_RATE = Row("wide topic: jobs a second", Unit.COUNT)
+WIDE_COMMIT = Row("wide topic: time to acknowledge a job in each partition")
+WIDE_CPU = Row("wide topic: CPU time of the brokers for 100,000 jobs")
+WIDE_ROWS = WIDE_RATE, WIDE_COMMIT, WIDE_CPU
+
+
+def new_group(where: str) -> dict[str, str]:
+    """Configure a new share group. Returns the settings for its workers."""
+    name = f"workers-{uuid4().hex}"
+    changes = [
+        ConfigEntry(key, value, incremental_operation=AlterConfigOpType.SET)
+        for key, value in GROUP_CONFIGS.items()
+    ]
+    group = ConfigResource(ResourceType.GROUP, name, incremental_configs=changes)
+    admin = AdminClient({"bootstrap.servers": where})
+    admin.incremental_alter_configs([group])[group].result(TIMEOUT_S)
+    return {
+        "bootstrap.servers": where,
+        "group.id": name,
+        "log_level": "0",
+        "share.acknowledgement.mode": "explicit",
+    }
 
 
 class Round:
@@ -72,19 +104,11 @@ class Round:
         self.is_over = threading.Event()
         self.done: set[tuple[int | None, int | None]] = set()
         """The partitions and offsets of the jobs whose acknowledgements are confirmed."""
-        name = f"workers-{uuid4().hex}"
-        self._settings = {"bootstrap.servers": where, "group.id": name, "log_level": "0"}
-        changes = [
-            ConfigEntry(key, value, incremental_operation=AlterConfigOpType.SET)
-            for key, value in GROUP_CONFIGS.items()
-        ]
-        group = ConfigResource(ResourceType.GROUP, name, incremental_configs=changes)
-        admin = AdminClient({"bootstrap.servers": where})
-        admin.incremental_alter_configs([group])[group].result(TIMEOUT_S)
+        self._settings = new_group(where)
 
     def work(self) -> None:
         """Run one worker until the round is over."""
-        with ShareConsumer({**self._settings, "share.acknowledgement.mode": "explicit"}) as worker:
+        with ShareConsumer(self._settings) as worker:
             worker.subscribe([JOBS])
             while not self.is_over.is_set():
                 jobs = list(worker.poll(POLL_S))
@@ -106,11 +130,9 @@ class Round:
                 )
 
 
-def create_topics(where: str) -> None:
-    admin = AdminClient({"bootstrap.servers": where})
-    allowed = {"errors.deadletterqueue.group.enable": "true"}
-    topics = [NewTopic(JOBS, PARTITIONS, 3), NewTopic(DEAD, 1, 3, config=allowed)]
-    for created in admin.create_topics(topics).values():
+def create_topics(nodes: Nodes, *topics: NewTopic) -> None:
+    admin = AdminClient({"bootstrap.servers": nodes.address(BROKERS[0])})
+    for created in admin.create_topics(list(topics)).values():
         created.result(TIMEOUT_S)
 
 
@@ -160,6 +182,91 @@ def one_round(nodes: Nodes, backlog: int) -> dict[Row, float]:
                 worker.result()
 
 
+def accept_wave(worker: ShareConsumer) -> float:
+    """Accept a job of each partition. Returns the seconds spent waiting for confirmations."""
+    deadline_s = time.monotonic() + TIMEOUT_S
+    commit_s = 0.0
+    done = 0
+    while done < WIDE_PARTITIONS:
+        if time.monotonic() > deadline_s:
+            raise TimeoutError(f"waited {TIMEOUT_S:g} s for the jobs of a wave")
+        jobs = list(worker.poll(POLL_S))
+        if not jobs:
+            continue
+        for job in jobs:
+            worker.acknowledge(job, AcknowledgeType.ACCEPT)
+        began_s = time.monotonic()
+        outcomes = worker.commit_sync(TIMEOUT_S)
+        commit_s += time.monotonic() - began_s
+        if errors := [error for error in outcomes.values() if error]:
+            raise RuntimeError(f"an acknowledgement failed: {errors[0]}")
+        done += len(jobs)
+    return commit_s
+
+
+def wide_round(
+    nodes: Nodes, worker: ShareConsumer, write_wave: Callable[[], None], waves: int
+) -> dict[Row, float]:
+    """Writing the jobs is not measured."""
+    took_s = 0.0
+    commit_s = 0.0
+    cpu_s = 0.0
+    for _ in range(waves):
+        write_wave()
+        cpu_before_s = nodes.cpu_s(BROKERS)
+        began_s = time.monotonic()
+        commit_s += accept_wave(worker)
+        took_s += time.monotonic() - began_s
+        cpu_s += nodes.cpu_s(BROKERS) - cpu_before_s
+    jobs = waves * WIDE_PARTITIONS
+    return {
+        WIDE_RATE: jobs / took_s,
+        WIDE_COMMIT: commit_s / waves,
+        WIDE_CPU: cpu_s * 100_000 / jobs,
+    }
+
+
+def note_medians(
+    options: argparse.Namespace, results: Results, run: Callable[[], dict[Row, float]]
+) -> None:
+    if not options.cold:
+        warm_up(results.system, run)
+    results.say("measuring")
+    rounds = [run() for _ in range(options.rounds)]
+    for row in rounds[0]:
+        results.note(row, statistics.median(figures[row] for figures in rounds))
+
+
+async def measure_backlog(options: argparse.Namespace, results: Results, nodes: Nodes) -> None:
+    results.say("writing the jobs")
+    await asyncio.to_thread(create_topics, nodes, NewTopic(JOBS, PARTITIONS, 3))
+    counts = (len(range(first, options.backlog, WRITERS)) for first in range(WRITERS))
+    await asyncio.gather(*(write_jobs(nodes, count) for count in counts))
+    run = partial(one_round, nodes, options.backlog)
+    await asyncio.to_thread(note_medians, options, results, run)
+
+
+async def measure_wide(options: argparse.Namespace, results: Results, nodes: Nodes) -> None:
+    await asyncio.to_thread(create_topics, nodes, NewTopic(WIDE, WIDE_PARTITIONS, 3))
+    settings = await asyncio.to_thread(new_group, nodes.address(BROKERS[0]))
+    settings["fetch.wait.max.ms"] = str(FETCH_WAIT_MS)
+    partitions = [Partition(WIDE, number) for number in range(WIDE_PARTITIONS)]
+    loop = asyncio.get_running_loop()
+
+    def write_wave() -> None:
+        asyncio.run_coroutine_threadsafe(client.write(partitions), loop).result(TIMEOUT_S)
+
+    def work() -> None:
+        with ShareConsumer(settings) as worker:
+            worker.subscribe([WIDE])
+            run = partial(wide_round, nodes, worker, write_wave, options.waves)
+            note_medians(options, results, run)
+
+    with nodes.client() as client:
+        await client.wait_until([WIDE], is_in_sync)
+        await asyncio.to_thread(work)
+
+
 async def measure(options: argparse.Namespace, results: Results, nodes: Nodes) -> None:
     nodes.configure("group.share.min.heartbeat.interval.ms", str(HEARTBEAT_MS))
     nodes.configure("group.share.heartbeat.interval.ms", str(HEARTBEAT_MS))
@@ -167,17 +274,11 @@ async def measure(options: argparse.Namespace, results: Results, nodes: Nodes) -
     nodes.start(*NODES)
     with nodes.client() as client:
         await client.wait_for_brokers()
-    results.say("writing the jobs")
-    await asyncio.to_thread(create_topics, nodes.address(BROKERS[0]))
-    counts = (len(range(first, options.backlog, WRITERS)) for first in range(WRITERS))
-    await asyncio.gather(*(write_jobs(nodes, count) for count in counts))
-    run = partial(one_round, nodes, options.backlog)
-    if not options.cold:
-        await asyncio.to_thread(warm_up, results.system, run)
-    results.say("measuring")
-    rounds = [await asyncio.to_thread(run) for _ in range(options.rounds)]
-    for row in ROWS:
-        results.note(row, statistics.median(figures[row] for figures in rounds))
+    allowed = {"errors.deadletterqueue.group.enable": "true"}
+    await asyncio.to_thread(create_topics, nodes, NewTopic(DEAD, 1, 3, config=allowed))
+    if options.backlog:
+        await measure_backlog(options, results, nodes)
+    await measure_wide(options, results, nodes)
     if nodes.system is systems.KLAMM:
         step_s = max(systems.longest_step_s(nodes.log(broker)) for broker in BROKERS)
         results.remarks.append(longest_steps({"broker": step_s}))
@@ -189,8 +290,12 @@ def main() -> int:
     )
     parser.add_argument("--only", choices=("klamm", "kafka"), help="default: both")
     parser.add_argument(
-        "--backlog", type=int, default=5_000, help="jobs in each partition (default %(default)s)"
+        "--backlog",
+        type=int,
+        default=5_000,
+        help="jobs in each partition (default %(default)s); 0: measure only the wide topic",
     )
+    parser.add_argument("--waves", type=int, default=10, help="per round (default %(default)s)")
     parser.add_argument("--rounds", type=int, default=3, help="default: %(default)s")
     parser.add_argument("--cold", action="store_true", help="skip the warm-up, for a quick trial")
     options = parser.parse_args()
@@ -201,7 +306,8 @@ def main() -> int:
         columns.append(results)
         with results.part("a queue"):
             asyncio.run(run_with_nodes(system, partial(measure, options, results)))
-    print(markdown(f"a backlog of {PARTITIONS * options.backlog:,} jobs", ROWS, columns))
+    rows = (*BACKLOG_ROWS, *WIDE_ROWS) if options.backlog else WIDE_ROWS
+    print(markdown(f"a backlog of {PARTITIONS * options.backlog:,} jobs", rows, columns))
     return int(any(column.errors for column in columns))
 
 

@@ -63,6 +63,7 @@ def test_replays_are_measured_on_a_slow_disk() -> None:
 
 def test_a_queue_is_worked_off() -> None:
     command = [sys.executable, "-m", "benchmarks.queues", "--only=klamm", "--backlog=100", "--cold"]
+    command += ["--rounds=1", "--waves=1"]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr
     assert "missing" not in done.stdout
