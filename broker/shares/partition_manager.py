@@ -47,17 +47,19 @@ class SharePartitions:
         self._groups = groups
         self._clock = clock
         self._find_offset = find_offset
-        # A peer answers one request at a time, and dead letters can take long.
-        self._peers, self._letter_peers = peers, letter_peers = [
+        # A peer answers one request at a time. Acknowledgements must wait neither for dead letters,
+        # nor until the states of many partitions are loaded.
+        self._peers = [
             Peers(config, lambda: replicas.image, connect or tcp_connector(config, purpose))
-            for purpose in ("shares", "dead-letters")
+            for purpose in ("share-loads", "shares", "dead-letters")
         ]
+        read_peers, write_peers, letter_peers = self._peers
         self._of: dict[tuple[str, Place], SharePartition] = {}
         self._configs: dict[str, tuple[Mapping[str, str], ShareConfigs]] = {}
         """What was read last, with the settings that it was read from."""
         dead_letters = DeadLetters(config, replicas, clock, letter_peers, self.configs)
         self._services = Services(
-            storage=StoredState(replicas, peers),
+            storage=StoredState(replicas, read_peers, write_peers),
             clock=clock,
             limits=self.limits,
             first_offset=self._first_offset,
@@ -197,8 +199,8 @@ class SharePartitions:
         for partition in list(self._of.values()):
             why = "the broker is shutting down"
             partition.end(ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, why))
-        self._peers.close()
-        self._letter_peers.close()
+        for peers in self._peers:
+            peers.close()
 
 
 def _place(partition: Partition) -> Place:

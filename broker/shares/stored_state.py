@@ -19,9 +19,12 @@ from klamm.common.protocol.messages import write_share_group_state as writing
 class StoredState:
     """Implements `partition.Storage`."""
 
-    def __init__(self, replicas: ReplicaManager, peers: Peers) -> None:
+    def __init__(self, replicas: ReplicaManager, read_peers: Peers, write_peers: Peers) -> None:
         self._replicas = replicas
-        self._peers = peers
+        self._peers = {
+            ApiKey.READ_SHARE_GROUP_STATE: read_peers,
+            ApiKey.WRITE_SHARE_GROUP_STATE: write_peers,
+        }
 
     async def read(self, group_id: str, partition: Partition) -> Stored:
         row = reading.PartitionData(
@@ -62,7 +65,7 @@ class StoredState:
         coordinator = coordinator_of(request.group_id, OFFSETS_TOPIC, self._replicas.image)
         try:
             # Both brokers run the same release.
-            response = await self._peers.ask(coordinator, key, key.versions[-1], request)
+            response = await self._peers[key].ask(coordinator, key, key.versions[-1], request)
         except OSError as error:
             raise ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, str(error)) from error
         (topic,) = response.results

@@ -1,4 +1,7 @@
-"""ShareFetch, ShareAcknowledge and the offsets of share groups at one broker."""
+"""ShareFetch, ShareAcknowledge and the offsets of share groups at one broker.
+
+Long because all of these tests use the same member and broker.
+"""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -10,7 +13,7 @@ from uuid import UUID
 
 import pytest
 
-from broker.api import list_offsets, shares
+from broker.api import list_offsets, share_state, shares
 from broker.replica.partition import Partition
 from broker.shares.reading import Originals
 from broker.shares.stored_state import StoredState
@@ -215,6 +218,29 @@ async def test_a_slow_last_request_does_not_end_the_next_session(
     assert (await again.fetch(1, max_wait_ms=0)).error_code == 0
 
 
+async def test_an_acknowledgement_does_not_wait_for_other_states_to_load(
+    one: OneBroker, member: Member, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    is_reading = asyncio.Event()
+    may_read = asyncio.Event()
+    decide = share_state.decide
+
+    async def decide_slowly(services: Any, group_id: str, *arguments: Any) -> Any:
+        if group_id == "slow":
+            is_reading.set()
+            await may_read.wait()
+        return await decide(services, group_id, *arguments)
+
+    append(one, "a")
+    await member.fetch(0)
+    monkeypatch.setattr(share_state, "decide", decide_slowly)
+    await member.fetch(0, group_id="slow", max_wait_ms=0)
+    await wait_until(is_reading.is_set)
+    response = await member.acknowledge(1, (0, 0, ACCEPT))
+    may_read.set()
+    assert codes(response) == [0, 0]
+
+
 async def test_others_get_the_records_of_a_closed_connection(
     one: OneBroker, member: Member
 ) -> None:
@@ -395,6 +421,8 @@ async def begin_backlog(one: OneBroker, member: Member) -> None:
     rows = [FetchPartition(partition_index=index) for index in range(4)]
     topics = [FetchTopic(topic_id=member.topic_id, partitions=rows)]
     await member.fetch(0, topics=topics, max_wait_ms=0)
+    loading = [one.shares.of("g", (member.topic_id, index)) for index in range(4)]
+    await wait_until(lambda: all(partition._deliveries is not None for partition in loading))
     await wait_until(
         lambda: [state.start_offset for state in one.groups.deliveries("g").values()] == [0] * 4
     )
