@@ -4,14 +4,18 @@ state of deliveries with the group's coordinator. See `broker/shares`.
 In Kafka, a write has only what has changed; here, it has everything.
 """
 
+import asyncio
+from collections import deque
 from collections.abc import Awaitable, Callable
 from typing import Any
+from uuid import UUID
 
 from broker.api.context import BrokerServices, RequestContext
 from broker.api.declaration import CLUSTER_ACTION, Api, Role, Rule, on_cluster
 from broker.coordination.result import CoordinatorResult
 from broker.groups.share import ShareGroup
 from broker.groups.share_records import DeliveriesValue
+from broker.shares.stored_state import PARTITIONS_MAX
 from klamm.common.errors import ApiError
 from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages import read_share_group_state as reading
@@ -52,29 +56,41 @@ async def write(
     context: RequestContext,
     request: writing.WriteShareGroupStateRequest,
 ) -> writing.WriteShareGroupStateResponse:
-    """Store what the group has done in these partitions."""
-    results = []
-    for topic in request.topics:
-        result = writing.WriteStateResult(topic_id=topic.topic_id)
-        results.append(result)
-        for row in topic.partitions:
-            value = DeliveriesValue(
-                state_epoch=row.state_epoch,
-                leader_epoch=row.leader_epoch,
-                start_offset=row.start_offset,
-                state_batches=row.state_batches,
-            )
-            partition = (topic.topic_id, row.partition)
-            answer = writing.PartitionResult(partition=row.partition)
-            result.partitions.append(answer)
-            try:
-                await decide(
-                    services, request.group_id, ShareGroup.write_deliveries, partition, value
-                )
-            except ApiError as error:
-                answer.error_code = error.code
-                answer.error_message = error.message
+    """Store what the group has done in these partitions. They wait for their commit together."""
+    rows = [(topic.topic_id, row) for topic in request.topics for row in topic.partitions]
+    answers: deque[writing.PartitionResult] = deque()
+    for begin in range(0, len(rows), PARTITIONS_MAX):
+        writes = (
+            _write_partition(services, request.group_id, topic_id, row)
+            for topic_id, row in rows[begin : begin + PARTITIONS_MAX]
+        )
+        answers.extend(await asyncio.gather(*writes))
+    results = [
+        writing.WriteStateResult(
+            topic_id=topic.topic_id, partitions=[answers.popleft() for _ in topic.partitions]
+        )
+        for topic in request.topics
+    ]
     return writing.WriteShareGroupStateResponse(results=results)
+
+
+async def _write_partition(
+    services: BrokerServices, group_id: str, topic_id: UUID, row: writing.PartitionData
+) -> writing.PartitionResult:
+    value = DeliveriesValue(
+        state_epoch=row.state_epoch,
+        leader_epoch=row.leader_epoch,
+        start_offset=row.start_offset,
+        state_batches=row.state_batches,
+    )
+    partition = (topic_id, row.partition)
+    answer = writing.PartitionResult(partition=row.partition)
+    try:
+        await decide(services, group_id, ShareGroup.write_deliveries, partition, value)
+    except ApiError as error:
+        answer.error_code = error.code
+        answer.error_message = error.message
+    return answer
 
 
 async def decide(

@@ -58,8 +58,9 @@ class SharePartitions:
         self._configs: dict[str, tuple[Mapping[str, str], ShareConfigs]] = {}
         """What was read last, with the settings that it was read from."""
         dead_letters = DeadLetters(config, replicas, clock, letter_peers, self.configs)
+        self._storage = StoredState(replicas, read_peers, write_peers)
         self._services = Services(
-            storage=StoredState(replicas, read_peers, write_peers),
+            storage=self._storage,
             clock=clock,
             limits=self.limits,
             first_offset=self._first_offset,
@@ -199,6 +200,7 @@ class SharePartitions:
         for partition in list(self._of.values()):
             why = "the broker is shutting down"
             partition.end(ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, why))
+        self._storage.close()
         for peers in self._peers:
             peers.close()
 

@@ -1,9 +1,17 @@
-"""Reads and writes the state of deliveries, which the group's coordinator keeps."""
+"""Reads and writes the state of deliveries, which the group's coordinator keeps.
 
+A group has one write request under way at a time. The writes that wait meanwhile are sent together,
+so an acknowledgement for many partitions does not wait for a commit of each in turn.
+"""
+
+import asyncio
+from collections import deque
 from collections.abc import Iterable
-from typing import Any
+from typing import Any, NamedTuple
+from uuid import UUID
 
 from broker.coordination.led_partitions import coordinator_of
+from broker.coordination.record_writer import resolve
 from broker.groups.coordinator import OFFSETS_TOPIC
 from broker.peers import Peers
 from broker.replica.manager import ReplicaManager
@@ -15,6 +23,19 @@ from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages import read_share_group_state as reading
 from klamm.common.protocol.messages import write_share_group_state as writing
 
+PARTITIONS_MAX = 100
+"""Limit for the partitions of a request, which the coordinator writes without a pause."""
+
+RUNS_MAX = 2_000
+"""A request that has this many runs takes no further partition."""
+
+
+class _Write(NamedTuple):
+    topic_id: UUID
+    row: writing.PartitionData
+    result: "asyncio.Future[writing.PartitionResult]"
+    """Cancelled if the share partition has ended."""
+
 
 class StoredState:
     """Implements `partition.Storage`."""
@@ -25,6 +46,9 @@ class StoredState:
             ApiKey.READ_SHARE_GROUP_STATE: read_peers,
             ApiKey.WRITE_SHARE_GROUP_STATE: write_peers,
         }
+        self._waiting: dict[str, deque[_Write]] = {}
+        """By group. A share partition waits for at most one write."""
+        self._senders: dict[str, asyncio.Task[None]] = {}
 
     async def read(self, group_id: str, partition: Partition) -> Stored:
         row = reading.PartitionData(
@@ -32,7 +56,9 @@ class StoredState:
         )
         topic = reading.ReadStateData(topic_id=partition.topic_id, partitions=[row])
         request = reading.ReadShareGroupStateRequest(group_id=group_id, topics=[topic])
-        result = await self._ask(ApiKey.READ_SHARE_GROUP_STATE, request)
+        results = await self._ask(ApiKey.READ_SHARE_GROUP_STATE, request)
+        result = results[partition.topic_id, row.partition]
+        _check(result)
         runs = runs_of(result.state_batches)
         return Stored(state_epoch=result.state_epoch, start=result.start_offset, runs=runs)
 
@@ -52,12 +78,43 @@ class StoredState:
                 for run in stored.runs
             ],
         )
-        topic = writing.WriteStateData(topic_id=partition.topic_id, partitions=[row])
-        request = writing.WriteShareGroupStateRequest(group_id=group_id, topics=[topic])
-        await self._ask(ApiKey.WRITE_SHARE_GROUP_STATE, request)
+        write = _Write(partition.topic_id, row, asyncio.get_running_loop().create_future())
+        self._waiting.setdefault(group_id, deque()).append(write)
+        if group_id not in self._senders:
+            self._senders[group_id] = asyncio.create_task(self._send_waiting(group_id))
+        _check(await write.result)
 
-    async def _ask(self, key: ApiKey, request: Any) -> Any:
-        """The result for the only partition of a request.
+    def close(self) -> None:
+        """Stop sending. All share partitions must have ended."""
+        for sender in self._senders.values():
+            sender.cancel()
+
+    async def _send_waiting(self, group_id: str) -> None:
+        while writes := _take_for_request(self._waiting[group_id]):
+            try:
+                await self._send(group_id, writes)
+            except Exception as error:  # Each share partition handles it as its own.
+                for write in writes:
+                    if not write.result.done():
+                        write.result.set_exception(error)
+        del self._waiting[group_id]
+        del self._senders[group_id]
+
+    async def _send(self, group_id: str, writes: list[_Write]) -> None:
+        by_topic: dict[UUID, list[writing.PartitionData]] = {}
+        for write in writes:
+            by_topic.setdefault(write.topic_id, []).append(write.row)
+        topics = [
+            writing.WriteStateData(topic_id=topic_id, partitions=rows)
+            for topic_id, rows in by_topic.items()
+        ]
+        request = writing.WriteShareGroupStateRequest(group_id=group_id, topics=topics)
+        results = await self._ask(ApiKey.WRITE_SHARE_GROUP_STATE, request)
+        for write in writes:
+            resolve(write.result, results[write.topic_id, write.row.partition])
+
+    async def _ask(self, key: ApiKey, request: Any) -> dict[tuple[UUID, int], Any]:
+        """The results of a request, by topic id and partition.
 
         Raises:
             ApiError: It may have been written.
@@ -68,11 +125,27 @@ class StoredState:
             response = await self._peers[key].ask(coordinator, key, key.versions[-1], request)
         except OSError as error:
             raise ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, str(error)) from error
-        (topic,) = response.results
-        (result,) = topic.partitions
-        if result.error_code:
-            raise ApiError(ErrorCode(result.error_code), result.error_message or "")
-        return result
+        return {
+            (topic.topic_id, result.partition): result
+            for topic in response.results
+            for result in topic.partitions
+        }
+
+
+def _take_for_request(waiting: deque[_Write]) -> list[_Write]:
+    writes: list[_Write] = []
+    run_count = 0
+    while waiting and len(writes) < PARTITIONS_MAX and run_count < RUNS_MAX:
+        write = waiting.popleft()
+        if not write.result.cancelled():
+            writes.append(write)
+            run_count += len(write.row.state_batches)
+    return writes
+
+
+def _check(result: reading.PartitionResult | writing.PartitionResult) -> None:
+    if result.error_code:
+        raise ApiError(ErrorCode(result.error_code), result.error_message or "")
 
 
 def runs_of(batches: Iterable[writing.StateBatch]) -> list[Run]:

@@ -14,7 +14,9 @@ from uuid import UUID
 import pytest
 
 from broker.api import list_offsets, share_state, shares
+from broker.peers import Peers
 from broker.replica.partition import Partition
+from broker.shares import stored_state
 from broker.shares.reading import Originals
 from broker.shares.stored_state import StoredState
 from klamm.common.errors import ApiError, ErrorCode, NoSpaceError
@@ -428,6 +430,52 @@ async def begin_backlog(one: OneBroker, member: Member) -> None:
     )
     for number in range(20):
         append(one, "a", index=number % 4)
+
+
+async def accept_backlog(member: Member) -> list[int]:
+    """Fetch the records of `begin_backlog`, and accept them in one request. Returns the error code
+    of each partition."""
+    assert acquired(await member.fetch(1)) == [(0, 4, 1)] * 4
+    batches = _batches(((0, 4, ACCEPT),))
+    rows = [
+        FetchPartition(partition_index=index, acknowledgement_batches=batches) for index in range(4)
+    ]
+    topics = [FetchTopic(topic_id=member.topic_id, partitions=rows)]
+    response = await member.fetch(2, topics=topics, max_wait_ms=0)
+    return [row.acknowledge_error_code for row in response.responses[0].partitions]
+
+
+@pytest.mark.parametrize("is_first_lost", [False, True])
+async def test_the_states_of_several_partitions_are_written_in_one_request(
+    one: OneBroker, member: Member, monkeypatch: pytest.MonkeyPatch, is_first_lost: bool
+) -> None:
+    await begin_backlog(one, member)
+    sizes = []
+    ask = Peers.ask
+
+    async def ask_and_count(
+        peers: Peers, broker: Any, key: ApiKey, version: int, request: Any
+    ) -> Any:
+        if key is ApiKey.WRITE_SHARE_GROUP_STATE:
+            sizes.append(len(request.topics[0].partitions))
+            if is_first_lost and len(sizes) == 1:
+                raise ConnectionError("lost")
+        return await ask(peers, broker, key, version, request)
+
+    monkeypatch.setattr(Peers, "ask", ask_and_count)
+    monkeypatch.setattr(stored_state, "PARTITIONS_MAX", 3)
+    assert await accept_backlog(member) == [0, 0, 0, 0]
+    assert sizes[:2] == [3, 1]
+    assert [state.start_offset for state in one.groups.deliveries("g").values()] == [5, 5, 5, 5]
+
+
+async def test_a_refused_state_does_not_fail_the_others_of_its_request(
+    one: OneBroker, member: Member
+) -> None:
+    await begin_backlog(one, member)
+    one.groups.deliveries("g")[member.topic_id, 1].leader_epoch += 1
+    assert await accept_backlog(member) == [0, ErrorCode.NOT_LEADER_OR_FOLLOWER, 0, 0]
+    assert [state.start_offset for state in one.groups.deliveries("g").values()] == [5, 0, 5, 5]
 
 
 async def test_a_fetch_of_one_record_loads_one_partition_and_waits_for_it(
