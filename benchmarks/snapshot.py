@@ -90,6 +90,7 @@ def image_of(topics: int, partitions: int) -> MetadataImage:
         provenance=OffsetAndEpoch(EPOCH, END),
         brokers=Map(brokers),
         topics=TopicsImage(Map(by_id), Map({topic.name: key for key, topic in by_id.items()})),
+        unchanged_since=Map({topic.name: END for topic in by_id.values()}),
         features=Map({METADATA_VERSION: METADATA_VERSION_LEVEL}),
     )
 

@@ -20,6 +20,7 @@ Pure.
     placement        chooses brokers for new replicas
     name_collisions  names that differ only in '.' and '_'
     configs          incremental changes of configs
+    conditions       compare-and-set: refuses changes of topics that were changed since an offset
     access           ACLs and passwords
     quotas           quotas of clients
     features         feature levels

@@ -4,7 +4,7 @@ move."""
 from collections import Counter
 from dataclasses import dataclass
 
-from controller.plan import placement
+from controller.plan import conditions, placement
 from controller.plan.assignment import Assignment
 from controller.plan.decision import Charge, Decision, Draw, no_quota
 from controller.plan.partition_leaders import active_brokers
@@ -16,7 +16,7 @@ from controller.plan.topics import (
 )
 from controller.plan.view import View
 from klamm.common.errors import ApiError, ErrorCode
-from klamm.common.ids import EPOCH_JUMP, NodeId
+from klamm.common.ids import EPOCH_JUMP, NodeId, Offset
 from klamm.common.metadata.image import PartitionImage, TopicImage
 from klamm.common.metadata.records import MetadataRecord, PartitionRecord
 
@@ -51,15 +51,19 @@ def grow(
     charge: Charge = no_quota,
     *,
     validate_only: bool = False,
+    if_unchanged_since: Offset | None = None,
 ) -> Decision[tuple[GrowResult, ...]]:
-    """Add partitions to each topic. An error concerns only one topic."""
+    """Add partitions to each topic. An error concerns only one topic. For `if_unchanged_since`,
+    see `conditions`."""
     times = Counter(request.name for request in asked)
     records: list[MetadataRecord] = []
     results: list[GrowResult] = []
     size = RequestSize()
     active = active_brokers(view)
+    altered_topics = conditions.AlteredTopics(if_unchanged_since)
     for request in asked:
         try:
+            conditions.check(view, request.name, if_unchanged_since)
             if times[request.name] > 1:
                 raise ApiError(
                     ErrorCode.INVALID_REQUEST, f"duplicate topic {request.name!r} in the request"
@@ -82,6 +86,8 @@ def grow(
         )
         records.append(PartitionRecord(topic_id=topic.topic_id, partitions=tuple(new)))
         results.append(GrowResult(name=request.name))
+        altered_topics.add(request.name, has_new_values=True)
+    records += altered_topics.records()
     return Decision(() if validate_only else tuple(records), tuple(results))
 
 

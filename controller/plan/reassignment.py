@@ -11,13 +11,13 @@ from outside the ISR counts only at the partition's next change.
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from controller.plan import partition_leaders, unclean_recovery
+from controller.plan import conditions, partition_leaders, unclean_recovery
 from controller.plan.assignment import Assignment, excluding
 from controller.plan.decision import Decision
 from controller.plan.topics import check_replicas
 from controller.plan.view import View
 from klamm.common.errors import ApiError, ErrorCode
-from klamm.common.ids import NodeId
+from klamm.common.ids import NodeId, Offset
 from klamm.common.metadata.image import PartitionImage
 
 
@@ -36,20 +36,27 @@ class ReassignmentResult(NamedTuple):
 
 
 def alter(
-    view: View, asked: Sequence[Reassignment], *, may_change_factor: bool = True
+    view: View,
+    asked: Sequence[Reassignment],
+    *,
+    may_change_factor: bool = True,
+    if_unchanged_since: Offset | None = None,
 ) -> Decision[tuple[ReassignmentResult, ...]]:
     """Begin, change and cancel reassignments, each separately. Returns one result for each
     partition, in the order of the request.
 
     Args:
         may_change_factor: A partition may get more or fewer replicas than it has (KIP-860).
+        if_unchanged_since: See `conditions`.
     """
     active = partition_leaders.active_brokers(view)
     changes = partition_leaders.Changes(view)
     results: list[ReassignmentResult] = []
     seen: set[tuple[str, int]] = set()
+    altered_topics = conditions.AlteredTopics(if_unchanged_since)
     for name, number, replicas in asked:
         try:
+            conditions.check(view, name, if_unchanged_since)
             if (name, number) in seen:
                 raise ApiError(ErrorCode.INVALID_REQUEST, "duplicate partition in the request")
             seen.add((name, number))
@@ -78,7 +85,8 @@ def alter(
         update = partition_leaders.Update(isr, assignment=assignment)
         changes.add(topic.topic_id, partition, update, active.__contains__)
         results.append(ReassignmentResult(name, number))
-    return Decision(changes.records(), tuple(results))
+        altered_topics.add(name, has_new_values=assignment != Assignment.from_partition(partition))
+    return Decision((*changes.records(), *altered_topics.records()), tuple(results))
 
 
 def _assignment_before(

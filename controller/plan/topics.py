@@ -6,14 +6,14 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from uuid import UUID
 
-from controller.plan import name_collisions, placement
+from controller.plan import conditions, name_collisions, placement
 from controller.plan.decision import Charge, Decision, Draw, no_quota
 from controller.plan.partition_leaders import active_brokers
 from controller.plan.placement import UsableBroker
 from controller.plan.view import View
 from klamm.common.config.topic import violations
 from klamm.common.errors import ApiError, ErrorCode
-from klamm.common.ids import NO_NODE, NodeId, TopicId
+from klamm.common.ids import NO_NODE, NodeId, Offset, TopicId
 from klamm.common.metadata import topic_names
 from klamm.common.metadata.image import TopicImage
 from klamm.common.metadata.records import (
@@ -149,8 +149,10 @@ def delete(
     charge: Charge = no_quota,
     *,
     delete_topic_enable: bool,
+    if_unchanged_since: Offset | None = None,
 ) -> Decision[tuple[DeleteResult, ...]]:
-    """Delete topics by name or id. An error concerns only one topic."""
+    """Delete topics by name or id. An error concerns only one topic. For `if_unchanged_since`,
+    see `conditions`."""
     times = Counter(asked)
     records: list[MetadataRecord] = []
     results: list[DeleteResult] = []
@@ -159,25 +161,20 @@ def delete(
         topic = _find(view, request)
         if topic is None:
             results.append(_unknown(request))
-        elif not delete_topic_enable:
-            results.append(
-                _delete_result(
-                    topic, ErrorCode.TOPIC_DELETION_DISABLED, "delete.topic.enable is false"
-                )
-            )
-        elif times[request] > 1 or topic.topic_id in gone:
-            results.append(
-                _delete_result(topic, ErrorCode.INVALID_REQUEST, "duplicate topic in the request")
-            )
-        else:
-            try:
-                charge(len(topic.partitions))
-            except ApiError as error:
-                results.append(_delete_result(topic, error.code, error.message))
-                continue
-            gone.add(topic.topic_id)
-            records.append(RemoveTopicRecord(topic_id=topic.topic_id))
-            results.append(_delete_result(topic))
+            continue
+        try:
+            conditions.check(view, topic.name, if_unchanged_since)
+            if not delete_topic_enable:
+                raise ApiError(ErrorCode.TOPIC_DELETION_DISABLED, "delete.topic.enable is false")
+            if times[request] > 1 or topic.topic_id in gone:
+                raise ApiError(ErrorCode.INVALID_REQUEST, "duplicate topic in the request")
+            charge(len(topic.partitions))
+        except ApiError as error:
+            results.append(_delete_result(topic, error.code, error.message))
+            continue
+        gone.add(topic.topic_id)
+        records.append(RemoveTopicRecord(topic_id=topic.topic_id))
+        results.append(_delete_result(topic))
     return Decision(tuple(records), tuple(results))
 
 

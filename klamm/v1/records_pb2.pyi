@@ -73,6 +73,7 @@ class MetadataRecord(_message.Message):
     CLIENT_QUOTA_FIELD_NUMBER: _builtins.int
     ACCESS_CONTROL_ENTRY_FIELD_NUMBER: _builtins.int
     USER_SCRAM_CREDENTIAL_FIELD_NUMBER: _builtins.int
+    TOPICS_ALTERED_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def register_broker(self) -> Global___RegisterBrokerRecord:
         """Registers a broker after its start."""
@@ -137,6 +138,10 @@ class MetadataRecord(_message.Message):
     def user_scram_credential(self) -> Global___UserScramCredentialRecord:
         """Sets or removes a user's SCRAM credential."""
 
+    @_builtins.property
+    def topics_altered(self) -> Global___TopicsAlteredRecord:
+        """Says that an administrator has changed topics."""
+
     def __init__(
         self,
         *,
@@ -156,12 +161,13 @@ class MetadataRecord(_message.Message):
         client_quota: Global___ClientQuotaRecord | None = ...,
         access_control_entry: Global___AccessControlEntryRecord | None = ...,
         user_scram_credential: Global___UserScramCredentialRecord | None = ...,
+        topics_altered: Global___TopicsAlteredRecord | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["access_control_entry", b"access_control_entry", "assignment_counts", b"assignment_counts", "broker_registration_change", b"broker_registration_change", "client_quota", b"client_quota", "cluster_uid", b"cluster_uid", "config", b"config", "feature_level", b"feature_level", "no_op", b"no_op", "partition", b"partition", "partition_change", b"partition_change", "producer_ids", b"producer_ids", "record", b"record", "register_broker", b"register_broker", "remove_topic", b"remove_topic", "topic", b"topic", "unregister_broker", b"unregister_broker", "user_scram_credential", b"user_scram_credential"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["access_control_entry", b"access_control_entry", "assignment_counts", b"assignment_counts", "broker_registration_change", b"broker_registration_change", "client_quota", b"client_quota", "cluster_uid", b"cluster_uid", "config", b"config", "feature_level", b"feature_level", "no_op", b"no_op", "partition", b"partition", "partition_change", b"partition_change", "producer_ids", b"producer_ids", "record", b"record", "register_broker", b"register_broker", "remove_topic", b"remove_topic", "topic", b"topic", "topics_altered", b"topics_altered", "unregister_broker", b"unregister_broker", "user_scram_credential", b"user_scram_credential"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["access_control_entry", b"access_control_entry", "assignment_counts", b"assignment_counts", "broker_registration_change", b"broker_registration_change", "client_quota", b"client_quota", "cluster_uid", b"cluster_uid", "config", b"config", "feature_level", b"feature_level", "no_op", b"no_op", "partition", b"partition", "partition_change", b"partition_change", "producer_ids", b"producer_ids", "record", b"record", "register_broker", b"register_broker", "remove_topic", b"remove_topic", "topic", b"topic", "unregister_broker", b"unregister_broker", "user_scram_credential", b"user_scram_credential"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["access_control_entry", b"access_control_entry", "assignment_counts", b"assignment_counts", "broker_registration_change", b"broker_registration_change", "client_quota", b"client_quota", "cluster_uid", b"cluster_uid", "config", b"config", "feature_level", b"feature_level", "no_op", b"no_op", "partition", b"partition", "partition_change", b"partition_change", "producer_ids", b"producer_ids", "record", b"record", "register_broker", b"register_broker", "remove_topic", b"remove_topic", "topic", b"topic", "topics_altered", b"topics_altered", "unregister_broker", b"unregister_broker", "user_scram_credential", b"user_scram_credential"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_record: _TypeAlias = _typing.Literal["register_broker", "unregister_broker", "broker_registration_change", "topic", "partition", "partition_change", "remove_topic", "config", "producer_ids", "feature_level", "no_op", "cluster_uid", "assignment_counts", "client_quota", "access_control_entry", "user_scram_credential"]  # noqa: Y015
+    _WhichOneofReturnType_record: _TypeAlias = _typing.Literal["register_broker", "unregister_broker", "broker_registration_change", "topic", "partition", "partition_change", "remove_topic", "config", "producer_ids", "feature_level", "no_op", "cluster_uid", "assignment_counts", "client_quota", "access_control_entry", "user_scram_credential", "topics_altered"]  # noqa: Y015
     _WhichOneofArgType_record: _TypeAlias = _typing.Literal["record", b"record"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_record) -> _WhichOneofReturnType_record | None: ...
 
@@ -374,23 +380,58 @@ class TopicRecord(_message.Message):
 
     TOPIC_ID_FIELD_NUMBER: _builtins.int
     NAME_FIELD_NUMBER: _builtins.int
+    UNCHANGED_SINCE_FIELD_NUMBER: _builtins.int
     topic_id: _builtins.bytes
     """The id; 16 bytes."""
     name: _builtins.str
     """The name; unique among existing topics."""
+    unchanged_since: _builtins.int
+    """In snapshots only: the end offset (exclusive) of the record that created the topic, or of the
+    last TopicsAlteredRecord that named it. Absent in the log.
+    """
     def __init__(
         self,
         *,
         topic_id: _builtins.bytes = ...,
         name: _builtins.str = ...,
+        unchanged_since: _builtins.int | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_unchanged_since", b"_unchanged_since", "unchanged_since", b"unchanged_since"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_unchanged_since", b"_unchanged_since", "name", b"name", "topic_id", b"topic_id", "unchanged_since", b"unchanged_since"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__unchanged_since: _TypeAlias = _typing.Literal["unchanged_since"]  # noqa: Y015
+    _WhichOneofArgType__unchanged_since: _TypeAlias = _typing.Literal["_unchanged_since", b"_unchanged_since"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__unchanged_since) -> _WhichOneofReturnType__unchanged_since | None: ...
+
+Global___TopicRecord: _TypeAlias = TopicRecord  # noqa: Y015
+
+@_typing.final
+class TopicsAlteredRecord(_message.Message):
+    """Says that an administrator has changed topics, so that a request with an earlier
+    `if_unchanged_since` is refused. It follows the records with the changes. There are none if a
+    conditional request has set the present values.
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAMES_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def names(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The names of the topics."""
+
+    def __init__(
+        self,
+        *,
+        names: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "topic_id", b"topic_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["names", b"names"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-Global___TopicRecord: _TypeAlias = TopicRecord  # noqa: Y015
+Global___TopicsAlteredRecord: _TypeAlias = TopicsAlteredRecord  # noqa: Y015
 
 @_typing.final
 class NewPartition(_message.Message):

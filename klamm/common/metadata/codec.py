@@ -52,6 +52,7 @@ from klamm.common.metadata.records import (
     RemoveTopicRecord,
     ResourceType,
     TopicRecord,
+    TopicsAlteredRecord,
     UncleanRecovery,
     UnregisterBrokerRecord,
     UserScramCredentialRecord,
@@ -195,9 +196,9 @@ def to_proto(record: MetadataRecord) -> pb.MetadataRecord:
                 )
             )
         case TopicRecord():
-            return pb.MetadataRecord(
-                topic=pb.TopicRecord(topic_id=record.topic_id.bytes, name=record.name)
-            )
+            return pb.MetadataRecord(topic=_topic(record))
+        case TopicsAlteredRecord():
+            return pb.MetadataRecord(topics_altered=pb.TopicsAlteredRecord(names=record.names))
         case PartitionRecord():
             return _partitions(record)
         case PartitionChangeRecord():
@@ -262,7 +263,9 @@ def from_proto(message: pb.MetadataRecord) -> MetadataRecord:
         case "broker_registration_change":
             return _read_registration_change(message.broker_registration_change)
         case "topic":
-            return TopicRecord(topic_id=_topic_id(message.topic.topic_id), name=message.topic.name)
+            return _read_topic(message.topic)
+        case "topics_altered":
+            return TopicsAlteredRecord(tuple(message.topics_altered.names[:]))
         case "partition":
             return _read_partitions(message.partition)
         case "partition_change":
@@ -355,6 +358,21 @@ def _read_registration_change(
         broker_epoch=Offset(message.broker_epoch),
         fenced=message.fenced if message.HasField("fenced") else None,
         in_controlled_shutdown=shutdown if message.HasField("in_controlled_shutdown") else None,
+    )
+
+
+def _topic(record: TopicRecord) -> pb.TopicRecord:
+    return pb.TopicRecord(
+        topic_id=record.topic_id.bytes, name=record.name, unchanged_since=record.unchanged_since
+    )
+
+
+def _read_topic(message: pb.TopicRecord) -> TopicRecord:
+    is_of_snapshot = message.HasField("unchanged_since")
+    return TopicRecord(
+        topic_id=_topic_id(message.topic_id),
+        name=message.name,
+        unchanged_since=Offset(message.unchanged_since) if is_of_snapshot else None,
     )
 
 

@@ -41,6 +41,7 @@ from klamm.common.metadata.records import (
     RemoveTopicRecord,
     ResourceType,
     TopicRecord,
+    TopicsAlteredRecord,
     UnregisterBrokerRecord,
     UserScramCredentialRecord,
 )
@@ -70,6 +71,9 @@ class MetadataDelta:
         self.quotas_changed: dict[QuotaEntity, Map[str, float]] = {}
         """All quotas of the entity after the changes."""
         self._names: dict[str, TopicId] = {}
+        self._unchanged_since = image.unchanged_since
+        self._altered: dict[str, Offset | None] = {}
+        """The changes to `_unchanged_since`; None if the topic was removed."""
         self._features: Map[str, int] = image.features
         self._acls = image.acls
         self._scram = image.scram
@@ -98,7 +102,9 @@ class MetadataDelta:
             case BrokerRegistrationChangeRecord():
                 self._change_registration(record)
             case TopicRecord():
-                self._add_topic(record)
+                self._add_topic(record, offset)
+            case TopicsAlteredRecord():
+                self._altered.update(dict.fromkeys(record.names, Offset(offset + 1)))
             case PartitionRecord():
                 self._add_partitions(record)
             case RemoveTopicRecord():
@@ -125,7 +131,8 @@ class MetadataDelta:
         return name in self._features
 
     def set_other_fields(self, image: MetadataImage) -> None:
-        """Take from `image` everything that has no dict of changes."""
+        """Take from `image` everything that has no public dict of changes."""
+        self._unchanged_since = image.unchanged_since
         self._features = image.features
         self._acls = image.acls
         self._scram = image.scram
@@ -139,6 +146,7 @@ class MetadataDelta:
         image = copied(
             self.image,
             provenance=provenance,
+            unchanged_since=_merged(self._unchanged_since, self._altered),
             features=self._features,
             acls=self._acls,
             scram=self._scram,
@@ -198,13 +206,14 @@ class MetadataDelta:
 
     # ── topics ───────────────────────────────────────────────────────────────────────────────
 
-    def _add_topic(self, record: TopicRecord) -> None:
+    def _add_topic(self, record: TopicRecord, offset: Offset) -> None:
         assert self._named(record.name) is None, f"topic {record.name} exists already"
         assert not self._is_known(record.topic_id), f"topic id {record.topic_id} exists already"
         self.topics_changed[record.topic_id] = TopicImage(
             topic_id=record.topic_id, name=record.name
         )
         self._names[record.name] = record.topic_id
+        self._altered[record.name] = record.unchanged_since or Offset(offset + 1)
 
     def _add_partitions(self, record: PartitionRecord) -> None:
         topic = self._topic(record.topic_id)
@@ -229,6 +238,7 @@ class MetadataDelta:
         topic = self._topic(record.topic_id)
         self.topics_changed.pop(record.topic_id, None)
         self._names.pop(topic.name, None)
+        self._altered[topic.name] = None
         self.topics_removed[record.topic_id] = topic
         resource = (ResourceType.TOPIC, topic.name)
         if self._config(resource):

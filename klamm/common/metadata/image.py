@@ -4,6 +4,7 @@
       provenance   end of the included part of the log
       brokers      NodeId → BrokerImage
       topics       by id → TopicImage → PartitionImage…; by name → id
+      unchanged_since  topic name → offset
       configs      (type, name) → {key: value}
       quotas       entity → {key: limit}
       features     name → level
@@ -110,6 +111,9 @@ class MetadataImage:
     """End offset (exclusive) of the included part of the log, and the epoch there."""
     brokers: Map[NodeId, BrokerImage] = field(default_factory=Map)
     topics: TopicsImage = field(default_factory=TopicsImage)
+    unchanged_since: Map[str, Offset] = field(default_factory=Map)
+    """For each topic, the end offset (exclusive) of its creation or its last change by an
+    administrator. It is not in `topics`, which brokers examine whenever it is replaced."""
     configs: Map[ConfigResource, Map[str, str]] = field(default_factory=Map)
     quotas: Map[QuotaEntity, Map[str, float]] = field(default_factory=Map)
     """Client quotas; no entry is empty."""

@@ -65,6 +65,15 @@ class BrokerRegistrationChangeRecord:
 class TopicRecord:
     topic_id: TopicId
     name: str
+    unchanged_since: Offset | None = None
+    """Only set in snapshots, whose records have other offsets; see `MetadataImage`."""
+
+
+@dataclass(frozen=True, slots=True)
+class TopicsAlteredRecord:
+    """Says that an administrator has changed these topics, with the records before this one."""
+
+    names: tuple[str, ...]
 
 
 class LogEnd(NamedTuple):
@@ -299,6 +308,7 @@ MetadataRecord = (
     | UnregisterBrokerRecord
     | BrokerRegistrationChangeRecord
     | TopicRecord
+    | TopicsAlteredRecord
     | PartitionRecord
     | PartitionChangeRecord
     | RemoveTopicRecord

@@ -50,7 +50,8 @@ def records(image: MetadataImage) -> Iterator[MetadataRecord]:
     for broker_id in sorted(image.brokers):
         yield from _broker_records(image.brokers[broker_id])
     for name in sorted(image.topics.by_name):
-        yield from _topic_records(image.topics.by_id[image.topics.by_name[name]])
+        topic = image.topics.by_id[image.topics.by_name[name]]
+        yield from _topic_records(topic, image.unchanged_since[name])
     if image.assignment_counts:
         yield AssignmentCountsRecord(image.assignment_counts)
     for resource in sorted(image.configs):
@@ -124,8 +125,8 @@ def _broker_records(broker: BrokerImage) -> Iterator[MetadataRecord]:
         )
 
 
-def _topic_records(topic: TopicImage) -> Iterator[MetadataRecord]:
-    yield TopicRecord(topic_id=topic.topic_id, name=topic.name)
+def _topic_records(topic: TopicImage, unchanged_since: Offset) -> Iterator[MetadataRecord]:
+    yield TopicRecord(topic_id=topic.topic_id, name=topic.name, unchanged_since=unchanged_since)
     for first in range(0, len(topic.partitions), PARTITIONS_MAX):
         partitions = topic.partitions[first : first + PARTITIONS_MAX]
         yield PartitionRecord(topic_id=topic.topic_id, partitions=partitions)

@@ -25,7 +25,7 @@ from klamm.v1 import metadata_pb2 as metadata
 from tests.deadline import PROCESSES_S, until
 from tests.process.launcher import Nodes
 from tests.process.namespaces.clients import CALL_DEADLINE_S, describe, set_config
-from tests.process.namespaces.history import CONFIG, Entry, Kind, Outcome, Written, judge
+from tests.process.namespaces.history import CONFIG, Entry, Kind, Outcome, Written, judge, writes_in
 from tests.process.running import SECURE
 from tests.process.workload import Workload
 
@@ -198,17 +198,13 @@ async def written(cluster: Nodes, address: str) -> list[Written]:
     node = connect(cluster, address)
     try:
         answer = await describe(node, Kind.LINEARIZABLE, 0, [TOPIC])
-        found: list[Written] = []
+        events: list[metadata.WatchEvent] = []
         async for response in node.metadata.Watch(
             metadata.WatchRequest(from_offset=0), timeout=PROCESSES_S
         ):
-            found += [
-                Written(event.offset, TOPIC, event.record.config.value)
-                for event in response.events
-                if event.record.config.resource_name == TOPIC
-            ]
+            events += response.events
             if response.header.offset >= answer.header.offset:
-                return found
+                return writes_in(events)
         raise AssertionError("the watch ended")
     finally:
         await node.close()

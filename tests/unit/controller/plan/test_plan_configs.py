@@ -7,7 +7,7 @@ from controller.plan.configs import Alteration, AlterResource, Operation
 from controller.plan.view import View
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import NodeId, Offset
-from klamm.common.metadata.records import ConfigRecord, ResourceType
+from klamm.common.metadata.records import ConfigRecord, ResourceType, TopicsAlteredRecord
 from tests.unit.controller.plan.views import cluster, replayed, with_topic
 
 VIEW = with_topic(cluster(), ((1,), (1,), 1))
@@ -257,7 +257,7 @@ def test_resources_are_independent_and_atomic() -> None:
         ErrorCode.UNKNOWN_TOPIC_OR_PARTITION,
         ErrorCode.NONE,
     ]
-    assert len(decision.records) == 2
+    assert decision.records[2:] == (TopicsAlteredRecord(("orders",)),)
     assert not configs.alter(VIEW, (good,), validate_only=True).records
     decision = configs.alter(VIEW, (good, bad, good))
     assert {result.error for result in decision.results} == {ErrorCode.INVALID_REQUEST}

@@ -11,7 +11,12 @@ from controller.plan.losses import LostReplica
 from controller.plan.view import View
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import NO_EPOCH, NO_NODE, Epoch, NodeId
-from klamm.common.metadata.records import ConfigRecord, MetadataRecord, ResourceType
+from klamm.common.metadata.records import (
+    ConfigRecord,
+    MetadataRecord,
+    ResourceType,
+    TopicsAlteredRecord,
+)
 from tests.unit.controller.plan.views import TOPIC, cluster, nodes, partition, replayed, with_topic
 
 ORDERS = (ResourceType.TOPIC, "orders")
@@ -251,7 +256,7 @@ def test_no_replica_is_eligible_if_min_insync_replicas_decreases() -> None:
     view = fenced(orders(), 3, 2)
     assert state(view) == (1, (1,), (2,))
     assert state(replayed(view, alter(view, "min.insync.replicas", "1"))) == (1, (1,), ())
-    assert len(alter(view, "min.insync.replicas", "3")) == 1
+    assert alter(view, "min.insync.replicas", "3")[1:] == (TopicsAlteredRecord(("orders",)),)
 
 
 def test_the_default_of_min_insync_replicas_counts_for_topics_without_their_own() -> None:

@@ -21,6 +21,7 @@ from klamm.common.metadata.records import (
     PartitionChange,
     PartitionChangeRecord,
     ResourceType,
+    TopicsAlteredRecord,
 )
 from tests.unit.controller.plan.views import TOPIC, cluster, nodes, partition, replayed, with_topic
 
@@ -210,7 +211,7 @@ def test_each_partition_gets_its_own_result(row: Reassignment, code: ErrorCode) 
     codes = [result.error for result in decision.results]
     assert codes == [code, ErrorCode.NONE, ErrorCode.INVALID_REQUEST]
     assert decision.results[0].message
-    assert len(decision.records) == 1
+    assert decision.records[1:] == (TopicsAlteredRecord(("pay",)),)
 
 
 def test_changes_of_the_replication_factor_can_be_excluded() -> None:

@@ -67,6 +67,7 @@ from klamm.common.metadata.records import (
     RemoveTopicRecord,
     ResourceType,
     TopicRecord,
+    TopicsAlteredRecord,
     UnregisterBrokerRecord,
     UserScramCredentialRecord,
 )
@@ -134,6 +135,7 @@ SECOND: tuple[MetadataRecord, ...] = (
         changes=(PartitionChange(partition=0, isr=(NodeId(102),), leader=NodeId(102)),),
     ),
     RemoveTopicRecord(topic_id=GONE),
+    TopicsAlteredRecord(("kept",)),
     ConfigRecord(resource_type=ResourceType.BROKER, resource_name="", key="k", value=""),
     ProducerIdsRecord(broker_id=NodeId(101), broker_epoch=Offset(4), next_producer_id=1_000),
     UnregisterBrokerRecord(broker_id=NodeId(102), broker_epoch=Offset(5)),

@@ -27,12 +27,14 @@ def expected_after(image: MetadataImage) -> MetadataImage:
     """The result of `bumped` for an image with small epochs."""
     by_id = {topic.topic_id: _with_late_epochs(topic) for topic in image.topics.by_id.values()}
     brokers = {id_: replace(broker, history_id=HISTORY) for id_, broker in image.brokers.items()}
+    end = Offset(image.provenance.offset + OFFSET_JUMP)
     return replace(
         image,
         brokers=Map(brokers),
         topics=TopicsImage(Map(by_id), image.topics.by_name),
         next_producer_id=CLOCK_ID,
-        provenance=replace(image.provenance, offset=Offset(image.provenance.offset + OFFSET_JUMP)),
+        provenance=replace(image.provenance, offset=end),
+        unchanged_since=Map({topic.name: end for topic in image.topics}),
     )
 
 

@@ -314,3 +314,26 @@ async def test_a_transfer_to_an_invalid_target_is_refused(world: ServedControlle
         world.admin.TransferLeadership(admin_pb2.TransferLeadershipRequest(voter_id=-1))
     )
     assert isinstance(error, BadRequestError)
+
+
+@pytest.mark.parametrize(
+    "name",
+    ["DeleteTopics", "CreatePartitions", "IncrementalAlterConfigs", "AlterPartitionReassignments"],
+)
+async def test_a_condition_is_passed_on_even_if_it_is_0(world: ServedController, name: str) -> None:
+    world.active.answer = ((), Offset(17))
+    call = getattr(world.admin, name)
+    request_type = getattr(admin_pb2, f"{name}Request")
+    for offset in (None, 0, 7):
+        await call(request_type(if_unchanged_since=offset))
+        assert world.active.asked[-1][-1]["if_unchanged_since"] == offset
+    error = await refused(call(request_type(if_unchanged_since=-1)))
+    assert isinstance(error, BadRequestError)
+    assert "must not be negative" in str(error)
+
+
+async def test_only_configs_of_topics_can_have_a_condition(world: ServedController) -> None:
+    request = admin_pb2.IncrementalAlterConfigsRequest(if_unchanged_since=0)
+    request.resources.add(resource_type=records_pb2.CONFIG_RESOURCE_TYPE_GROUP, resource_name="a")
+    error = await refused(world.admin.IncrementalAlterConfigs(request))
+    assert "must be TOPIC with if_unchanged_since, got GROUP" in str(error)

@@ -18,6 +18,7 @@ WITHOUT_VALUES = {
     "assignment_counts",  # The other records of its decision show what was assigned.
     "no_op",  # It changes nothing.
     "topic",  # The partition record in the same batch shows the new topic.
+    "topics_altered",  # The records before it show what was changed.
 }
 
 

@@ -36,6 +36,7 @@ from klamm.common.metadata.records import (
     RemoveTopicRecord,
     ResourceType,
     TopicRecord,
+    TopicsAlteredRecord,
     UnregisterBrokerRecord,
     UserScramCredentialRecord,
 )
@@ -55,7 +56,7 @@ def history(
 
 
 def _next(rng: random.Random, image: MetadataImage) -> MetadataRecord:
-    match rng.randrange(13):
+    match rng.randrange(14):
         case 0:
             return _register(rng)
         case 1 if image.brokers:
@@ -109,6 +110,8 @@ def _next(rng: random.Random, image: MetadataImage) -> MetadataRecord:
             return ClusterUidRecord(UUID(int=rng.getrandbits(128)))
         case 12:
             return assignment_counts.next_record(image.assignment_counts, 2**64 - rng.randint(1, 3))
+        case 13 if image.topics.by_name:
+            return TopicsAlteredRecord(tuple(sorted(image.topics.by_name)[:: rng.randint(1, 3)]))
     return NoOpRecord()
 
 
