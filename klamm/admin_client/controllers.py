@@ -22,6 +22,22 @@ class ControllerApi(Protocol):
 
     async def close(self) -> None: ...
 
+    async def incremental_alter_configs(
+        self, request: "admin.IncrementalAlterConfigsRequest", timeout_ms: int
+    ) -> "admin.IncrementalAlterConfigsResponse": ...
+
+    async def create_partitions(
+        self, request: "admin.CreatePartitionsRequest", timeout_ms: int
+    ) -> "admin.CreatePartitionsResponse": ...
+
+    async def alter_partition_reassignments(
+        self, request: "admin.AlterPartitionReassignmentsRequest", timeout_ms: int
+    ) -> "admin.AlterPartitionReassignmentsResponse": ...
+
+    async def delete_topics(
+        self, request: "admin.DeleteTopicsRequest", timeout_ms: int
+    ) -> "admin.DeleteTopicsResponse": ...
+
     async def transfer_leadership(
         self, request: "admin.TransferLeadershipRequest", timeout_ms: int
     ) -> "admin.TransferLeadershipResponse": ...

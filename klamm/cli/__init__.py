@@ -21,6 +21,7 @@
     log_files    reads the metadata log from a node's files
     partition_files  reads the records in a partition's directory
     backup       `klamm metadata backup`
+    conditional  sends changes with --if-unchanged-since to the controllers
     throttle     sets and removes the throttle of `reassign`; copy_progress: its time left
     output       prints tables, JSON and messages
 

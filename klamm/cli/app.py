@@ -49,7 +49,7 @@ SECTIONS = {
         "logs": (_NODES, "Print a node's log."),
     },
     "Topics and records": {
-        "topics": ("klamm.cli.topics", "Create, list, describe and delete topics."),
+        "topics": ("klamm.cli.topics", "Create, list, describe, alter and delete topics."),
         "produce": (_RECORDS, "Produce one record per line of standard input."),
         "consume": (_RECORDS, "Consume records and print one per line."),
         "reassign": ("klamm.cli.reassign", "Move partitions to other brokers."),

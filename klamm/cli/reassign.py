@@ -1,4 +1,7 @@
-"""`klamm reassign`: moves partitions to other brokers (KIP-455), at a limited rate (KIP-73)."""
+"""`klamm reassign`: moves partitions to other brokers (KIP-455), at a limited rate (KIP-73).
+
+Long because starting, cancelling and waiting all work on the same rows of partitions.
+"""
 
 import re
 import time
@@ -10,7 +13,9 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from klamm.cli import output
+from klamm.admin_client.controllers import ControllerApi, all_pages
+from klamm.cli import conditional, output
+from klamm.cli.conditional import ConditionOption
 from klamm.cli.connection import Connection, pass_connection
 from klamm.cli.copy_progress import CopyProgress, Sizes
 from klamm.cli.moves import Broker, Constraints, Move, Partition, plan
@@ -118,6 +123,7 @@ def reassign(
     dry_run: DryRun = False,
     no_wait: NoWait = False,
     wait_timeout: WaitTimeout = None,
+    if_unchanged_since: ConditionOption = None,
     format_: OutputOption = Output.TABLE,
 ) -> None:
     """Move partitions to other brokers, or change their replication factor.
@@ -136,21 +142,19 @@ def reassign(
     constraints = Constraints(_ids("--to", to), _ids("--away-from", away_from), replication_factor)
     rate = None if throttle in (None, OFF) else _rate(str(throttle))
     is_move = constraints != Constraints() or rate is not None
-    if [is_move, throttle == OFF, cancel, list_].count(True) != 1:
-        raise typer.BadParameter(
-            "one of --to, --away-from, --replication-factor, --throttle, --cancel and --list is "
-            "required; --cancel, --list and --throttle off cannot be combined with others"
-        )
+    _check_one_action(is_move, throttle == OFF, cancel, list_)
+    if if_unchanged_since is not None:
+        _check_conditional(connection, names, is_plain=not (throttle or list_ or dry_run))
     asked = [_named(name) for name in names or []]
     if not (list_ or dry_run):
         connection.check_majority()
-    rows, brokers = connection.request(_describe)
-    rows = _selected(rows, asked)
+    rows, brokers = _read(connection, asked, if_unchanged_since)
     if throttle == OFF:
         _lift(connection, rows, asked, dry_run)
         return
     if cancel or list_:
-        _write(_current_moves(connection, rows, cancels=cancel and not dry_run), format_)
+        cancels = cancel and not dry_run
+        _write(_current_moves(connection, rows, if_unchanged_since, cancels=cancels), format_)
         return
     moves = _planned(rows, brokers, constraints, asked)
     begun = _begun(rows, moves)
@@ -159,20 +163,46 @@ def reassign(
         return
     every = [*moves, *begun]
     with _throttled(connection, rows, every, rate):
-        if moves:
-            _begin(connection, moves)
+        _begin(connection, rows, moves, if_unchanged_since)
         if not no_wait and every:
             _wait(connection, every, wait_timeout or (WAIT_S if rate is None else THROTTLED_WAIT_S))
 
 
-def _current_moves(connection: Connection, rows: list[Row], *, cancels: bool) -> list[Row]:
+def _check_one_action(*chosen: bool) -> None:
+    if chosen.count(True) != 1:
+        raise typer.BadParameter(
+            "one of --to, --away-from, --replication-factor, --throttle, --cancel and --list is "
+            "required; --cancel, --list and --throttle off cannot be combined with others"
+        )
+
+
+def _check_conditional(connection: Connection, names: Names, *, is_plain: bool) -> None:
+    """A throttle is a config of the topic, so the moves would conflict with it."""
+    conditional.check_target(connection)
+    if not (names and is_plain):
+        raise typer.BadParameter(
+            "--if-unchanged-since needs the names of topics, and cannot be combined with "
+            "--throttle, --list or --dry-run"
+        )
+
+
+def _current_moves(
+    connection: Connection, rows: list[Row], if_unchanged_since: int | None, *, cancels: bool
+) -> list[Row]:
     """The rows of the partitions that are moving; with `cancels`, as they are after that ends."""
     moving = [row for row in rows if _moves(row)]
-    if not (cancels and moving):
+    if not cancels:
         return moving
-    _cancel(connection, moving)
-    rows, _ = connection.request(_describe)
-    return _selected(rows, [(row["topic"], row["partition"]) for row in moving])
+    if not moving:
+        _begin(connection, rows, [], if_unchanged_since)
+        return []
+    from klamm.cli import throttle
+
+    names = [TopicPartition(row["topic"], row["partition"]) for row in moving]
+    with throttle.cancelled(connection, set(names)):
+        _begin(connection, rows, [Move(_partition(row), ()) for row in moving], if_unchanged_since)
+    rows, _ = _read(connection, names, if_unchanged_since)
+    return rows
 
 
 def _ids(option: str, text: str) -> tuple[int, ...]:
@@ -208,6 +238,37 @@ def _named(text: str) -> tuple[str, int | None]:
     if not topic or (colon and not (number.isascii() and number.isdigit())):
         raise typer.BadParameter(f"must be TOPIC or TOPIC:PARTITION, got {text!r}")
     return topic, int(number) if colon else None
+
+
+def _read(
+    connection: Connection, asked: Asked, if_unchanged_since: int | None
+) -> tuple[list[Row], list[Broker]]:
+    """The selected partitions, and the brokers that are available. With a condition, they come from
+    the controllers: a broker's metadata may be older than its offset."""
+
+    async def question(controllers: ControllerApi) -> tuple[list[Row], list[Broker]]:
+        from klamm.v1 import metadata_pb2 as pb
+
+        timeout_ms = connection.timeout_ms
+        request = pb.DescribeTopicsRequest(names={topic for topic, _ in asked})
+        described = await all_pages(controllers.describe_topics, request, timeout_ms)
+        listed = await all_pages(controllers.list_brokers, pb.ListBrokersRequest(), timeout_ms)
+        rows = []
+        for topic in described.topics:
+            for partition in topic.partitions:
+                fields = {"topic": topic.name, **output.message_json(partition)}
+                rows.append({column: fields[column] for column in COLUMNS})
+        return rows, [
+            Broker(broker.broker_id, broker.rack, broker.replica_count)
+            for broker in listed.brokers
+            if broker.state != pb.BROKER_STATE_FENCED
+        ]
+
+    if if_unchanged_since is None:
+        rows, brokers = connection.request(_describe)
+    else:
+        rows, brokers = connection.ask(question)
+    return _selected(rows, asked), brokers
 
 
 async def _describe(client: "KafkaClient") -> tuple[list[Row], list[Broker]]:
@@ -295,14 +356,28 @@ def _begun(rows: Sequence[Row], moves: Sequence[Move]) -> list[Move]:
     return [Move(partition, partition.replicas) for partition in moving if partition not in new]
 
 
-def _begin(connection: Connection, moves: Sequence[Move]) -> None:
+def _begin(
+    connection: Connection,
+    rows: Sequence[Row],
+    moves: Sequence[Move],
+    if_unchanged_since: int | None,
+) -> None:
     """Start reassignments. Without replicas, the current one is cancelled.
 
     Raises:
-        CommandError: One was refused; others may have started.
+        ApiError, RefusedItemsError: One was refused; others may have started.
     """
     from klamm.admin_client import reassignments
 
+    if if_unchanged_since is not None:
+        # A topic without moves is sent as it is, so that its condition is checked, and counts.
+        moved = {partition.topic for partition, _ in moves}
+        others = {row["topic"]: _partition(row) for row in rows if row["topic"] not in moved}
+        kept = [Move(partition, partition.replicas) for partition in others.values()]
+        conditional.reassign(connection, [*moves, *kept], if_unchanged_since)
+        return
+    if not moves:
+        return
     wanted = {
         TopicPartition(partition.topic, partition.number): replicas or None
         for partition, replicas in moves
@@ -310,15 +385,6 @@ def _begin(connection: Connection, moves: Sequence[Move]) -> None:
     refused = connection.request(lambda client: reassignments.alter(client, wanted))
     for (topic, number), error in refused.items():
         raise ApiError(error.code, f"{topic}-{number}: {error.message}")
-
-
-def _cancel(connection: Connection, moving: Sequence[Row]) -> None:
-    from klamm.cli import throttle
-
-    with throttle.cancelled(
-        connection, {TopicPartition(row["topic"], row["partition"]) for row in moving}
-    ):
-        _begin(connection, [Move(_partition(row), ()) for row in moving])
 
 
 def _throttled(

@@ -75,6 +75,8 @@ def test_a_cluster_restored_after_the_loss_of_all_disks_is_the_same(
     _lose_all(nodes)
     _restore(nodes, path, taken)
     _check_same(nodes, tmp_path, taken, before)
+    condition = ("--if-unchanged-since", str(taken["offset"]))
+    assert "INVALID_UPDATE_VERSION" in nodes.ask("topics", "delete", TOPIC, *condition, fails=True)
     _check_old_controller_is_refused(nodes)
     nodes.join(2)
     nodes.join(3)

@@ -111,6 +111,36 @@ def test_topics_from_creation_to_deletion(terminal: Terminal) -> None:
     assert "short" not in [row["name"] for row in terminal.json("topics", "list")]
 
 
+def test_conditional_commands_change_only_what_was_described(terminal: Terminal) -> None:
+    where = ("--dir", str(terminal.directory))
+
+    def describe() -> Any:
+        return terminal.json("topics", "describe", "guarded")[0]
+
+    def change(command: str, topic: Any) -> tuple[int, str, str]:
+        return klamm(*command.split(), f"--if-unchanged-since={topic['metadata_offset']}", *where)
+
+    terminal.json("topics", "create", "guarded", "-p", "1", "-r", "3", "-c", "segment.ms=60000")
+    stale = describe()
+    terminal.json("reassign", "guarded", "-r", "2")  # Through Kafka's protocol.
+    for command in (
+        "topics alter guarded -c retention.ms=-1 --delete-config segment.ms",
+        "topics alter guarded -p 2",
+        "reassign guarded -r 1",
+        "reassign guarded -r 1",  # There is nothing to move, and it still counts.
+        "reassign guarded --cancel",
+        "topics delete guarded missing --if-exists",
+    ):
+        status, _, error = change(command, stale)
+        assert (status, "INVALID_UPDATE_VERSION" in error) == (1, True), (command, error)
+        stale = describe()
+        status, _, error = change(command, stale)
+        assert status == 0, (command, error)
+    assert stale["configs"] == {"retention.ms": "-1"}
+    assert [len(partition["replicas"]) for partition in stale["partitions"]] == [1, 1]
+    assert "Unknown topic" in klamm("topics", "describe", "guarded", *where)[2]
+
+
 @pytest.mark.smoke
 def test_records_are_produced_and_consumed(terminal: Terminal) -> None:
     terminal.json("topics", "create", "letters", "-p", "3")

@@ -61,6 +61,30 @@ class FakeControllers:
     async def close(self) -> None:
         self.asked.append("close")
 
+    async def incremental_alter_configs(
+        self, request: admin.IncrementalAlterConfigsRequest, timeout_ms: int
+    ) -> admin.IncrementalAlterConfigsResponse:
+        self._hear(request)
+        return admin.IncrementalAlterConfigsResponse(results=self.results)
+
+    async def create_partitions(
+        self, request: admin.CreatePartitionsRequest, timeout_ms: int
+    ) -> admin.CreatePartitionsResponse:
+        self._hear(request)
+        return admin.CreatePartitionsResponse(results=self.results)
+
+    async def alter_partition_reassignments(
+        self, request: admin.AlterPartitionReassignmentsRequest, timeout_ms: int
+    ) -> admin.AlterPartitionReassignmentsResponse:
+        self._hear(request)
+        return admin.AlterPartitionReassignmentsResponse(results=self.results)
+
+    async def delete_topics(
+        self, request: admin.DeleteTopicsRequest, timeout_ms: int
+    ) -> admin.DeleteTopicsResponse:
+        self._hear(request)
+        return admin.DeleteTopicsResponse(results=self.results)
+
     async def change_voters(
         self, request: admin.ChangeVotersRequest, timeout_ms: int
     ) -> admin.ChangeVotersResponse:

@@ -86,6 +86,7 @@ def test_help_and_up_import_no_large_libraries(module: str) -> None:
     [
         "", "up", "down", "status", "kill", "stop", "pause", "resume", "start", "produce",
         "consume", "console", "tour", "topics", "topics create", "topics list", "topics describe",
+        "topics alter",
         "topics delete", "reassign",
         "brokers list", "quorum describe", "quorum transfer",
         "metadata dump", "metadata backup", "metadata restore", "quorum recover",
@@ -166,6 +167,7 @@ def test_describe_topics(controllers: FakeControllers, capsys: pytest.CaptureFix
     topic = json.loads(capsys.readouterr().out)[0]
     assert topic["topic_id"] == format_uuid(TOPIC_ID)
     assert topic["configs"] == {"a.b": "c"}
+    assert topic["metadata_offset"] == 42
     assert topic["partitions"][1] == {
         "partition": 1,
         "leader_id": -1,
@@ -179,7 +181,9 @@ def test_describe_topics(controllers: FakeControllers, capsys: pytest.CaptureFix
         "removing_replicas": [],
     }
     succeed(controllers, "topics", "describe", "--unavailable-partitions")
-    rows = capsys.readouterr().out.splitlines()
+    said = capsys.readouterr()
+    assert said.err == "As of metadata offset 42.\n"
+    rows = said.out.splitlines()
     assert rows[1].split() == ["orders", "1", "none", "5", "2,3", "2,3"]
     succeed(controllers, "topics", "describe", "--under-replicated-partitions")
     assert capsys.readouterr().out.splitlines()[1].split()[:2] == ["orders", "0"]
@@ -193,6 +197,25 @@ def test_describe_topics(controllers: FakeControllers, capsys: pytest.CaptureFix
     said = capsys.readouterr()
     assert said.out == "", "an empty table was printed"
     assert "Unknown topic: nope." in said.err
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        "topics delete orders --bootstrap-server b:1",
+        "topics alter orders -p 2 --bootstrap-server b:1",
+        "reassign orders --to 1 --bootstrap-server b:1",
+        "reassign orders --to 1 --throttle 1MB --controller c:1",
+        "reassign orders --to 1 --dry-run --controller c:1",
+        "reassign --to 1 --controller c:1",
+    ],
+)
+def test_a_condition_is_never_ignored(
+    command: str, controllers: FakeControllers, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert run([*command.split(), "--if-unchanged-since", "0"], controllers.network()) == 2
+    assert "cannot be combined" in capsys.readouterr().err
+    assert controllers.asked == []
 
 
 def test_brokers(controllers: FakeControllers, capsys: pytest.CaptureFixture[str]) -> None:
