@@ -14,6 +14,7 @@ from tests.sim.driver.fault_schedule import PROFILES, WIPED
 from tests.sim.driver.lasting import LASTING
 from tests.sim.driver.lost_leaders import LOST_LEADERS
 from tests.sim.driver.mutants import MUTANTS, SLOW
+from tests.sim.driver.registers import REGISTERS
 from tests.sim.driver.replay import _parser
 from tests.sim.driver.scenario import Run, fail, run_seed, shrink
 from tests.sim.driver.states import STATES
@@ -74,6 +75,20 @@ def test_replicas_agree_on_one_state() -> None:
 
 def test_failovers_in_parts_outlast_elections() -> None:
     assert sum(run_seed(seed, FAILOVERS).failovers_inherited for seed in (1, 3))
+
+
+def test_conditional_changes_agree_with_registers() -> None:
+    world = run_seed(1, REGISTERS)
+    assert world.conditional_outcomes["DONE"] > 10
+    assert world.conditional_outcomes["CONFLICT"] > 10
+    assert len(world.history.claims) > 1
+    assert world.history.loads
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", range(2, 16))
+def test_conditional_changes_agree_with_registers_for_more_seeds(seed: int) -> None:
+    run_seed(seed, REGISTERS)
 
 
 @pytest.mark.parametrize(

@@ -17,6 +17,7 @@ clients        proposals and reads
 snapshots      snapshots of the simulated state machine
 states         controllers whose metadata images must agree
 failovers      brokers that come and go, with failovers in many parts
+registers      conditional changes of topics, compared with a register for each
 lost_leaders   leaders whose pings are late, and leaders whose machine is lost
 subscribers    brokers that follow the log with the real subscription
 lasting        faults that never end, and the progress that there must be meanwhile

@@ -34,6 +34,7 @@ from tests.sim.driver import (
     lasting,
     lost_leaders,
     lost_sector_mutants,
+    registers,
     snapshot_mutants,
 )
 from tests.sim.driver.states import STATES
@@ -367,6 +368,7 @@ MUTANTS = (
     *lost_leaders.MUTANTS,
     *lost_sector_mutants.MUTANTS,
     *snapshot_mutants.MUTANTS,
+    *registers.MUTANTS,
 )
 
 SLOW = Mutant(

@@ -11,6 +11,7 @@ from tests.sim.driver.failovers import FAILOVERS, small_parts
 from tests.sim.driver.fault_schedule import KINDS, WIPED, FaultSchedule
 from tests.sim.driver.lasting import LASTING, progress_while_faults_last, seeded_module_random
 from tests.sim.driver.lost_leaders import LOST_LEADERS, late_pings_and_lost_leaders
+from tests.sim.driver.registers import REGISTERS
 from tests.sim.driver.snapshots import Snapshots, small
 from tests.sim.driver.states import STATES, trouble_and_states
 from tests.sim.driver.world import DriverWorld, run
@@ -126,8 +127,8 @@ class Run:
     """Kinds of faults that must not happen."""
     trouble_s: float = TROUBLE_S
     profile: str = ""
-    """One of `fault_schedule.PROFILES`, or STATES or FAILOVERS to check metadata images as well;
-    or LASTING or LOST_LEADERS. If empty, the seed draws a mixture of faults."""
+    """One of `fault_schedule.PROFILES`, or STATES, FAILOVERS or REGISTERS to check metadata images
+    as well; or LASTING or LOST_LEADERS. If empty, the seed draws a mixture of faults."""
 
     @property
     def voters(self) -> int:
@@ -139,11 +140,11 @@ class Run:
 
         async def main(world: DriverWorld) -> None:
             worlds.append(world)
-            if self.profile == STATES:
-                await trouble_and_states(world, self.trouble_s, self.without)
+            if self.profile in (STATES, REGISTERS):
+                await trouble_and_states(world, self.trouble_s, self.without, self.profile)
             elif self.profile == FAILOVERS:
                 with small_parts():
-                    await trouble_and_states(world, self.trouble_s, self.without, with_brokers=True)
+                    await trouble_and_states(world, self.trouble_s, self.without, FAILOVERS)
             elif self.profile == LASTING:
                 with seeded_module_random(self.seed):
                     await progress_while_faults_last(world)

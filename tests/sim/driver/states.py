@@ -30,7 +30,7 @@ from klamm.common.metadata.loader import MetadataLoader
 from klamm.common.metadata.records import Cause, ConfigRecord, MetadataRecord, ResourceType
 from klamm.v1.metadata_pb2_grpc import add_MetadataServiceServicer_to_server
 from tests.sim.chance import exponential
-from tests.sim.driver import failovers
+from tests.sim.driver import failovers, registers
 from tests.sim.driver.administrator import Administrator
 from tests.sim.driver.fault_schedule import FaultSchedule
 from tests.sim.driver.recorder import History, Recorder
@@ -218,12 +218,14 @@ async def ended(work: asyncio.Task[None]) -> None:
 
 
 async def trouble_and_states(
-    world: DriverWorld, trouble_s: float, without: Sequence[str] = (), *, with_brokers: bool = False
+    world: DriverWorld, trouble_s: float, without: Sequence[str], profile: str
 ) -> None:
-    """Like `scenario.trouble_and_peace`, but with metadata images that must agree; and
-    `with_brokers`, with the brokers and checks of `failovers`."""
+    """Like `scenario.trouble_and_peace`, but with metadata images that must agree. The profiles
+    of `failovers` and `registers` have brokers, and the checks of these modules."""
     states = States(world)
     brokers = failovers.Brokers(world, states)
+    topic_administrators = registers.Administrators(world, states)
+    with_brokers = profile != STATES
     world.history.are_unique = not with_brokers
     administrator = Administrator(world, lambda node: states.replica(node).active.log)
     faults = FaultSchedule(world, without)
@@ -238,6 +240,8 @@ async def trouble_and_states(
             faults.go_on(),
         )
     ]
+    if profile == registers.REGISTERS:
+        work.append(world.loop.create_task(topic_administrators.change_for_ever()))
     healing, *troubling = work
     await world.watch(work, trouble_s)
     for task in troubling:
@@ -254,7 +258,9 @@ async def trouble_and_states(
         return at_end and administrator.all_is_well()
 
     await world.until(all_are_up_to_date, PEACE_S, "quorum of all nodes in peace")
-    if with_brokers:
+    if profile == registers.REGISTERS:
+        world.conditional_outcomes = topic_administrators.check()
+    if profile == failovers.FAILOVERS:
         await brokers.lose_one_with_the_leader()
         await world.until(all_are_up_to_date, PEACE_S, "quorum after the loss of its leader")
         await world.until(

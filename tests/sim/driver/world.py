@@ -2,6 +2,7 @@
 
 import asyncio
 import random
+from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from typing import cast
 from unittest.mock import patch
@@ -307,6 +308,7 @@ class DriverWorld:
         self.finding: BaseException | None = None
         self.disk_failures = 0
         self.failovers_inherited = 0
+        self.conditional_outcomes = Counter[str]()
         self.disks_lost = self.disks_replaced = 0
         self.make_machine: Callable[[str], Recorder] = self._recorder
         """Creates the state machine of an incarnation."""
