@@ -67,15 +67,12 @@ class Operator:
             print(f"version {version} is applied", flush=True)
 
     async def _read_cluster(self) -> tuple[int, dict[str, metadata.Topic]]:
-        """An offset, and the topics as they were at that offset or later."""
+        """An offset, and the topics as they were at that offset."""
         topics = {}
-        listing = metadata.ListTopicsRequest(name_prefix=self._prefix)
-        async for listed in pages(self._controllers.list_topics, listing):
-            if names := [topic.name for topic in listed.topics]:
-                request = metadata.DescribeTopicsRequest(names=names)
-                async for page in pages(self._controllers.describe_topics, request):
-                    topics.update({topic.name: topic for topic in page.topics})
-        return listed.header.offset, topics
+        request = metadata.DescribeTopicsRequest(name_prefix=self._prefix)
+        async for page in pages(self._controllers.describe_topics, request):
+            topics.update({topic.name: topic for topic in page.topics})
+        return page.header.offset, topics
 
     async def _create(self, name: str, spec: dict[str, Any]) -> None:
         request = admin.CreateTopicsRequest()
