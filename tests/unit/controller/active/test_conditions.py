@@ -96,6 +96,18 @@ async def test_each_change_refuses_each_stale_one(
     assert await change(orders, if_unchanged_since=changed_at) != CONFLICT
 
 
+async def test_the_offset_of_a_change_excludes_those_committed_with_it(orders: Orders) -> None:
+    """Otherwise `committed_offset` would not be safe as the next condition."""
+    alter = orders.active.incremental_alter_configs
+    first = asyncio.create_task(alter((retention("5"),), CAUSE, DEADLINE_MS))
+    await run_ready_tasks()
+    assert not first.done()
+    _, second_offset = await orders.committed(alter((retention("6"),), CAUSE, DEADLINE_MS))
+    _, first_offset = await first
+    assert await orders.delete(if_unchanged_since=first_offset) == CONFLICT
+    assert await orders.delete(if_unchanged_since=second_offset) == DONE
+
+
 async def test_a_cancellation_counts(orders: Orders) -> None:
     await orders.move()
     read_at = orders.offset
