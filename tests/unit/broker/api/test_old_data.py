@@ -262,6 +262,20 @@ async def test_fetches_begin_only_the_loads_that_fit_in_whichever_order_they_ask
     assert attempts.call_count <= ROOM, "only the loads may make the kernel read"
 
 
+async def test_counting_bytes_for_the_minimum_does_not_block(several: Replicas, disk: Disk) -> None:
+    """The second partition has no room, so no read has loaded what the count needs."""
+    disk.evicted.remove(several.partition(0).log.active_segment.path.stat().st_ino)
+    several.partition(1).log.active_segment.indexes.forget_positions()
+    asked = [
+        FetchPartition(partition=0, partition_max_bytes=PARTITION_BYTES),
+        FetchPartition(partition=1, partition_max_bytes=0),
+    ]
+    sent = FetchRequest(topics=[FetchTopic(topic=TOPIC, partitions=asked)], min_bytes=1 << 20)
+    response = await handle_fetch(several, sent)
+    assert response.responses[0].partitions[0].records
+    assert disk.waits_on_loop == 0
+
+
 @pytest.mark.parametrize("replica_id", [-1, TWO])
 async def test_each_cold_partition_of_a_session_gets_its_turn(
     several: Replicas, disk: Disk, replica_id: int
