@@ -204,6 +204,12 @@ async def test_a_follower_does_not_wait_at_the_end_of_a_leader_epoch(replicas: R
     assert offsets(fetch_from(replicas, 2, replica=True, last_epoch=1, min_bytes=2 * SIZE)) == [2]
 
 
+async def test_an_idle_follower_waits_although_its_limit_is_zero(replicas: Replicas) -> None:
+    fetch_from(replicas, 3, replica=True, last_epoch=1, wait_ms=0)
+    response = fetch_from(replicas, 3, replica=True, last_epoch=1, response_bytes=0)
+    assert isinstance(response, asyncio.Future)
+
+
 async def test_available_records_are_returned_at_the_deadline(replicas: Replicas) -> None:
     response = await fetch_from(replicas, 1, min_bytes=10_000, wait_ms=1)
     assert offsets(response) == [1]
