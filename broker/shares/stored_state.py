@@ -38,7 +38,7 @@ class _Write(NamedTuple):
 
 
 class StoredState:
-    """Implements `partition.Storage`."""
+    """Implements `share_partition.Storage`."""
 
     def __init__(self, replicas: ReplicaManager, read_peers: Peers, write_peers: Peers) -> None:
         self._replicas = replicas
