@@ -57,6 +57,8 @@ def handle(
     )
     if request.include_cluster_authorized_operations:
         response.cluster_authorized_operations = cluster_operations(services, context)
+    if request.include_cluster_uid and image.cluster_uid is not None:
+        response.cluster_uid = image.cluster_uid
     return response
 
 

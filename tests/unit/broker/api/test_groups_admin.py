@@ -1,13 +1,16 @@
 """FindCoordinator, InitProducerId and DescribeCluster."""
 
+from uuid import uuid4
+
 import pytest
 
 from klamm.common.errors import ErrorCode, UnreachableError
-from klamm.common.metadata.records import BrokerRegistrationChangeRecord
+from klamm.common.metadata.records import BrokerRegistrationChangeRecord, ClusterUidRecord
 from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.describe_cluster import DescribeClusterRequest
 from klamm.common.protocol.messages.find_coordinator import FindCoordinatorRequest
 from klamm.common.protocol.messages.init_producer_id import InitProducerIdRequest
+from klamm.common.protocol.schema import ZERO_UUID
 from tests.unit.broker.api.asking import ask, versions
 from tests.unit.broker.api.one_broker import ME, OneBroker
 
@@ -88,6 +91,15 @@ async def test_describe_cluster(one: OneBroker, version: int) -> None:
     assert [(broker.broker_id, broker.host, broker.port) for broker in answer.brokers] == [
         (ME, "127.0.0.1", 9092)
     ]
+
+
+@pytest.mark.parametrize("version", versions(CLUSTER))
+async def test_the_cluster_uid_is_returned_only_on_request(one: OneBroker, version: int) -> None:
+    uid = uuid4()
+    one.metadata.write(ClusterUidRecord(uid))
+    for include, expected in ((False, ZERO_UUID), (True, uid)):
+        request = DescribeClusterRequest(include_cluster_uid=include)
+        assert (await ask(one, CLUSTER, request, version)).cluster_uid == expected
 
 
 async def test_fenced_brokers_are_returned_on_request(one: OneBroker) -> None:

@@ -129,15 +129,15 @@ def test_unknown_tags_are_skipped(api_key: ApiKey, version: int, direction: str)
     message = message_class(api_key, direction)()
     body = encode(api_key, version, direction, message)
     assert body[-1] == 0, "the message must have no tags yet"
-    unknown = b"\x02\x64\x03abc\xe4\x80\x01\x00"
+    unknown = b"\x02\x6e\x03abc\xe4\x80\x01\x00"
     assert decode(api_key, version, direction, body[:-1] + unknown) == message
-    many = write_uvarint(200) + b"".join(write_uvarint(100 + tag) + b"\0" for tag in range(200))
+    many = write_uvarint(200) + b"".join(write_uvarint(110 + tag) + b"\0" for tag in range(200))
     assert decode(api_key, version, direction, body[:-1] + many) == message
-    for unordered in (b"\x02\x64\x00\x64\x00", b"\x02\x65\x00\x64\x00"):
+    for unordered in (b"\x02\x6e\x00\x6e\x00", b"\x02\x6f\x00\x6e\x00"):
         assert check(api_key, version, direction, body[:-1] + unordered) == (direction == REQUEST)
     for bad in (
-        b"\x01\x64\x04abc",  # Longer than the rest of the message.
-        b"\x05\x64\x00",  # More tags than there are.
+        b"\x01\x6e\x04abc",  # Longer than the rest of the message.
+        b"\x05\x6e\x00",  # More tags than there are.
         b"\xff\xff\xff\xff\x1f",  # More than 32 bits.
         write_uvarint(ELEMENTS_MAX + 1) + bytes(2 * ELEMENTS_MAX + 2),  # Too many tags.
     ):
