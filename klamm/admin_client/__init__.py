@@ -11,7 +11,7 @@ this package.
     producer_consumer    Klamm's producer and consumer, with confluent-kafka
     librdkafka    converts the configuration of Java clients to librdkafka's
     reachable     explains why a cluster cannot be reached
-    same_cluster  checks that a broker at a learned address belongs to the named cluster
+    same_cluster  the addresses of brokers, with the identity of the cluster that they must have
     history       describes the cluster's events in words: their `changes` and their `reasons`
     outages       finds the quorum's outages and their lengths, for the history
     quorum_by_grpc    sends the requests of --bootstrap-controller to controllers instead of brokers

@@ -37,6 +37,8 @@ from klamm.common.errors import (
     UnreachableError,
     WrongClusterError,
 )
+from klamm.common.identity import ANY_CLUSTER, Identity
+from klamm.common.ids import format_uuid
 from klamm.common.metadata.topic_names import METADATA_TOPIC
 from klamm.common.net.kafka_link import KafkaLink
 from klamm.common.protocol.api import ApiKey
@@ -53,6 +55,7 @@ from klamm.common.protocol.messages.metadata import (
     MetadataRequestTopic,
     MetadataResponse,
 )
+from klamm.common.protocol.schema import ZERO_UUID
 
 CLIENT_ID = "klamm-cli"
 
@@ -79,9 +82,6 @@ Place = tuple[str, int]
 
 Topics = dict[str, list[int]]
 """Topics with some of their partitions."""
-
-BrokerCheck = Callable[[Address], Awaitable[None]]
-"""Raises WrongClusterError if the broker at an address belongs to another cluster."""
 
 Answer = TypeVar("Answer")
 
@@ -149,13 +149,11 @@ class KafkaClient:
         work: Callable[[Self], Awaitable[Answer]],
         *,
         on_refusal: Callable[[str], None] | None = None,
-        check_broker: BrokerCheck | None = None,
+        identity: Identity | None = None,
     ) -> Answer:
         """As `call`, without a running event loop."""
         return asyncio.run(
-            cls.call(
-                servers, timeout_s, security, work, on_refusal=on_refusal, check_broker=check_broker
-            )
+            cls.call(servers, timeout_s, security, work, on_refusal=on_refusal, identity=identity)
         )
 
     @classmethod
@@ -168,7 +166,7 @@ class KafkaClient:
         *,
         client_id: str = CLIENT_ID,
         on_refusal: Callable[[str], None] | None = None,
-        check_broker: BrokerCheck | None = None,
+        identity: Identity | None = None,
     ) -> Answer:
         """Call `work` with a client of these brokers.
 
@@ -180,7 +178,8 @@ class KafkaClient:
             client_id: What the brokers see.
             on_refusal: Wait for the brokers if none of them can be reached, and call this once with
                 the reason. Without it, fail.
-            check_broker: Is awaited before the first request on each connection.
+            identity: Use only brokers of this cluster. Ids that it lacks are learned from the first
+                of the `servers` that responds. With None, brokers are not checked.
 
         Raises:
             StartError: `servers` is invalid.
@@ -188,7 +187,7 @@ class KafkaClient:
             CommitUnknownError: The same, but a change was sent; or a broker does not know whether
                 a change was made.
             ApiError: A request was refused.
-            WrongClusterError: A broker that is needed has failed `check_broker`.
+            WrongClusterError: A broker that is needed belongs to another cluster.
         """
         client = cls(
             servers,
@@ -196,7 +195,7 @@ class KafkaClient:
             security,
             client_id=client_id,
             on_refusal=on_refusal,
-            check_broker=check_broker,
+            identity=identity,
         )
         try:
             async with asyncio.timeout(timeout_s):
@@ -217,7 +216,7 @@ class KafkaClient:
         *,
         client_id: str = CLIENT_ID,
         on_refusal: Callable[[str], None] | None = None,
-        check_broker: BrokerCheck | None = None,
+        identity: Identity | None = None,
     ) -> None:
         self._servers = bootstrap_addresses(servers)
         self._timeout_s = timeout_s
@@ -225,7 +224,9 @@ class KafkaClient:
         self._security = security
         self._client_id = client_id
         self._on_refusal = on_refusal
-        self._check_broker = check_broker
+        self._checks_brokers = identity is not None
+        self.identity = ANY_CLUSTER if identity is None else identity
+        """The cluster's identity, as far as it is known."""
         self.obstacle = ""
         """Why the last request has to be repeated."""
         self._coordinators: dict[tuple[CoordinatorType, str], Coordinator] = {}
@@ -532,6 +533,9 @@ class KafkaClient:
                     answer: ApiVersionsResponse = await link.ask(
                         ApiKey.API_VERSIONS, 0, ApiVersionsRequest(), self._timeout_ms
                     )
+                    versions = {row.api_key: row.max_version for row in answer.api_keys}
+                    if self._checks_brokers and ApiKey.DESCRIBE_CLUSTER in versions:
+                        await self._check_identity(address, link)
                 except BaseException:
                     link.close()
                     raise
@@ -547,15 +551,30 @@ class KafkaClient:
             if isinstance(error, ConnectionResetError) and self._security.tls is None:
                 why += "; if it requires TLS, pass --command-config FILE"
             raise UnreachableError(why + _SEE_STATUS) from error
-        try:
-            if self._check_broker is not None:
-                await self._check_broker(address)
-        except BaseException:
-            link.close()
-            raise
         self._links[address] = link
-        self._versions[address] = {row.api_key: row.max_version for row in answer.api_keys}
+        self._versions[address] = versions
         return link
+
+    async def _check_identity(self, address: Address, link: KafkaLink) -> None:
+        """Ask the broker on a new connection for its cluster. Apache Kafka states no cluster uid.
+
+        Raises:
+            WrongClusterError: It belongs to another cluster.
+            OSError, ApiError: It does not respond, or responds with an error.
+        """
+        request = DescribeClusterRequest(include_cluster_uid=True)
+        response = await link.ask(ApiKey.DESCRIBE_CLUSTER, 0, request, self._timeout_ms)
+        check(response)
+        uid = "" if response.cluster_uid == ZERO_UUID else format_uuid(response.cluster_uid)
+        shown = Identity(response.cluster_id, uid)
+        if not self.identity.matches(shown):
+            raise WrongClusterError(
+                f"From here, the broker's address {_text(address)} leads to another cluster: to "
+                f"{shown}, not to {self.identity}. Stop the other cluster and forward this port, "
+                "or correct advertised.listeners."
+            )
+        if address in self._servers:
+            self.identity = self.identity.completed_by(shown)
 
 
 def by_topic(places: Iterable[Place]) -> Topics:

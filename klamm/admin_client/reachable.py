@@ -12,11 +12,11 @@ from contextlib import closing
 from itertools import takewhile
 
 from klamm.admin_client.kafka_client import DESCRIBE_QUORUM, KafkaClient, check
-from klamm.admin_client.same_cluster import Traits, voters_in
 from klamm.common.config.client import bootstrap_addresses
 from klamm.common.config.listeners import format_address, parse_address
 from klamm.common.config.security import PLAIN_TEXT, LinkSecurity
 from klamm.common.errors import NO_MAJORITY, CommandError, ErrorCode, KlammError, UnreachableError
+from klamm.common.identity import ANY_CLUSTER, Identity
 from klamm.common.net.kafka_link import KafkaLink
 from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.describe_quorum import (
@@ -59,8 +59,8 @@ def connection_error(address: str) -> str | None:
 
 def controllers_of(
     bootstrap_servers: str, timeout_s: float, security: LinkSecurity = PLAIN_TEXT
-) -> tuple[tuple[str, ...], Traits]:
-    """The advertised host:port of these brokers' controllers, and the traits of their cluster.
+) -> tuple[tuple[str, ...], Identity]:
+    """The advertised host:port of these brokers' controllers, and the identity of their cluster.
 
     Raises:
         UnreachableError: No broker responds, the quorum has no leader, or none of the controllers
@@ -68,14 +68,16 @@ def controllers_of(
         ApiError: The brokers refuse the user, or have no controllers.
     """
 
-    async def work(client: KafkaClient) -> tuple[DescribeQuorumResponse, str]:
+    async def work(client: KafkaClient) -> tuple[DescribeQuorumResponse, Identity]:
         answer: DescribeQuorumResponse = await client.any(ApiKey.DESCRIBE_QUORUM, DESCRIBE_QUORUM)
         _check_has_leader(answer)
         check(answer)
-        return answer, (await client.metadata([])).cluster_id or ""
+        return answer, client.identity
 
     try:
-        answer, cluster_id = KafkaClient.run(bootstrap_servers, timeout_s, security, work)
+        answer, identity = KafkaClient.run(
+            bootstrap_servers, timeout_s, security, work, identity=ANY_CLUSTER
+        )
     except UnreachableError:
         first = format_address(*bootstrap_addresses(bootstrap_servers)[0])
         asyncio.run(_check_not_controller(security, first))
@@ -89,7 +91,7 @@ def controllers_of(
             f"Cannot reach the controllers of these brokers: {seen}. If they run "
             "in containers, set --controller HOST:PORT,… with their published ports."
         )
-    return addresses, Traits(cluster_id, voters=voters_in(answer))
+    return addresses, identity
 
 
 async def check_quorum(security: LinkSecurity, bootstrap_servers: str) -> None:

@@ -101,14 +101,14 @@ class Connection:
         from klamm.admin_client.kafka_client import KafkaClient
 
         return KafkaClient.run(
-            brokers.servers, self.timeout_s, brokers.security, work, check_broker=brokers.check
+            brokers.servers, self.timeout_s, brokers.security, work, identity=brokers.identity
         )
 
-    def for_librdkafka(self, topic: str) -> tuple[str, LinkSecurity]:
-        """The bootstrap servers and the security settings for a producer or consumer of `topic`.
+    def for_librdkafka(self) -> tuple[str, LinkSecurity]:
+        """The bootstrap servers and the security settings for a producer or consumer.
         Raises the errors of `target.brokers` and `Brokers.for_librdkafka`."""
         brokers = target.brokers(self.network, self.target, self.timeout_s)
-        return asyncio.run(brokers.for_librdkafka(topic)), brokers.security
+        return asyncio.run(brokers.for_librdkafka()), brokers.security
 
 
 def pass_connection(command: Callable[..., None]) -> Callable[..., None]:

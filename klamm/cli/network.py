@@ -16,7 +16,6 @@ from klamm.admin_client.controllers import ControllerApi
 from klamm.common.identity import Identity
 
 if TYPE_CHECKING:  # Generated code and gRPC take a tenth of a second to import.
-    from klamm.admin_client.same_cluster import Traits
     from klamm.common.config.security import LinkSecurity
     from klamm.common.controller_client.client import ControllerClient
 
@@ -30,8 +29,8 @@ Expected = Callable[[], Identity]
 class Network:
     connect: Callable[[Sequence[str]], ControllerApi]
     """Creates a client of controllers from their addresses, host:port. Call it in an event loop."""
-    find_controllers: "Callable[[str, float], tuple[Sequence[str], Traits]]"
-    """Finds the controllers of brokers, and the traits of their cluster. Arguments: the brokers'
+    find_controllers: Callable[[str, float], tuple[Sequence[str], Identity]]
+    """Finds the controllers of brokers, and the identity of their cluster. Arguments: the brokers'
     addresses, and a timeout in seconds."""
     check_listening: "Callable[[Sequence[str]], Awaitable[None]] | None" = None
     """Raises UnreachableError if nothing listens at any of the addresses."""
@@ -134,7 +133,7 @@ async def _check_quorum(security: "LinkSecurity", bootstrap_servers: str) -> Non
 
 def _find_controllers(
     security: "LinkSecurity", bootstrap_servers: str, timeout_s: float
-) -> "tuple[Sequence[str], Traits]":
+) -> tuple[Sequence[str], Identity]:
     from klamm.admin_client.reachable import controllers_of
 
     return controllers_of(bootstrap_servers, timeout_s, security)

@@ -83,7 +83,7 @@ def produce(
     _check_word("--compression", compression, ("none", "gzip", "snappy", "lz4", "zstd"))
     if from_log is not None and key_separator is not None:
         raise typer.BadParameter("--from-log and --key-separator are mutually exclusive")
-    servers, security = connection.for_librdkafka(topic)
+    servers, security = connection.for_librdkafka()
 
     from klamm.admin_client import producer_consumer
     from klamm.admin_client.librdkafka import producer_settings_of
@@ -178,7 +178,7 @@ def consume(
     """
     if group is not None and partition is not None:
         raise typer.BadParameter("--partition and --group are mutually exclusive")
-    servers, security = connection.for_librdkafka(topic)
+    servers, security = connection.for_librdkafka()
 
     from klamm.admin_client import producer_consumer
 

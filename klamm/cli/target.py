@@ -27,18 +27,15 @@ from klamm.cli.network import Network
 from klamm.common.config.listeners import format_address, parse_bootstrap_servers
 from klamm.common.config.security import PLAIN_TEXT, LinkSecurity
 from klamm.common.errors import (
-    ApiError,
     CommandError,
     HandshakeError,
-    KlammError,
     UnreachableError,
-    WrongClusterError,
 )
 from klamm.common.identity import Identity
 from klamm.local_cluster.processes import cluster_file, credentials, state
 
 if TYPE_CHECKING:  # Kafka's messages take a moment to import.
-    from klamm.admin_client.same_cluster import Brokers, Traits
+    from klamm.admin_client.same_cluster import Brokers
 
 Answer = TypeVar("Answer")
 
@@ -46,9 +43,6 @@ NODE_ID = re.compile(r"[0-9]{1,10}")
 
 FOREVER_S = 10.0**6
 """The timeout of commands that run until Ctrl-C."""
-
-IDENTIFY_S = 5.0
-"""How long a controller has to show to which cluster it belongs."""
 
 
 class WithoutMajority(Enum):
@@ -229,8 +223,7 @@ def ask(
     network = network.to(target.security, target.identity)
     addresses: Sequence[str] = target.controllers
     if not addresses:
-        addresses, named = network.find_controllers(target.bootstrap_servers, timeout_s)
-        identity = network.run(_identify(network, addresses, named, timeout_s))
+        addresses, identity = network.find_controllers(target.bootstrap_servers, timeout_s)
         network = network.to(target.security, lambda: identity)
 
     async def conversation() -> Answer:
@@ -250,50 +243,6 @@ def ask(
             await controllers.close()
 
     return network.run(conversation())
-
-
-async def _identify(
-    network: Network, addresses: Sequence[str], named: "Traits", timeout_s: float
-) -> Identity:
-    """The identity of the `named` cluster, from the first of its controllers that responds.
-
-    Raises:
-        WrongClusterError: Only controllers of other clusters respond at these addresses.
-        UnreachableError: No controller responds.
-    """
-    from klamm.admin_client import same_cluster
-
-    async def identify(address: str) -> Identity:
-        controllers = network.connect((address,))
-        try:
-            response = await controllers.describe_quorum(timeout_ms=timeout_ms)
-        except ApiError:  # The user may not describe the quorum.
-            return Identity(named.cluster_id)
-        finally:
-            await controllers.close()
-        header = response.header
-        found = same_cluster.traits_of_controller(header.cluster_id, (), response.quorum)
-        if why := same_cluster.difference(named, found):
-            raise WrongClusterError(
-                f"The brokers name a controller at {address}, but from here that address leads to "
-                f"another cluster: {why}. Set --controller to an address that leads to theirs."
-            )
-        return Identity(header.cluster_id, header.cluster_uid)
-
-    timeout_ms = round(min(timeout_s, IDENTIFY_S) * 1_000)
-    tasks = [asyncio.create_task(identify(address)) for address in addresses]
-    errors: list[KlammError] = []
-    try:
-        for first in asyncio.as_completed(tasks):
-            try:
-                return await first
-            except (UnreachableError, WrongClusterError) as error:
-                errors.append(error)
-    finally:
-        for task in tasks:
-            task.cancel()
-    foreign = (error for error in errors if isinstance(error, WrongClusterError))
-    raise next(foreign, UnreachableError("; ".join(map(str, errors))))
 
 
 def check_majority(
@@ -359,9 +308,8 @@ def brokers(
 
     if target.bootstrap_servers:
         asyncio.run(_check_brokers(network.to(target.security), target))
-        named = same_cluster.Traits(target.identity().cluster_id) if target.directory else None
         return same_cluster.Brokers(
-            target.bootstrap_servers, target.security, named, timeout_s=timeout_s
+            target.bootstrap_servers, target.security, target.identity(), timeout_s=timeout_s
         )
 
     from klamm.v1 import metadata_pb2 as pb
@@ -372,15 +320,10 @@ def brokers(
         listed = await controllers.list_brokers(
             pb.ListBrokersRequest(consistency=consistency), timeout_ms=timeout_ms
         )
-        quorum = (await controllers.describe_quorum(timeout_ms=timeout_ms)).quorum
-        request = pb.ListTopicsRequest(consistency=consistency, page_size=same_cluster.TOPICS_MAX)
-        topics: Sequence[pb.TopicListing] = ()
-        with suppress(ApiError):  # The user may not describe all topics.
-            topics = (await controllers.list_topics(request, timeout_ms=timeout_ms)).topics
         return same_cluster.Brokers(
             bootstrap_servers_of(listed.brokers, target.security.protocol),
             target.security,
-            same_cluster.traits_of_controller(listed.header.cluster_id, topics, quorum),
+            Identity(listed.header.cluster_id, listed.header.cluster_uid),
             timeout_s=timeout_s,
         )
 

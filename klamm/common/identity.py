@@ -42,6 +42,10 @@ class Identity(NamedTuple):
         return f"cluster {self.cluster_id}{uid}"
 
 
+ANY_CLUSTER = Identity()
+"""Nothing is known yet, so every cluster matches."""
+
+
 class IdentityMismatchError(WrongClusterError):
     """A controller has refused a call whose HEADER names another cluster than `actual`."""
 

@@ -11,9 +11,10 @@ from typing import TYPE_CHECKING, Any
 
 from klamm.admin_client import controller_states, history
 from klamm.admin_client.controllers import ControllerApi, bootstrap_servers_of
-from klamm.admin_client.same_cluster import Brokers, traits_of_controller
+from klamm.admin_client.same_cluster import Brokers
 from klamm.common.errors import ApiError, KlammError
 from klamm.common.faults.fault import OBSERVER
+from klamm.common.identity import ANY_CLUSTER, Identity
 from klamm.http import failovers, grid, overview
 from klamm.local_cluster.processes import cluster_file
 
@@ -149,9 +150,9 @@ class View:
         if self.directory is None:  # At the start, the controllers may have known no brokers.
             servers = bootstrap_servers_of(cluster.brokers, self.brokers.security.protocol)
             self.brokers = replace(self.brokers, servers=servers)
-        if self.brokers.named is not None:
-            named = traits_of_controller(cluster.header.cluster_id, topics.topics, quorum)
-            self.brokers = replace(self.brokers, named=named)
+        if self.brokers.identity != ANY_CLUSTER:
+            identity = Identity(cluster.header.cluster_id, cluster.header.cluster_uid)
+            self.brokers = replace(self.brokers, identity=identity)
         return overview.Report(cluster, quorum, grid.of_topics(topics.topics, cluster.brokers))
 
     def _processes_and_failovers(self) -> Json:
@@ -212,7 +213,7 @@ class View:
                     self.brokers.security,
                     _lags,
                     client_id=OBSERVER,
-                    check_broker=self.brokers.check,
+                    identity=self.brokers.identity,
                 )
                 self._are_groups_current = True
             except KlammError:

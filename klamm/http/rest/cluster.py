@@ -161,7 +161,7 @@ def brokers_of(request: Request) -> Brokers:
 async def _connect(request: Request, cluster_id: str = THIS) -> AsyncIterator[Cluster]:
     brokers = brokers_of(request)
     client = KafkaClient(
-        brokers.servers, TIMEOUT_S, brokers.security, client_id=OBSERVER, check_broker=brokers.check
+        brokers.servers, TIMEOUT_S, brokers.security, client_id=OBSERVER, identity=brokers.identity
     )
     try:
         answer = await client.any(ApiKey.DESCRIBE_CLUSTER, DescribeClusterRequest())

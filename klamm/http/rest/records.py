@@ -197,7 +197,7 @@ def send(brokers: Brokers, topic: str, rows: Sequence[object]) -> list[Result]:
         WrongClusterError: A broker's address leads to another cluster.
         UnreachableError: No broker responds.
     """
-    servers = asyncio.run(brokers.for_librdkafka(topic))
+    servers = asyncio.run(brokers.for_librdkafka())
     return _Sending(_producer(servers, brokers.security), topic).send(rows)
 
 

@@ -63,7 +63,7 @@ async def create(client: ControllerClient, *names: str) -> None:
 
 async def test_nothing_reaches_the_cluster_at_the_advertised_addresses(pair: Pair) -> None:
     remote, own = pair
-    refusal = "leads to another cluster: it has the same cluster id"
+    refusal = "leads to another cluster: to cluster orders (uid "
     by_broker = ("--bootstrap-server", remote.bootstrap)
     assert refusal in remote.ask("topics", "create", "first", fails=True)
     async with connect(remote.servers) as client, connect(own.servers) as own_client:
@@ -80,11 +80,12 @@ async def test_nothing_reaches_the_cluster_at_the_advertised_addresses(pair: Pai
         with pytest.raises(BadRequestError, match="resume_token: belongs to another cluster"):
             await anext(own_client.watch_partitions(resume_token=token))
 
-        remote.kill(2)
         remote.kill(1)
         advertise(remote, own.servers)
         remote.start(1)
         await client.list_topics(pb.ListTopicsRequest(), CALL_MS)
+        assert "belongs to cluster orders (uid " in remote.klamm("status", *by_broker, fails=True)
+        remote.kill(2)
         while own.servers not in client.controllers.addresses:
             await client.controllers.refresh()
         remote.kill(1)

@@ -1,37 +1,61 @@
-"""What tells the broker of another cluster from one that only lags behind."""
+"""A broker is used only if it states the identity of the named cluster."""
 
 import socket
+from contextlib import closing, nullcontext
+from unittest.mock import AsyncMock, Mock
+from uuid import UUID
 
 import pytest
 
-from klamm.admin_client.same_cluster import Brokers, Traits, difference
+from klamm.admin_client.kafka_client import KafkaClient
+from klamm.admin_client.same_cluster import Brokers
 from klamm.common.config.security import PLAIN_TEXT
-from klamm.common.errors import UnreachableError
+from klamm.common.errors import UnreachableError, WrongClusterError
+from klamm.common.identity import ANY_CLUSTER
+from klamm.common.net.kafka_link import KafkaLink
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.api_versions import ApiVersion, ApiVersionsResponse
+from klamm.common.protocol.messages.describe_cluster import DescribeClusterResponse
+from klamm.common.protocol.messages.metadata import MetadataRequest, MetadataResponse
+from tests.deadline import DEADLINE_S
+
+OURS = DescribeClusterResponse(cluster_id="a", cluster_uid=UUID(int=1))
 
 
-def traits(cluster_id: str, topic_ids: str, voters: str) -> Traits:
-    topics = frozenset(("orders", letter.encode()) for letter in topic_ids)
-    return Traits(cluster_id, topics, frozenset(map(str.encode, voters)))
+def link_to(cluster: DescribeClusterResponse | None) -> Mock:
+    """A connection to a broker of this cluster; for None, to one without DescribeCluster."""
+    responses: dict[ApiKey, object] = {ApiKey.METADATA: MetadataResponse()}
+    if cluster is not None:
+        responses[ApiKey.DESCRIBE_CLUSTER] = cluster
+    versions = [ApiVersion(api_key=key, max_version=key.max_version) for key in responses]
+    responses[ApiKey.API_VERSIONS] = ApiVersionsResponse(api_keys=versions)
+    return Mock(ask=AsyncMock(side_effect=lambda key, *_: responses[key]))
 
 
 @pytest.mark.parametrize(
-    ("found", "expected"),
+    ("shown", "is_used"),
     [
-        (traits("b", "t", "123"), "its cluster id is b, not a"),
-        (traits("a", "", "456"), "it has the same cluster id, but other controllers"),
-        (traits("a", "u", ""), "it has the same cluster id, but its topics have other ids"),
-        pytest.param(traits("a", "t", ""), "", id="a shared topic"),
-        pytest.param(traits("a", "u", "123"), "", id="the topic was created again"),
-        pytest.param(traits("a", "", "124"), "", id="a voter was replaced"),
-        pytest.param(traits("a", "", ""), "", id="it is cut off, and lags"),
+        (OURS, True),
+        (DescribeClusterResponse(cluster_id="a", cluster_uid=UUID(int=2)), False),
+        (DescribeClusterResponse(cluster_id="b"), False),
+        pytest.param(DescribeClusterResponse(cluster_id="a"), True, id="no uid"),
+        pytest.param(None, True, id="no DescribeCluster"),
     ],
 )
-def test_difference(found: Traits, expected: str) -> None:
-    assert difference(traits("a", "t", "123"), found) == expected
+async def test_a_learned_broker_is_compared_with_the_given_one(
+    monkeypatch: pytest.MonkeyPatch, shown: DescribeClusterResponse | None, is_used: bool
+) -> None:
+    learned = link_to(shown)
+    monkeypatch.setattr(KafkaLink, "connect", AsyncMock(side_effect=[link_to(OURS), learned]))
+    with closing(KafkaClient("given:9092", DEADLINE_S, identity=ANY_CLUSTER)) as client:
+        await client.metadata([])
+        with nullcontext() if is_used else pytest.raises(WrongClusterError, match="learned:9092"):
+            await client.ask(("learned", 9092), ApiKey.METADATA, MetadataRequest())
+    assert (learned.ask.call_args.args[0] is ApiKey.METADATA) is is_used
 
 
 async def test_brokers_that_are_too_slow_for_the_check_are_not_used_unchecked() -> None:
     with socket.create_server(("127.0.0.1", 0)) as silent:
         brokers = Brokers(f"127.0.0.1:{silent.getsockname()[1]}", PLAIN_TEXT, timeout_s=0.05)
         with pytest.raises(UnreachableError, match="not responding"):
-            await brokers.for_librdkafka("orders")
+            await brokers.for_librdkafka()

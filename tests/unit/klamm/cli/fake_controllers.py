@@ -4,9 +4,9 @@ from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from klamm.admin_client.same_cluster import Traits
 from klamm.cli.network import Network
 from klamm.common.errors import KlammError, UnreachableError
+from klamm.common.identity import Identity
 from klamm.common.ids import Offset
 from klamm.common.rpc.status import CompactedError
 from klamm.v1 import admin_pb2 as admin
@@ -48,8 +48,8 @@ class FakeControllers:
             self.addresses = list(addresses)
             return self
 
-        def find(bootstrap_servers: str, timeout_s: float) -> tuple[Sequence[str], Traits]:
-            return (f"controller-of-{bootstrap_servers}",), Traits("")
+        def find(bootstrap_servers: str, timeout_s: float) -> tuple[Sequence[str], Identity]:
+            return (f"controller-of-{bootstrap_servers}",), Identity()
 
         return Network(connect=connect, find_controllers=find)
 
@@ -117,13 +117,6 @@ class FakeControllers:
             topic_count=len(self.topics),
             partition_count=6,
         )
-
-    async def list_topics(
-        self, request: metadata.ListTopicsRequest, timeout_ms: int
-    ) -> metadata.ListTopicsResponse:
-        self._hear(request)
-        rows = [metadata.TopicListing(name=row.name, topic_id=row.topic_id) for row in self.topics]
-        return metadata.ListTopicsResponse(topics=rows)
 
     async def describe_quorum(
         self, timeout_ms: int

@@ -12,7 +12,6 @@ import pytest
 
 from klamm.admin_client.controllers import ControllerApi
 from klamm.admin_client.reachable import check_access, check_controllers, check_listening
-from klamm.admin_client.same_cluster import Traits
 from klamm.cli.app import run
 from klamm.cli.network import Network
 from klamm.common.config.security import PLAIN_TEXT, LinkSecurity, Login
@@ -294,16 +293,3 @@ def test_a_user_whom_controllers_refuse_gets_to_the_brokers(
     refusing = replace(network(up=3), why_no_leader=why_no_leader, check_access=at_brokers)
     status = run(["topics", "create", "orders", "--dir", str(directory)], refusing)
     assert (status, capsys.readouterr().err) == (3, "klamm: the brokers were asked\n")
-
-
-@pytest.mark.parametrize(("directory_id", "status"), [(b"ours", 0), (b"theirs", 1)])
-def test_a_controller_that_brokers_name_must_be_one_of_their_voters(
-    capsys: pytest.CaptureFixture[str], directory_id: bytes, status: int
-) -> None:
-    quorum = DescribeQuorumResponse(voters=[records.Voter(directory_id=directory_id)])
-    tunnel = Network(
-        connect=lambda _: FakeControllers(quorum=quorum),
-        find_controllers=lambda *_: (["localhost:9093"], Traits("", voters=frozenset([b"ours"]))),
-    )
-    assert run(["brokers", "list", "--bootstrap-server", "localhost:19092"], tunnel) == status
-    assert ("leads to another cluster" in capsys.readouterr().err) is bool(status)
