@@ -39,7 +39,8 @@ def reference_markdown() -> str:
     """The page as Markdown."""
     app = FastAPI()
     app.include_router(cluster_routes(cast("Harness", None)))
-    app.include_router(history_routes(cast("ControllerApi", None), None))  # Nobody calls them.
+    # Nobody calls these routes.
+    app.include_router(history_routes(lambda: cast("ControllerApi", None), None))
     app.include_router(rest.routes)
     described = app.openapi()
     schemas = described["components"]["schemas"]

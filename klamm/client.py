@@ -27,6 +27,7 @@ from klamm.common.errors import (
     UnreachableError,
     WrongClusterError,
 )
+from klamm.common.identity import ANY_CLUSTER, Identity
 from klamm.common.rpc.status import BadRequestError, CompactedError
 from klamm.common.rpc.transport import Transport
 
@@ -39,6 +40,7 @@ __all__ = [
     "DefiniteError",
     "ErrorCode",
     "HandshakeError",
+    "Identity",
     "ItemError",
     "KlammError",
     "NotControllerError",
@@ -52,18 +54,22 @@ __all__ = [
 ]
 
 
-def connect(controllers: str, command_config: str | Path | None = None) -> ControllerClient:
+def connect(
+    controllers: str, command_config: str | Path | None = None, *, cluster: Identity = ANY_CLUSTER
+) -> ControllerClient:
     """A client for the running event loop. It connects at its first call, and must be closed.
 
-    The client stays with the cluster that it finds at these addresses, even if an advertised
-    address leads to another one. If one of these addresses later shows a new cluster, the calls
-    under way raise WrongClusterError, and later calls go to the new cluster.
+    The client never changes its cluster. It avoids addresses that lead to another one, and raises
+    WrongClusterError if only these respond.
 
     Args:
         controllers: `host:port` of the controllers, separated by commas. Name all of them, so that
             queries and watches go on if one fails; or name a load balancer in front of them.
         command_config: For TLS: a file with `security.protocol` and the ssl.* keys, as for Kafka's
             commands.
+        cluster: The cluster that is meant; see `ControllerClient.identify`. By default, it is the
+            first that responds. The other addresses then get 200 ms before the first change, which
+            raises WrongClusterError if they disagree.
 
     Raises:
         ValueError: An address is not `host:port`.
@@ -75,4 +81,4 @@ def connect(controllers: str, command_config: str | Path | None = None) -> Contr
     tls = None
     if command_config is not None:
         tls = client_security(str(command_config), Path(command_config).read_text()).tls
-    return ControllerClient(addresses, transport=Transport(tls))
+    return ControllerClient(addresses, transport=Transport(tls), expected=cluster)

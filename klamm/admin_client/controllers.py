@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any, Protocol, cast
 
 from klamm.common.config.listeners import format_address
 from klamm.common.controller_client.paging import Response, pages
+from klamm.common.identity import Identity
 from klamm.common.ids import Offset
 
 if TYPE_CHECKING:  # Generated code and gRPC take a tenth of a second to import.
@@ -45,6 +46,8 @@ class ControllerApi(Protocol):
     async def change_voters(
         self, request: "admin.ChangeVotersRequest", timeout_ms: int
     ) -> "admin.ChangeVotersResponse": ...
+
+    async def identify(self, timeout_ms: int) -> Identity: ...
 
     async def describe_cluster(
         self, request: "metadata.DescribeClusterRequest", timeout_ms: int

@@ -1,11 +1,11 @@
 """`klamm console`: the command."""
 
 import asyncio
+from contextlib import aclosing
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from klamm.admin_client.controllers import ControllerApi
 from klamm.cli import target
 from klamm.cli.network import network_of
 from klamm.cli.options import (
@@ -14,6 +14,7 @@ from klamm.cli.options import (
     DirOption,
     TimeoutOption,
 )
+from klamm.common.controller_client.current_client import CurrentClient
 from klamm.local_cluster.processes import cluster_file
 
 if TYPE_CHECKING:  # These imports take a second.
@@ -52,28 +53,28 @@ def console(
     klamm console
     klamm console --controller localhost:19193 --port 8080
     """
+    from klamm.common.controller_client.client import ControllerClient
+    from klamm.common.rpc.transport import Transport
     from klamm.http import listening
 
     where = target.find(directory, controller, None)
     brokers = target.brokers(network_of(context), where, timeout, may_be_empty=True)
     listener = listening.listen(host, port, may_only_show=where.directory is None)
 
-    async def show(controllers: ControllerApi) -> None:
+    def connect() -> ControllerClient:
+        transport = Transport(where.security.tls)
+        return ControllerClient(where.controllers, transport=transport, expected=where.identity())
+
+    async def show() -> None:
         from klamm.http import server
         from klamm.http.view import View
 
-        view = View(controllers, brokers, where.directory)
-        typer.echo(f"The web console is at {listener.url}")
-        await server.serve(view, _routes(where.directory), listener)
+        async with aclosing(CurrentClient(connect)) as client:
+            view = View(client.get, brokers, where.directory)
+            typer.echo(f"The web console is at {listener.url}")
+            await server.serve(view, _routes(where.directory), listener)
 
-    target.ask(
-        network_of(context),
-        where,
-        show,
-        timeout,
-        at_most_s=target.FOREVER_S,
-        without_majority=target.WithoutMajority.GO_ON,
-    )
+    network_of(context).run(show())
 
 
 def _routes(directory: "Path | None") -> "APIRouter":

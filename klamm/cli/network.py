@@ -13,16 +13,13 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import typer
 
 from klamm.admin_client.controllers import ControllerApi
-from klamm.common.identity import Identity
+from klamm.common.identity import ANY_CLUSTER, Identity
 
 if TYPE_CHECKING:  # Generated code and gRPC take a tenth of a second to import.
     from klamm.common.config.security import LinkSecurity
     from klamm.common.controller_client.client import ControllerClient
 
 Result = TypeVar("Result")
-
-Expected = Callable[[], Identity]
-"""Returns what is known of a cluster before its controllers are asked."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,7 +40,7 @@ class Network:
     why_no_leader: "Callable[[Sequence[str], float], Awaitable[str | None]] | None" = None
     """Waits for a leader of these controllers, for a time in seconds. Returns None if there is one;
     else the controllers' reason, which is empty if they give none."""
-    secured: "Callable[[LinkSecurity, Expected], Network] | None" = None
+    secured: "Callable[[LinkSecurity, Identity], Network] | None" = None
     """Creates the result of `to`; None in tests, where its arguments have no effect."""
     runner: asyncio.Runner | None = None
     """The command's event loop. gRPC prints a traceback if a cancelled call completes after its
@@ -53,7 +50,7 @@ class Network:
         """Run a coroutine that uses gRPC, and return its result."""
         return asyncio.run(work) if self.runner is None else self.runner.run(work)
 
-    def to(self, security: "LinkSecurity", expected: Expected = Identity) -> "Network":
+    def to(self, security: "LinkSecurity", expected: Identity = ANY_CLUSTER) -> "Network":
         """The same interface with these security settings, for only the `expected` cluster."""
         if self.secured is None:
             return self
@@ -73,7 +70,7 @@ def network_of(context: typer.Context) -> Network:
     return network
 
 
-def _real(security: "LinkSecurity", expected: Expected = Identity) -> Network:
+def _real(security: "LinkSecurity", expected: Identity = ANY_CLUSTER) -> Network:
     return Network(
         connect=partial(_connect, security, expected),
         find_controllers=partial(_find_controllers, security),
@@ -87,7 +84,7 @@ def _real(security: "LinkSecurity", expected: Expected = Identity) -> Network:
 
 
 def _connect(
-    security: "LinkSecurity", expected: Expected, addresses: Sequence[str]
+    security: "LinkSecurity", expected: Identity, addresses: Sequence[str]
 ) -> "ControllerClient":
     from klamm.common.controller_client.client import ControllerClient
     from klamm.common.rpc.transport import Transport
@@ -96,7 +93,7 @@ def _connect(
 
 
 async def _why_no_leader(
-    security: "LinkSecurity", expected: Expected, addresses: Sequence[str], wait_s: float
+    security: "LinkSecurity", expected: Identity, addresses: Sequence[str], wait_s: float
 ) -> str | None:
     async with _connect(security, expected, addresses) as client:
         try:

@@ -219,12 +219,15 @@ def ask(
 
     Raises:
         UnreachableError: No controller responds in time.
+        WrongClusterError: The addresses lead to another cluster, or to different ones.
     """
-    network = network.to(target.security, target.identity)
+    network = network.to(target.security, target.identity())
     addresses: Sequence[str] = target.controllers
     if not addresses:
         addresses, identity = network.find_controllers(target.bootstrap_servers, timeout_s)
-        network = network.to(target.security, lambda: identity)
+        network = network.to(target.security, identity)
+    # The client compares its addresses before its own changes, but most go through a broker.
+    may_disagree = target.directory is None and len(target.controllers) > 1
 
     async def conversation() -> Answer:
         await _check_controllers(network, target, addresses, without_majority, timeout_s)
@@ -233,6 +236,8 @@ def ask(
             async with asyncio.timeout(
                 (at_most_s or timeout_s) + 1
             ):  # The request's own error is more helpful.
+                if may_disagree and without_majority is not WithoutMajority.GO_ON:
+                    await controllers.identify(round(timeout_s * 1_000))
                 return await question(controllers)
         except (TimeoutError, UnreachableError) as error:
             if isinstance(error, HandshakeError):
@@ -254,7 +259,7 @@ def check_majority(
     Raises:
         UnreachableError: The quorum has no majority.
     """
-    network = network.to(target.security, target.identity)
+    network = network.to(target.security, target.identity())
     if target.controllers:
         with suppress(HandshakeError):  # The user's settings may be valid only for brokers.
             network.run(

@@ -2,6 +2,7 @@
 `klamm.admin_client.history`."""
 
 from collections import deque
+from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
@@ -60,8 +61,9 @@ class Fact(Model):
     """The event that set the value; null if the metadata log no longer has it."""
 
 
-def history_routes(controllers: ControllerApi, directory: Path | None) -> APIRouter:
-    """Routes for any cluster. `directory` is the cluster's directory if it is a local cluster."""
+def history_routes(controllers: Callable[[], ControllerApi], directory: Path | None) -> APIRouter:
+    """Routes for any cluster. `controllers` returns the current client. `directory` is the
+    cluster's directory if it is a local cluster."""
     routes = APIRouter(prefix="/api", tags=["cluster"])
 
     @routes.get("/events")
@@ -75,7 +77,7 @@ def history_routes(controllers: ControllerApi, directory: Path | None) -> APIRou
         )
         of_nodes = partial(cluster_file.node_events, directory)
         try:
-            async for event in history.read(controllers, past, TIMEOUT_MS, node_events=of_nodes):
+            async for event in history.read(controllers(), past, TIMEOUT_MS, node_events=of_nodes):
                 if event.at_ms >= 1_000 * since and (internal or not event.is_internal):
                     found.append(Event(**event.to_json(internal=internal)))
         except UnreachableError:
@@ -87,7 +89,7 @@ def history_routes(controllers: ControllerApi, directory: Path | None) -> APIRou
     async def explain(topic: str, partition: int) -> list[Fact]:
         """Why a partition has its leader, ISR and replicas, and why the topic has its configs."""
         past = history.History(cluster_file.controller_labels(directory))
-        async for _ in history.read(controllers, past, TIMEOUT_MS):
+        async for _ in history.read(controllers(), past, TIMEOUT_MS):
             pass
         if not past.is_current:
             raise HTTPException(503, "No active controller can be reached to confirm the values.")

@@ -7,9 +7,10 @@ The thread also does the imports, which take a second.
 import asyncio
 import threading
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import aclosing, contextmanager, suppress
 
 from klamm.admin_client.same_cluster import Brokers
+from klamm.common.controller_client.current_client import CurrentClient
 from klamm.http.listening import HttpListener, listen
 from klamm.local_cluster.harness import Harness
 
@@ -57,6 +58,7 @@ async def _serve(listener: HttpListener, harness: Harness) -> None:
     from klamm.http.view import View
 
     layout = harness.local.layout
-    async with harness.client() as client:
-        view = View(client, Brokers(layout.bootstrap_servers, harness.security), layout.directory)
+    brokers = Brokers(layout.bootstrap_servers, harness.security)
+    async with aclosing(CurrentClient(harness.new_client)) as client:
+        view = View(client.get, brokers, layout.directory)
         await serve(view, cluster_routes(harness), listener)

@@ -3,6 +3,7 @@
 import asyncio
 import time
 from collections import deque
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import asdict, replace
 from functools import partial
@@ -52,11 +53,11 @@ class View:
 
     def __init__(
         self,
-        controllers: ControllerApi,
+        controllers: Callable[[], ControllerApi],
         brokers: Brokers,
         directory: Path | None,
     ) -> None:
-        """`directory`: of a local cluster; else None."""
+        """`controllers` returns the current client. `directory`: of a local cluster; else None."""
         self.now: Json = {"problem": "connecting to the cluster", "decisions": []}
         self.controllers = controllers
         self.brokers = brokers
@@ -108,7 +109,7 @@ class View:
         while True:
             timeout_ms = controller_states.RESPONSE_TIMEOUT_MS
             try:
-                responses = await self.controllers.describe_controllers(timeout_ms)
+                responses = await self.controllers().describe_controllers(timeout_ms)
             except KlammError:  # `_update` shows the problem, if it lasts.
                 responses = {}
             expected = {} if responses else {state.id: state.address for state in self._states}
@@ -141,7 +142,7 @@ class View:
     async def _ask_leader(self) -> overview.Report:
         from klamm.v1 import metadata_pb2 as pb
 
-        ask = self.controllers
+        ask = self.controllers()
         cluster = await ask.describe_cluster(pb.DescribeClusterRequest(), timeout_ms=TIMEOUT_MS)
         quorum = await controller_states.describe_by(ask, cluster.header.leader_id, TIMEOUT_MS)
         topics = await ask.describe_topics(
@@ -190,7 +191,7 @@ class View:
                 )
                 of_nodes = partial(cluster_file.node_events, self.directory)
                 async for decision in history.read(
-                    self.controllers, past, TIMEOUT_MS, node_events=of_nodes, follow=True
+                    self.controllers(), past, TIMEOUT_MS, node_events=of_nodes, follow=True
                 ):
                     if decision.offset is not None or (decision.outage and not past.begins_at):
                         self._known_since_ms = min(self._known_since_ms, decision.at_ms)

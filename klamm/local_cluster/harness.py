@@ -9,6 +9,7 @@ from contextlib import ExitStack, asynccontextmanager
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from klamm.common.controller_client.current_client import CurrentClient
 from klamm.local_cluster.processes import credentials
 from klamm.local_cluster.processes.application import ApplicationProcess
 from klamm.local_cluster.processes.cluster import LocalCluster
@@ -74,7 +75,7 @@ class Harness:
         self.after_close = ExitStack()
         """What `close` cleans up after the nodes have stopped."""
         self._closing: asyncio.Task[None] | None = None
-        self._queries: ControllerClient | None = None
+        self._queries = CurrentClient(self.new_client)
         local.faults.interrupt_applications = self._interrupt_applications
 
     def _interrupt_applications(self, number: signal.Signals) -> None:
@@ -128,8 +129,7 @@ class Harness:
     @property
     def queries(self) -> "ControllerClient":
         """A gRPC client that stays connected, for frequent queries in the cluster's event loop."""
-        self._queries = self._queries or self.new_client()
-        return self._queries
+        return self._queries.get()
 
     async def close(self) -> None:
         """End all applications, stop all nodes, and unlock the cluster's directory. That goes on if
@@ -140,6 +140,5 @@ class Harness:
     async def _close(self) -> None:
         with self.after_close:
             await asyncio.gather(*(application.close() for application in self.applications))
-            if self._queries is not None:
-                await self._queries.close()
+            await self._queries.aclose()
             await self.local.close()

@@ -14,6 +14,7 @@ new leader one round trip after the election.
 
 Applications and commands use `named_cluster` in place of `Controllers`. It stays with one cluster,
 and finds the leader behind a load balancer. `observations` words what was seen at each address.
+`current_client` makes a new client when another cluster has taken the place of the old one.
 
 `paging` iterates over the pages of a list. `item_errors` raises the errors of single items.
 `kafka_quorum` converts Kafka's messages about the quorum to this client's messages, and back.

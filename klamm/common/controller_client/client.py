@@ -9,7 +9,7 @@ search for the leader, retries, and the wait for the commit. A call that fails r
     NotControllerError          the leader was still changing at the deadline; nothing was changed
     OverloadedError             the controller was still at a limit then; nothing was changed
     HandshakeError              TLS failed; nothing was sent, and a retry would not help
-    WrongClusterError           a given address leads to a new cluster; nothing was changed there
+    WrongClusterError           the addresses lead to another cluster; nothing was changed
     CommitUnknownError          an attempt may have taken effect, or may still take effect
     TypeError                   the request is not the message of this call; nothing was sent
 
@@ -43,8 +43,8 @@ from klamm.common.errors import (
     OverloadedError,
     UnreachableError,
 )
-from klamm.common.identity import Identity
-from klamm.common.ids import Epoch, NodeId
+from klamm.common.identity import ANY_CLUSTER, Identity
+from klamm.common.ids import NO_EPOCH, Epoch, NodeId
 from klamm.common.rpc.status import CompactedError, ConnectionLostError, from_call
 from klamm.common.rpc.stream import MessageStream
 from klamm.common.rpc.transport import Transport
@@ -127,7 +127,7 @@ class ControllerClient:
         transport: Transport | None = None,
         *,
         is_node: bool = False,
-        expected: Callable[[], Identity] = Identity,
+        expected: Identity = ANY_CLUSTER,
     ) -> None:
         """
         Args:
@@ -360,6 +360,18 @@ class ControllerClient:
 
     # ── Queries: any controller ───────────────────────────────────────────────────────────────
 
+    async def identify(self, timeout_ms: int = TIMEOUT_MS) -> Identity:
+        """The cluster's identity. This needs neither a majority nor a right. The uid is empty if
+        the controller that responds has no metadata yet.
+
+        Raises:
+            WrongClusterError: The given addresses leave open which cluster is meant.
+        """
+        request = metadata.FindControllerRequest(after_epoch=NO_EPOCH)
+        header = (await self.find_controller(request, timeout_ms)).header
+        await self.controllers.compare_addresses()
+        return Identity(header.cluster_id, header.cluster_uid)
+
     async def find_controller(
         self, request: metadata.FindControllerRequest, timeout_ms: int = TIMEOUT_MS
     ) -> metadata.FindControllerResponse:
@@ -439,10 +451,9 @@ class ControllerClient:
         are still missing. Each gets `timeout_ms`. A controller that fails or refuses is left out.
 
         Raises:
-            WrongClusterError: A given address leads to another cluster.
+            WrongClusterError: All addresses lead to other clusters.
         """
         responses: dict[str, DescribeQuorumResponse] = {}
-        switches = self.controllers.cluster_switches
 
         async def ask(node: Node) -> None:
             if await self.controllers.identify(node, timeout_ms) is not None:
@@ -469,7 +480,6 @@ class ControllerClient:
             if voter.voter_id not in responders and voter.HasField("endpoint")
         }
         await asyncio.gather(*map(ask_advertised, sorted(missing.difference(known))))
-        self.controllers.check_same_cluster(switches)
         return responses
 
     # Each of these returns one page; `paging.pages` iterates over all.
@@ -638,16 +648,13 @@ class ControllerClient:
             UnreachableError: No controller has sent a chunk for `timeout_ms`.
         """
         deadline_ms = self._clock.monotonic_ms() + timeout_ms
-        switches = self.controllers.cluster_switches
         while True:
             node = self.controllers.any()
             call = node.metadata.Backup(metadata.BackupRequest())
             try:
                 last = False
                 while not last:
-                    response = await self._checked(
-                        node, switches, _next(call, BACKUP_SILENCE_MS_MAX)
-                    )
+                    response = await self._checked(node, _next(call, BACKUP_SILENCE_MS_MAX))
                     yield response
                     last = response.last
                     deadline_ms = self._clock.monotonic_ms() + timeout_ms
@@ -656,7 +663,8 @@ class ControllerClient:
                 if not _is_retriable(error):
                     raise
                 if self._clock.monotonic_ms() >= deadline_ms:
-                    raise UnreachableError(f"no controller could send a backup: {error}") from error
+                    why = await self._explain()
+                    raise UnreachableError(f"no controller could send a backup: {why}") from error
             finally:
                 call.cancel()
             self.controllers.try_another()
@@ -678,14 +686,13 @@ class ControllerClient:
         """
         last: Watched | None = None
         failures = 0
-        switches = self.controllers.cluster_switches
         deadline_ms = self._clock.monotonic_ms() + timeout_ms
         while True:
             node = self.controllers.any()
             call = start(node, last)
             try:
                 while True:
-                    last = await self._checked(node, switches, _next_joined(call, silence_ms_max))
+                    last = await self._checked(node, _next_joined(call, silence_ms_max))
                     yield last
                     failures = 0
                     deadline_ms = self._clock.monotonic_ms() + timeout_ms
@@ -711,13 +718,12 @@ class ControllerClient:
     ) -> Response:
         """Send a change to the leader, and retry it as long as that is safe and there is time."""
         deadline_ms = self._clock.monotonic_ms() + timeout_ms
-        switches = self.controllers.cluster_switches
         unknown: IndefiniteError | None = None  # The error of an attempt that may have had effect.
 
         async def attempt() -> Response:
             nonlocal unknown
             try:
-                return await self._ask_leader(call, deadline_ms, switches)
+                return await self._ask_leader(call, deadline_ms)
             except IndefiniteError as error:
                 unknown = error
                 raise
@@ -743,18 +749,16 @@ class ControllerClient:
             raise CommitUnknownError(why) from error
 
     async def _ask_leader(
-        self, call: Callable[[Node, float], Awaitable[Response]], deadline_ms: int, switches: int
+        self, call: Callable[[Node, float], Awaitable[Response]], deadline_ms: int
     ) -> Response:
         """Find the leader, and call it once."""
         leader = await self.controllers.find(self._left(deadline_ms))
-        self.controllers.check_same_cluster(switches)
         node = self.controllers.node(leader.address)
         try:
             return await self._while_leading(leader, call(node, self._left(deadline_ms) / 1_000))
         except grpc.aio.AioRpcError as error:
             failure = self.controllers.on_failure(node, from_call(error))
-            if switches == self.controllers.cluster_switches:  # Epochs count only in their cluster.
-                self._note(leader, failure)
+            self._note(leader, failure)
             raise failure from None
 
     async def _while_leading(self, leader: Leader, call: Awaitable[Response]) -> Response:
@@ -783,7 +787,6 @@ class ControllerClient:
             wait_ms: How long the request allows a controller to wait before it responds.
         """
         deadline_ms = self._clock.monotonic_ms() + timeout_ms
-        switches = self.controllers.cluster_switches
 
         async def attempt() -> Response:
             node = self.controllers.any()
@@ -804,7 +807,7 @@ class ControllerClient:
         async def ask(node: Node) -> Response:
             timeout = min(self._left(deadline_ms), wait_ms + READ_ATTEMPT_MS_MAX) / 1_000
             try:
-                return await self._checked(node, switches, call(node, timeout))
+                return await self._checked(node, call(node, timeout))
             except KlammError:
                 self.controllers.avoid(node)
                 raise
@@ -819,9 +822,8 @@ class ControllerClient:
                 f"no controller answered the query within {timeout_ms} ms: {why}"
             ) from error
 
-    async def _checked(self, node: Node, switches: int, pending: Awaitable[Response]) -> Response:
-        """Await the response to a query, and check that it comes from the cluster with which the
-        call began, when `cluster_switches` was `switches`.
+    async def _checked(self, node: Node, pending: Awaitable[Response]) -> Response:
+        """Await the response to a query, and check that it comes from the client's cluster.
 
         Raises:
             KlammError: The query has failed, or has reached another cluster.
@@ -830,7 +832,6 @@ class ControllerClient:
         try:
             response = await pending
         except (grpc.aio.AioRpcError, KlammError) as error:
-            self.controllers.check_same_cluster(switches)
             failure = error if isinstance(error, KlammError) else from_call(error)
             failure = self.controllers.on_failure(node, failure)
             is_new = time.monotonic() - node.opened_s < RECONNECT_PAUSE_S
@@ -840,16 +841,20 @@ class ControllerClient:
                 self.controllers.mark_unreachable(node.address)
                 self.controllers.check_tls_errors()
             raise failure from None
-        self.controllers.check_same_cluster(switches)
         self.controllers.on_response(node, getattr(response, "header", metadata.ResponseHeader()))
         return response
 
     async def _explain(self) -> str:
-        """Why a query has not succeeded at any controller."""
+        """Why a query has not succeeded at any controller.
+
+        Raises:
+            WrongClusterError: Only another cluster responds.
+        """
         failures = self.controllers.describe()
         # A query that waits for a leader only times out, so the reason takes another request.
         if await self.controllers.ask_why_no_leader():
             return self.controllers.describe()
+        self.controllers.check_not_replaced()
         return failures
 
     def _retrying(self, deadline_ms: int, *, after_unknown: bool) -> AsyncRetrying:

@@ -107,8 +107,6 @@ class Controllers:
         """For each address that does not respond, why TLS fails there; empty if TLS is not the
         reason."""
         self._seen = Observations()
-        self.cluster_switches = 0
-        """How often the client has followed its addresses to a new cluster. A node never does."""
         self._following: dict[str, asyncio.Task[None]] = {}
         """For each address with a host name, the task that waits for a new IP address."""
         self._slow_attempts: dict[str, asyncio.Task[None]] = {}
@@ -210,11 +208,20 @@ class Controllers:
         """The controller at this address has responded."""
         self._tls_errors.pop(address, None)
 
-    def check_same_cluster(self, switches: int) -> None:
-        """Check that `cluster_switches` is still what it was when a call began.
+    def check_not_replaced(self) -> None:
+        """Call this when a call has run out of time. It does nothing for a node.
 
         Raises:
-            WrongClusterError: It is not.
+            WrongClusterError: A given address leads to another cluster, and the client's own one
+                responds nowhere.
+        """
+
+    async def compare_addresses(self) -> None:
+        """Check once, after a first response, that the given addresses leave no doubt which cluster
+        is meant. It does nothing for a node, which knows its cluster.
+
+        Raises:
+            WrongClusterError: They lead to different clusters.
         """
 
     def on_response(self, node: Node, header: pb.ResponseHeader) -> None:
@@ -306,7 +313,7 @@ class Controllers:
         Raises:
             UnreachableError: No controller responded, or there was no leader in time.
             HandshakeError: TLS fails with every controller.
-            WrongClusterError: As `on_response`.
+            WrongClusterError: As `on_response`, `check_not_replaced` and `compare_addresses`.
         """
         if self.leader is not None:
             return self.leader
@@ -316,6 +323,7 @@ class Controllers:
             async with asyncio.timeout(timeout_ms / 1_000):
                 return await asyncio.shield(self._search)
         except TimeoutError:
+            self.check_not_replaced()
             why = self.describe()
             raise UnreachableError(f"no active controller within {timeout_ms} ms: {why}") from None
 
@@ -394,10 +402,14 @@ class Controllers:
             self.add(controller.grpc, NodeId(controller.node_id))
 
     async def close(self) -> None:
-        tasks = (*self._checks, *self._slow_attempts.values(), *self._following.values())
-        for task in filter(None, (*tasks, self._search)):
-            task.cancel()
+        self._cancel_background_tasks()
+        if self._search is not None:
+            self._search.cancel()
         await asyncio.gather(*(node.close() for node in self._nodes.values()))
+
+    def _cancel_background_tasks(self) -> None:
+        for task in (*self._checks, *self._slow_attempts.values(), *self._following.values()):
+            task.cancel()
 
     async def _run_search(self) -> Leader:
         while True:

@@ -9,19 +9,28 @@ nowhere. So this client differs from a node's in three ways:
 - It sends a change only to an address at which the leader itself has responded.
 - It reconnects to a given address that leads to a standby, or to a controller that fails.
 
-    another identity at      the call                            later calls
-    a learned address        continues at the other addresses    stay with the cluster
-    a given address          fails, as all others under way      go to the new cluster
+It never changes its cluster. A call avoids an address that leads to another one, and raises
+WrongClusterError
+
+- at once, if all addresses lead to other clusters;
+- at its deadline, if a given address does, and the client's own cluster responds nowhere;
+- in place of the first change, if the given addresses leave open which cluster is meant.
 
 See docs/decisions/070-cluster-identity.md.
 """
 
 import asyncio
-from collections.abc import Callable, Sequence
+import time
+from collections.abc import Sequence
 
 import grpc.aio
 
-from klamm.common.controller_client.controllers import Controllers, Leader, until_found
+from klamm.common.controller_client.controllers import (
+    RECONNECT_PAUSE_S,
+    Controllers,
+    Leader,
+    until_found,
+)
 from klamm.common.controller_client.node_channel import Headers, Node
 from klamm.common.errors import KlammError, NotControllerError, UnreachableError, WrongClusterError
 from klamm.common.identity import HEADER, Identity, IdentityMismatchError
@@ -32,28 +41,31 @@ from klamm.v1 import metadata_pb2 as pb
 MISROUTED_CALLS_MAX = 20
 """After this many calls that a balancer has sent to standbys, the leader is searched again."""
 
+COMPARE_WAIT_MS = 200
+"""How long the given addresses have to show their clusters, before the first change is sent."""
+
 
 class NamedCluster(Controllers):
     """Controllers that all belong to one cluster."""
 
-    def __init__(
-        self,
-        addresses: Sequence[str],
-        transport: Transport,
-        expected: Callable[[], Identity] = Identity,
-    ) -> None:
+    def __init__(self, addresses: Sequence[str], transport: Transport, expected: Identity) -> None:
         """
         Args:
             addresses, transport: As for `Controllers`.
-            expected: Returns what is known of the cluster from elsewhere, such as its directory.
-                A given address that contradicts it is not followed.
+            expected: What is known of the cluster from elsewhere. The rest is learned from the
+                first given address that matches it.
         """
         self._expected = expected
-        self._identity = expected()
-        self._replacement = ""
-        """The message for the calls that were under way at the last switch of clusters."""
+        self._identity = expected
+        self._is_settled = bool(expected.cluster_uid) or len(addresses) == 1
+        """There is no doubt which cluster the user means."""
+        self._alternatives: dict[str, Identity] = {}
+        """Other clusters that the user may mean, by the given address that has shown them."""
         self._foreign: set[str] = set()
         """The addresses that have last shown another cluster."""
+        self._absent: set[str] = set()
+        """The addresses at which the cluster was missing since the latest one became foreign."""
+        self._is_abandoned = False
         self._discovered = asyncio.Event()
         self._misrouted = 0
         self._waiters = 0
@@ -61,47 +73,84 @@ class NamedCluster(Controllers):
 
     # ── The identity ──────────────────────────────────────────────────────────────────────────
 
-    def check_same_cluster(self, switches: int) -> None:
-        if switches != self.cluster_switches:
-            raise WrongClusterError(self._replacement)
+    @property
+    def is_replaced(self) -> bool:
+        """Whether a given address shows another cluster, and none shows this one."""
+        is_any_foreign = not self._foreign.isdisjoint(self._initial)
+        return is_any_foreign and self._absent.issuperset(self._initial)
+
+    def check_not_replaced(self) -> None:
+        if self.is_replaced and self._absent.issuperset(self.addresses):
+            raise self._replaced_error()
+
+    def abandon(self) -> None:
+        """Let all queries and watches fail. `close` would cancel the tasks that wait for them."""
+        self._is_abandoned = True
+        self._cancel_background_tasks()
+
+    async def compare_addresses(self) -> None:
+        if self._is_settled:
+            return
+        given = [self.node(address) for address in self.addresses if address in self._initial]
+        await asyncio.gather(*(self.identify(node, COMPARE_WAIT_MS) for node in given))
+        if self._alternatives:
+            address, other = min(self._alternatives.items())
+            raise WrongClusterError(
+                f"the given addresses lead to different clusters: {address} belongs to {other}, "
+                f"and another one to {self._identity}. Name only the controllers of one cluster"
+            )
+        self._is_settled = True
 
     def on_response(self, node: Node, header: pb.ResponseHeader) -> None:
+        if self._is_abandoned:
+            raise self._replaced_error()
         self.mark_reachable(node.address)
         shown = Identity(header.cluster_id, header.cluster_uid)
         if not self._identity.matches(shown):
-            raise self._on_other_cluster(node.address, shown)
+            raise self._on_other_cluster(node, shown)
         self._foreign.discard(node.address)
+        self._absent.discard(node.address)
+        self._alternatives.pop(node.address, None)
         if node.address in self._initial:
             self._identity = self._identity.completed_by(shown)
 
     def on_failure(self, node: Node, error: KlammError) -> KlammError:
-        if not isinstance(error, IdentityMismatchError):
-            return super().on_failure(node, error)
-        if self._identity.matches(error.actual):  # Another call has followed it meanwhile.
-            return UnreachableError(str(error))
-        return self._on_other_cluster(node.address, error.actual)
+        if isinstance(error, IdentityMismatchError):
+            return self._on_other_cluster(node, error.actual)
+        self._foreign.discard(node.address)
+        return super().on_failure(node, error)
 
-    def _on_other_cluster(self, address: str, shown: Identity) -> KlammError:
-        """Follow a given address, or avoid a learned one. Returns the error for the call."""
-        if address in self._initial and self._expected().matches(shown):
-            self._replacement = (
-                f"{address} belongs to {shown}, but this call began with {self._identity}: the "
-                "cluster was created anew, or the given addresses lead to different clusters"
-            )
-            self._identity = shown
-            self._foreign.clear()
-            self._lost = Leader(NO_NODE, NO_EPOCH, "")
-            self.leader = None
-            self.cluster_switches += 1
-            return WrongClusterError(self._replacement)
+    def _on_other_cluster(self, node: Node, shown: Identity) -> KlammError:
+        """Avoid an address that has shown another cluster. Returns the error for the call."""
+        address = node.address
+        if address not in self._foreign:
+            self._foreign.add(address)
+            self._absent = set(self._foreign)  # A controller that was down may be back.
+        if address in self._initial and self._expected.matches(shown):
+            self._alternatives[address] = shown
         problem = f"belongs to {shown}, not to {self._identity}"
-        self._foreign.add(address)
         self._seen.failed(address, problem)
         if self._leader is not None and self._leader.address == address:
             self.leader_lost(self._leader)
-        if self._foreign.issuperset(self.addresses):
-            return WrongClusterError(f"{address} {problem}")
+        if time.monotonic() - node.opened_s >= RECONNECT_PAUSE_S:
+            self.try_new_connection(node)
+        if self._is_abandoned or self._foreign.issuperset(self.addresses):
+            return self._replaced_error()
         return UnreachableError(f"{address} {problem}")
+
+    def _replaced_error(self) -> WrongClusterError:
+        return WrongClusterError(
+            f"only another cluster responds: {self.describe()}. Correct the addresses, or connect "
+            "again if the cluster was created anew"
+        )
+
+    async def _find_controller(
+        self, node: Node, request: pb.FindControllerRequest, timeout_ms: int
+    ) -> pb.FindControllerResponse | None:
+        response = await super()._find_controller(node, request, timeout_ms)
+        if response is None:  # Other calls also fail at a controller that only lacks a majority.
+            self._absent.add(node.address)
+        return response
 
     def _node_on(self, address: str, channel: grpc.aio.Channel) -> Node:
         return Node(address, channel, self._headers)
@@ -162,10 +211,12 @@ class NamedCluster(Controllers):
                     )
                 finally:
                     discovered.cancel()
-            return done[0].result()
+            leader = done[0].result()
         finally:
             for task in asking.values():
                 task.cancel()
+        await self.compare_addresses()
+        return leader
 
     async def _keep_asking(self, address: str, lost: Leader | None) -> Leader:
         useless: Node | None = None

@@ -17,6 +17,7 @@ from klamm.client import (
 from klamm.local_cluster.processes import cluster_file
 from klamm.v1 import admin_pb2 as admin
 from klamm.v1 import metadata_pb2 as pb
+from tests.deadline import until
 from tests.process.commands import klamm
 from tests.process.launcher import CALL_MS, Nodes
 from tests.process.running import free_address, running
@@ -66,6 +67,9 @@ async def test_nothing_reaches_the_cluster_at_the_advertised_addresses(pair: Pai
     refusal = "leads to another cluster: to cluster orders (uid "
     by_broker = ("--bootstrap-server", remote.bootstrap)
     assert refusal in remote.ask("topics", "create", "first", fails=True)
+    both = ("--controller", f"{remote.servers},{own.servers}")
+    # On a busy machine, the second address may respond too late.
+    until(lambda: "different clusters" in own.run("topics", "delete", "x", *both)[1], "a refusal")
     async with connect(remote.servers) as client, connect(own.servers) as own_client:
         await create(client, "orders", "remote")
         await create(own_client, "orders", "own")
@@ -100,7 +104,8 @@ async def test_nothing_reaches_the_cluster_at_the_advertised_addresses(pair: Pai
         with pytest.raises(WrongClusterError, match="created anew"):  # noqa: PT012 - a stream
             async for response in watch:
                 assert "own" not in {event.topic for event in response.events}
-        assert not (await client.list_topics(pb.ListTopicsRequest())).topics
+        with pytest.raises(WrongClusterError, match="created anew"):
+            await create(client, "late")
         left = await own_client.list_topics(pb.ListTopicsRequest())
         assert [topic.name for topic in left.topics] == ["orders", "own"]
 

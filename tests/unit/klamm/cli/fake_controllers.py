@@ -103,6 +103,9 @@ class FakeControllers:
             former_leader_id=2, leader_id=request.voter_id, leader_epoch=4, took_ms=7
         )
 
+    async def identify(self, timeout_ms: int) -> Identity:
+        return Identity(HEADER.cluster_id)
+
     async def describe_cluster(
         self, request: metadata.DescribeClusterRequest, timeout_ms: int
     ) -> metadata.DescribeClusterResponse:

@@ -2,9 +2,11 @@
 
 import asyncio
 import itertools
+import socket
 import subprocess
 import sys
 from collections.abc import AsyncIterator
+from contextlib import aclosing, suppress
 from typing import Any
 
 import pytest
@@ -12,9 +14,11 @@ import pytest
 from klamm.cli import network
 from klamm.client import CommitUnknownError, UnreachableError, WrongClusterError, connect
 from klamm.common.config.security import PLAIN_TEXT
+from klamm.common.controller_client import named_cluster
 from klamm.common.controller_client.client import ControllerClient
+from klamm.common.controller_client.current_client import CurrentClient
 from klamm.common.identity import Identity
-from klamm.common.ids import Epoch, NodeId
+from klamm.common.ids import NodeId
 from klamm.v1.admin_pb2 import CreateTopicsRequest
 from klamm.v1.metadata_pb2 import DescribeClusterRequest
 from tests.deadline import DEADLINE_MS, DEADLINE_S, PROCESSES_S, wait_until
@@ -28,10 +32,11 @@ from tests.unit.klamm.common.controller_client.fakes import (
 World = tuple[Leadership, dict[int, FakeController]]
 
 OURS = Identity("shared", "first")
+THEIRS = Identity("shared", "second")
 NOWHERE = "127.0.0.1:1"
 
 OTHERS = pytest.mark.parametrize(
-    "other", [Identity("shared", "second"), Identity("other")], ids=["same id", "no uid yet"]
+    "other", [THEIRS, Identity("other")], ids=["same id", "no uid yet"]
 )
 
 
@@ -56,6 +61,18 @@ def hide(controllers: dict[int, FakeController]) -> list[str]:
     for controller in controllers.values():
         controller.address = NOWHERE
     return addresses
+
+
+def addresses_of(controllers: dict[int, FakeController]) -> str:
+    return ",".join(controller.address for controller in controllers.values())
+
+
+def give_away(controller: FakeController) -> None:
+    """Let this controller's address lead to the leader of another cluster."""
+    controller.quorum = Leadership()
+    controller.quorum.identity = THEIRS
+    controller.quorum.elect(controller.node_id)
+    controller.calls.clear()
 
 
 async def error_with(client: ControllerClient, *parts: str) -> str:
@@ -87,23 +104,94 @@ async def test_another_cluster_at_the_advertised_addresses_is_not_used(
     assert changes(strangers) == 0
 
 
-async def test_a_new_cluster_at_a_given_address_fails_the_calls_under_way_and_is_followed(
-    ours: World,
-) -> None:
+async def test_a_cluster_that_was_created_anew_fails_all_calls(ours: World) -> None:
     quorum, controllers = ours
-    quorum.epoch = Epoch(50)
     async with connect(controllers[3].address) as client:
         await client.create_topics(CreateTopicsRequest(), DEADLINE_MS)
         watch = client.watch(0)
         await anext(watch)
-        quorum.identity = Identity("shared", "second")
-        quorum.epoch = Epoch(1)
+        quorum.identity = THEIRS
+        for _ in range(2):
+            with pytest.raises(WrongClusterError, match="created anew"):
+                await client.create_topics(CreateTopicsRequest(), DEADLINE_MS)
         with pytest.raises(WrongClusterError, match="created anew"):
-            await client.create_topics(CreateTopicsRequest(), DEADLINE_MS)
-        assert changes(controllers) == 1
-        with pytest.raises(WrongClusterError, match="created anew"):
-            await anext(watch)
+            _ = [response async for response in watch]
+    assert changes(controllers) == 1
+
+
+async def test_a_given_address_that_comes_to_lead_elsewhere_is_avoided(ours: World) -> None:
+    quorum, controllers = ours
+    async with connect(addresses_of(controllers)) as client:
         await client.create_topics(CreateTopicsRequest(), DEADLINE_MS)
+        give_away(controllers[3])
+        quorum.elect(1)
+        for _ in controllers:
+            client.controllers.try_another()
+            assert await client.identify(DEADLINE_MS) == OURS
+            await client.create_topics(CreateTopicsRequest(), DEADLINE_MS)
+    assert not controllers[3].calls
+
+
+@pytest.mark.parametrize("is_change", [True, False])
+async def test_the_error_says_if_only_another_cluster_responds(
+    ours: World, is_change: bool
+) -> None:
+    _, controllers = ours
+    async with connect(f"{NOWHERE},{controllers[3].address}", cluster=THEIRS) as client:
+
+        async def call_until_both_are_seen() -> None:
+            while True:
+                with suppress(UnreachableError):
+                    if is_change:
+                        await client.create_topics(CreateTopicsRequest(), 100)
+                    else:
+                        await client.describe_cluster(DescribeClusterRequest(), 100)
+
+        with pytest.raises(WrongClusterError, match="only another cluster responds"):
+            await asyncio.wait_for(call_until_both_are_seen(), DEADLINE_S)
+
+
+async def test_addresses_that_disagree_allow_changes_only_if_the_cluster_is_named(
+    ours: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(named_cluster, "COMPARE_WAIT_MS", DEADLINE_MS)
+    _, controllers = ours
+    give_away(controllers[1])
+    for cluster in (Identity(), Identity("shared")):
+        async with connect(addresses_of(controllers), cluster=cluster) as client:
+            for _ in range(2):
+                with pytest.raises(WrongClusterError, match="different clusters"):
+                    await client.create_topics(CreateTopicsRequest(), DEADLINE_MS)
+    assert changes(controllers) == 0
+    async with connect(addresses_of(controllers), cluster=OURS) as client:
+        await client.create_topics(CreateTopicsRequest(), DEADLINE_MS)
+    assert "CreateTopics" in controllers[3].calls
+
+
+async def test_a_silent_address_does_not_prevent_the_first_change(ours: World) -> None:
+    _, controllers = ours
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        given = f"127.0.0.1:{silent.getsockname()[1]},{controllers[3].address}"
+        async with connect(given) as client:
+            await client.create_topics(CreateTopicsRequest(), DEADLINE_MS)
+
+
+async def test_a_new_client_is_made_when_no_given_address_shows_the_old_cluster(
+    ours: World,
+) -> None:
+    _, controllers = ours
+    given = f"{controllers[1].address},{controllers[2].address}"
+    async with aclosing(CurrentClient(lambda: connect(given))) as current:
+        first = current.get()
+        await first.create_topics(CreateTopicsRequest(), DEADLINE_MS)
+        give_away(controllers[1])
+        await first.describe_controllers(DEADLINE_MS)
+        assert current.get() is first
+        await controllers[2].server.stop(grace_ms=0)
+        await first.describe_controllers(DEADLINE_MS)
+        assert await current.get().identify(DEADLINE_MS) == THEIRS
+        with pytest.raises(WrongClusterError):
+            await anext(first.watch(0))
 
 
 async def test_a_controller_without_metadata_is_no_new_cluster(ours: World) -> None:
@@ -116,12 +204,12 @@ async def test_a_controller_without_metadata_is_no_new_cluster(ours: World) -> N
 
 
 @OTHERS
-async def test_a_cluster_that_contradicts_the_expected_one_is_never_followed(
+async def test_a_cluster_that_contradicts_the_expected_one_is_never_used(
     ours: World, other: Identity
 ) -> None:
     quorum, controllers = ours
     quorum.identity = other
-    async with ControllerClient([controllers[3].address], expected=lambda: OURS) as client:
+    async with connect(controllers[3].address, cluster=OURS) as client:
         for _ in range(2):
             with pytest.raises(WrongClusterError, match="not to cluster shared"):
                 await client.create_topics(CreateTopicsRequest(), DEADLINE_MS)

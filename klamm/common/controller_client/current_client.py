@@ -1,0 +1,32 @@
+"""For the console and the test fixture, which show whichever cluster is at their addresses."""
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, cast
+
+if TYPE_CHECKING:  # Generated code and gRPC take a tenth of a second to import.
+    from klamm.common.controller_client.client import ControllerClient
+    from klamm.common.controller_client.named_cluster import NamedCluster
+
+
+class CurrentClient:
+    """Holds a client, and makes a new one when another cluster has taken the place of its own."""
+
+    def __init__(self, connect: "Callable[[], ControllerClient]") -> None:
+        """`connect` makes a client that is not a node's. It is first called by `get`."""
+        self._connect = connect
+        self._client: ControllerClient | None = None
+
+    def get(self) -> "ControllerClient":
+        """The client for one operation. If it is replaced meanwhile, its queries and watches raise
+        WrongClusterError."""
+        if self._client is None:
+            self._client = self._connect()
+        cluster = cast("NamedCluster", self._client.controllers)
+        if cluster.is_replaced:
+            self._client = self._connect()
+            cluster.abandon()
+        return self._client
+
+    async def aclose(self) -> None:
+        if self._client is not None:
+            await self._client.close()
