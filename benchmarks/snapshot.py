@@ -208,7 +208,7 @@ async def install(cluster: LocalCluster, topics: int) -> float:
     )
     await cluster.stop_node(node.name)
     await asyncio.to_thread(shutil.rmtree, cluster.layout.directory / node.name / "data")
-    client = ControllerClient([node.address])
+    client = ControllerClient([node.address], is_node=True)  # It learns no other address.
     began = time.monotonic()
     await cluster.nodes[node.name].start()
     request = metadata_pb2.DescribeClusterRequest(

@@ -692,7 +692,10 @@ class ControllerClient:
             call = start(node, last)
             try:
                 while True:
-                    last = await self._checked(node, _next_joined(call, silence_ms_max))
+                    response = await self._checked(node, _next_joined(call, silence_ms_max))
+                    if last is None or response.header.leader_id != last.header.leader_id:
+                        self.controllers.refresh_soon()
+                    last = response
                     yield last
                     failures = 0
                     deadline_ms = self._clock.monotonic_ms() + timeout_ms

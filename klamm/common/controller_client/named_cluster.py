@@ -2,12 +2,13 @@
 
 Nodes reach the controllers at their advertised addresses. A user may come through a published port,
 a tunnel or a load balancer, and from there an advertised address may lead to another cluster, or
-nowhere. So this client differs from a node's in three ways:
+nowhere. So this client differs from a node's in these ways:
 
 - It learns the cluster's identity at the given addresses, and names it in each call. It also checks
   each response, because either side may learn the cluster uid only while a call is under way.
 - It sends a change only to an address at which the leader itself has responded.
 - It reconnects to a given address that leads to a standby, or to a controller that fails.
+- From its first response on, it keeps learning the addresses of new voters that it can reach.
 
 It never changes its cluster. A call avoids an address that leads to another one, and raises
 WrongClusterError
@@ -22,10 +23,12 @@ See docs/decisions/070-cluster-identity.md.
 import asyncio
 import time
 from collections.abc import Sequence
+from contextlib import suppress
 
 import grpc.aio
 
 from klamm.common.controller_client.controllers import (
+    ASK_WAIT_MS,
     RECONNECT_PAUSE_S,
     Controllers,
     Leader,
@@ -66,6 +69,7 @@ class NamedCluster(Controllers):
         self._absent: set[str] = set()
         """The addresses at which the cluster was missing since the latest one became foreign."""
         self._is_abandoned = False
+        self._refreshing: asyncio.Task[None] | None = None
         self._discovered = asyncio.Event()
         self._misrouted = 0
         self._waiters = 0
@@ -113,6 +117,8 @@ class NamedCluster(Controllers):
         self._alternatives.pop(node.address, None)
         if node.address in self._initial:
             self._identity = self._identity.completed_by(shown)
+        if self._refreshing is None:
+            self._refreshing = asyncio.create_task(self.keep_refreshing(), name="refresh voters")
 
     def on_failure(self, node: Node, error: KlammError) -> KlammError:
         if isinstance(error, IdentityMismatchError):
@@ -158,6 +164,34 @@ class NamedCluster(Controllers):
     def _headers(self) -> Headers:
         return ((HEADER, self._identity.to_header()),)
 
+    # ── The voters ────────────────────────────────────────────────────────────────────────────
+
+    async def refresh(self) -> None:
+        """Learn the voters from the first controller that knows a leader. One that was removed
+        may know only the former voters."""
+        with suppress(WrongClusterError):  # The user's calls report it.
+            for address in dict.fromkeys((self.any().address, *reversed(self.addresses))):
+                if address not in self._nodes:
+                    continue
+                response = await self.identify(self.node(address), ASK_WAIT_MS)
+                if response is not None and response.header.leader_id != NO_NODE:
+                    await asyncio.gather(*map(self._add_if_reachable, response.controllers))
+                    return
+
+    async def _add_if_reachable(self, voter: pb.Controller) -> None:
+        """An address that works only inside a container network would delay queries and watches."""
+        if voter.grpc not in self._nodes:
+            node = self.new_node(voter.grpc)
+            async with node.channel:
+                if await self.identify(node, ASK_WAIT_MS) is None:
+                    return
+        self.add(voter.grpc, NodeId(voter.node_id))
+
+    def _cancel_background_tasks(self) -> None:
+        super()._cancel_background_tasks()
+        if self._refreshing is not None:
+            self._refreshing.cancel()
+
     # ── The leader ────────────────────────────────────────────────────────────────────────────
 
     async def find(self, timeout_ms: int) -> Leader:
@@ -186,6 +220,7 @@ class NamedCluster(Controllers):
 
     def add(self, address: str, node_id: NodeId) -> None:
         if address not in self._nodes:
+            self._next_any %= len(self._nodes)  # Queries stay with their controller.
             self._discovered.set()
             self._discovered = asyncio.Event()
         super().add(address, node_id)

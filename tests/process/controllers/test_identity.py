@@ -14,6 +14,7 @@ from klamm.client import (
     WrongClusterError,
     connect,
 )
+from klamm.common.ids import NodeId
 from klamm.local_cluster.processes import cluster_file
 from klamm.v1 import admin_pb2 as admin
 from klamm.v1 import metadata_pb2 as pb
@@ -90,8 +91,9 @@ async def test_nothing_reaches_the_cluster_at_the_advertised_addresses(pair: Pai
         await client.list_topics(pb.ListTopicsRequest(), CALL_MS)
         assert "belongs to cluster orders (uid " in remote.klamm("status", *by_broker, fails=True)
         remote.kill(2)
-        while own.servers not in client.controllers.addresses:
-            await client.controllers.refresh()
+        await client.controllers.refresh()
+        assert own.servers not in client.controllers.addresses
+        client.controllers.add(own.servers, NodeId(1))  # As a search for the leader does.
         remote.kill(1)
         with pytest.raises(UnreachableError):
             await client.list_topics(pb.ListTopicsRequest(), 500)

@@ -194,6 +194,23 @@ async def test_a_new_client_is_made_when_no_given_address_shows_the_old_cluster(
             await anext(first.watch(0))
 
 
+async def test_an_idle_client_learns_the_new_voters_that_it_can_reach(
+    ours: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("klamm.common.controller_client.controllers.LEARN_INTERVAL_S", 0.01)
+    quorum, controllers = ours
+    controllers[2].address = NOWHERE
+    later = quorum.controllers.pop(NodeId(3))
+    async with connect(controllers[1].address) as client:
+        await client.describe_cluster(DescribeClusterRequest(), DEADLINE_MS)
+        await wait_until(lambda: "FindController" in controllers[1].calls)
+        quorum.controllers[later.node_id] = later
+        await wait_until(lambda: later.address in client.controllers.addresses)
+        await controllers[1].server.stop(grace_ms=0)
+        await client.describe_cluster(DescribeClusterRequest(), DEADLINE_MS)
+        assert NOWHERE not in client.controllers.addresses
+
+
 async def test_a_controller_without_metadata_is_no_new_cluster(ours: World) -> None:
     quorum, controllers = ours
     async with connect(controllers[1].address) as client:
