@@ -24,6 +24,7 @@ from klamm.common.errors import (
     KlammError,
     NotControllerError,
     OverloadedError,
+    RolledBackError,
     UnreachableError,
     WrongClusterError,
 )
@@ -46,6 +47,7 @@ __all__ = [
     "NotControllerError",
     "OverloadedError",
     "RefusedItemsError",
+    "RolledBackError",
     "UnreachableError",
     "WrongClusterError",
     "check_items",

@@ -270,6 +270,17 @@ class WrongClusterError(DefiniteError):
     changed there."""
 
 
+class RolledBackError(DefiniteError):
+    """A watch has found its cluster in an earlier state than before, so events that it has
+    delivered may have been undone."""
+
+    def __init__(self, evidence: str) -> None:
+        super().__init__(
+            f"the cluster has gone back to an earlier state ({evidence}): its volumes were put "
+            "back, or it was restored. Discard what this watch has delivered, and begin a new one"
+        )
+
+
 class CommitUnknownError(IndefiniteError):
     """A change was sent or its records were appended, and they may still be committed."""
 

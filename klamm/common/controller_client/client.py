@@ -41,11 +41,12 @@ from klamm.common.errors import (
     KlammError,
     NotControllerError,
     OverloadedError,
+    RolledBackError,
     UnreachableError,
 )
 from klamm.common.identity import ANY_CLUSTER, Identity
-from klamm.common.ids import NO_EPOCH, Epoch, NodeId
-from klamm.common.rpc.status import CompactedError, ConnectionLostError, from_call
+from klamm.common.ids import NO_EPOCH, NO_NODE, Epoch, NodeId
+from klamm.common.rpc.status import BadRequestError, CompactedError, ConnectionLostError, from_call
 from klamm.common.rpc.stream import MessageStream
 from klamm.common.rpc.transport import Transport
 from klamm.v1 import admin_pb2 as admin
@@ -580,8 +581,9 @@ class ControllerClient:
         Raises:
             ApiError: The caller lacks a right on one of these topics, or has lost it.
             UnreachableError: No controller with a majority has responded for `timeout_ms`.
-            CompactedError: The changes that were not received yet are no longer in the log. Begin
-                a new watch.
+            CompactedError: The changes that were not received yet are no longer in the log, or the
+                cluster was restored or recovered. Begin a new watch.
+            RolledBackError: The cluster has a lower offset or epoch than before. Begin a new watch.
             BadRequestError: The token is damaged, or belongs to other topics or another cluster.
         """
         if isinstance(topics, str):
@@ -621,6 +623,7 @@ class ControllerClient:
         Raises:
             BadRequestError: `from_offset` is beyond the end of the log.
             UnreachableError, CompactedError: As in `watch_partitions`.
+            RolledBackError: The same, but never with `allow_stale`.
         """
         # Without progress, a frozen controller could not be told from one that has no records.
         interval_ms = progress_interval_ms or 1_000
@@ -636,7 +639,9 @@ class ControllerClient:
             )
             return node.metadata.Watch(request)
 
-        return self._follow(call, interval_ms + WATCH_SILENCE_MS_MAX, timeout_ms)
+        return self._follow(
+            call, interval_ms + WATCH_SILENCE_MS_MAX, timeout_ms, allow_stale=allow_stale
+        )
 
     async def backup(self, timeout_ms: int = TIMEOUT_MS) -> AsyncIterator[metadata.BackupResponse]:
         """The chunks of a backup that has all records committed before the call.
@@ -677,14 +682,19 @@ class ControllerClient:
         start: Callable[[Node, Watched | None], "Stream[Watched]"],
         silence_ms_max: int,
         timeout_ms: int,
+        *,
+        allow_stale: bool = False,
     ) -> AsyncGenerator[Watched, None]:
         """The responses of a watch, from one controller after the other. If one fails between two
         fragments, the next one sends all of these fragments again.
 
         Args:
             start: Makes the call that continues after a response; None before the first one.
+            allow_stale: The call lets a controller respond that is behind.
         """
         last: Watched | None = None
+        epoch = NO_EPOCH
+        compacted: CompactedError | None = None
         failures = 0
         deadline_ms = self._clock.monotonic_ms() + timeout_ms
         while True:
@@ -695,18 +705,29 @@ class ControllerClient:
                     response = await self._checked(node, _next_joined(call, silence_ms_max))
                     if last is None or response.header.leader_id != last.header.leader_id:
                         self.controllers.refresh_soon()
+                    if not allow_stale:
+                        epoch = _checked_epoch(epoch, response.header)
                     last = response
                     yield last
                     failures = 0
+                    compacted = None
                     deadline_ms = self._clock.monotonic_ms() + timeout_ms
+            except BadRequestError as error:
+                if last is None or allow_stale:
+                    raise
+                # The position has come from the cluster itself, and the rest was valid before.
+                raise RolledBackError(str(error)) from error
             except KlammError as error:
                 failures += 1
                 if isinstance(error, CompactedError):  # Another controller may have a longer log.
+                    compacted = error
                     if failures >= len(self.controllers.addresses):
                         raise
                 elif not _is_retriable(error):
                     raise
                 if self._clock.monotonic_ms() >= deadline_ms:
+                    if compacted is not None:  # Silent addresses have taken the time.
+                        raise compacted from None
                     why = await self._explain()
                     raise UnreachableError(
                         f"no controller has sent metadata for {timeout_ms} ms: {why}"
@@ -944,6 +965,19 @@ async def _next_joined(call: "Stream[Watched]", silence_ms_max: int) -> Watched:
         response = await _next(call, silence_ms_max)
     joined.MergeFrom(response)
     return joined
+
+
+def _checked_epoch(latest: Epoch, header: metadata.ResponseHeader) -> Epoch:
+    """The latest epoch in which a watch has seen a leader, after a response with this header. The
+    epoch of a candidate does not count, because the majority may never learn of it.
+
+    Raises:
+        RolledBackError: The controller is in an earlier epoch, although it has caught up with a
+            leader that a majority confirms.
+    """
+    if header.epoch < latest:
+        raise RolledBackError(f"epoch {header.epoch} after epoch {latest}")
+    return latest if header.leader_id == NO_NODE else Epoch(header.epoch)
 
 
 def _is_retriable(error: BaseException) -> bool:

@@ -4,8 +4,8 @@ unknown ──search──▶ Leader(id, epoch, address)
    ▲                        │ its connection broke, or it refused without naming another
    └────────────────────────┘ (the next search asks for a later epoch than `lost`)
 
-A client never goes back to a deposed leader. Controllers answer a search only with a leader that a
-majority has just confirmed, and a response that names an earlier epoch than the client knows is
+A node never goes back to a deposed leader. Controllers answer a search only with a leader that a
+majority has just confirmed, and a response that names an earlier epoch than the node knows is
 ignored.
 
 Controllers may be replaced while a client runs. Long-running clients therefore refresh their list

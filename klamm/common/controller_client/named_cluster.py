@@ -9,6 +9,7 @@ nowhere. So this client differs from a node's in these ways:
 - It sends a change only to an address at which the leader itself has responded.
 - It reconnects to a given address that leads to a standby, or to a controller that fails.
 - From its first response on, it keeps learning the addresses of new voters that it can reach.
+- It accepts a confirmed leader of an earlier epoch, since volumes may have been put back.
 
 It never changes its cluster. A call avoids an address that leads to another one, and raises
 WrongClusterError
@@ -46,6 +47,10 @@ MISROUTED_CALLS_MAX = 20
 
 COMPARE_WAIT_MS = 200
 """How long the given addresses have to show their clusters, before the first change is sent."""
+
+EARLIER_EPOCH_WAIT_MS = 200
+"""How long a leader of an earlier epoch than the last one is held back. After a recovery, the
+former quorum may run beside the new one, which should win."""
 
 
 class NamedCluster(Controllers):
@@ -231,6 +236,14 @@ class NamedCluster(Controllers):
         if is_current and node.address in self._initial and not is_advertised:
             self._reconnect(node.address)
 
+    async def _run_search(self) -> Leader:
+        leader = await self._search_later_leader(None)
+        if self._leader is not None and self._leader.epoch > leader.epoch:
+            return self._leader  # A slow call has found it meanwhile.
+        self._lost = Leader(NO_NODE, NO_EPOCH, "")
+        self.leader = leader
+        return leader
+
     async def _search_later_leader(self, lost: Leader | None) -> Leader:
         """Ask each address at its own pace, until the leader itself responds at one."""
         asking: dict[str, asyncio.Task[Leader]] = {}
@@ -265,8 +278,8 @@ class NamedCluster(Controllers):
             node = self.node(address)
             was_connected = node.is_connected
             # The leader that was lost last may still lead, and any address may lead to it.
-            after = max(NO_EPOCH, self._lost.epoch - 1) if lost is None else lost.epoch
-            response = await self._ask_for_leader(node, Epoch(after))
+            after = NO_EPOCH if lost is None else lost.epoch
+            response = await self._ask_for_leader(node, after)
             # A connection that is still being made over a slow link keeps its chance.
             useless = node if was_connected or response is not None else None
             if response is None:
@@ -276,6 +289,8 @@ class NamedCluster(Controllers):
             header = response.header
             if header.responder_id != header.leader_id or header.epoch <= after:
                 return None
+            if header.epoch < self._lost.epoch:
+                await asyncio.sleep(EARLIER_EPOCH_WAIT_MS / 1_000)
             return Leader(NodeId(header.leader_id), Epoch(header.epoch), address)
 
         return await until_found(attempt)

@@ -103,7 +103,8 @@ class CompactedError(DefiniteError):
 
     def __init__(self, first_offset: Offset) -> None:
         super().__init__(
-            f"the log starts at offset {first_offset}; earlier records have been compacted"
+            f"the log starts at offset {first_offset}; earlier records have been compacted, or "
+            "the cluster was restored or recovered. Begin again with the present state"
         )
         self.first_offset = first_offset
 

@@ -22,6 +22,7 @@ test_delays.py                  the delays of that test's network
 test_grpc.py                    the gRPC services
 test_python_client.py           `klamm.client`
 test_identity.py                clients stay with their cluster, beside one with the same id
+test_long_lived_client.py       one client through replaced voters, volumes, and a restore
 test_watch.py                   watches during failovers
 test_decisions_beside_kafka.py  decisions, compared with Apache Kafka's controller
 test_placement_beside_kafka.py  the placement of replicas, compared with Apache Kafka's

@@ -31,12 +31,14 @@ def resumes_watches_too_late() -> AbstractContextManager[object]:
     """A watch skips a record when it continues at another controller."""
     follow = client.ControllerClient._follow
 
-    def follow_with_gaps(self: client.ControllerClient, start: Any, *limits: int) -> Any:
+    def follow_with_gaps(
+        self: client.ControllerClient, start: Any, *limits: int, **options: bool
+    ) -> Any:
         def start_later(node: object, last: Any) -> Any:
             later = last and type(last)(header={"offset": last.header.offset + 1})
             return start(node, later)
 
-        return follow(self, start_later, *limits)
+        return follow(self, start_later, *limits, **options)
 
     return mock.patch.object(client.ControllerClient, "_follow", follow_with_gaps)
 

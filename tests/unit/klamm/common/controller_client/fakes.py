@@ -156,9 +156,13 @@ class FakeController(MetadataServiceServicer, AdminServiceServicer, ControllerSe
         """Returns five responses with one event each, of which those that end at an odd offset are
         fragments. Then it breaks the stream or falls silent."""
         self.calls.append(f"Watch {request.from_offset}")
+        if self.failures:
+            await status.abort(context, self.failures.pop(0))
         for end in range(request.from_offset + 1, request.from_offset + 6):
+            header = self._header()
+            header.offset = end
             yield metadata_pb2.WatchResponse(
-                header=metadata_pb2.ResponseHeader(offset=end),
+                header=header,
                 events=[metadata_pb2.WatchEvent(offset=end - 1)],
                 fragment=end % 2 == 1,
             )

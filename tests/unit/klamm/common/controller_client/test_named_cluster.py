@@ -6,19 +6,26 @@ import socket
 import subprocess
 import sys
 from collections.abc import AsyncIterator
-from contextlib import aclosing, suppress
+from contextlib import aclosing, nullcontext, suppress
 from typing import Any
 
 import pytest
 
 from klamm.cli import network
-from klamm.client import CommitUnknownError, UnreachableError, WrongClusterError, connect
+from klamm.client import (
+    BadRequestError,
+    CommitUnknownError,
+    RolledBackError,
+    UnreachableError,
+    WrongClusterError,
+    connect,
+)
 from klamm.common.config.security import PLAIN_TEXT
 from klamm.common.controller_client import named_cluster
 from klamm.common.controller_client.client import ControllerClient
 from klamm.common.controller_client.current_client import CurrentClient
 from klamm.common.identity import Identity
-from klamm.common.ids import NodeId
+from klamm.common.ids import NO_NODE, Epoch, NodeId
 from klamm.v1.admin_pb2 import CreateTopicsRequest
 from klamm.v1.metadata_pb2 import DescribeClusterRequest
 from tests.deadline import DEADLINE_MS, DEADLINE_S, PROCESSES_S, wait_until
@@ -209,6 +216,51 @@ async def test_an_idle_client_learns_the_new_voters_that_it_can_reach(
         await controllers[1].server.stop(grace_ms=0)
         await client.describe_cluster(DescribeClusterRequest(), DEADLINE_MS)
         assert NOWHERE not in client.controllers.addresses
+
+
+async def test_a_leader_is_found_after_the_epoch_has_gone_back(ours: World) -> None:
+    quorum, controllers = ours
+    quorum.epoch = Epoch(50)
+    async with connect(addresses_of(controllers)) as client:
+        await client.create_topics(CreateTopicsRequest(), DEADLINE_MS)
+        quorum.epoch = Epoch(5)
+        for leader in (1, 2):
+            quorum.elect(leader)
+            await client.create_topics(CreateTopicsRequest(), DEADLINE_MS)
+
+
+@pytest.mark.parametrize(
+    ("leader", "allow_stale", "fails"),
+    [(3, False, True), (NO_NODE, False, False), (3, True, False)],
+    ids=["a leader's epoch", "a candidate's epoch", "allow_stale"],
+)
+async def test_a_watch_fails_if_the_epoch_has_gone_back(
+    ours: World, leader: NodeId, allow_stale: bool, fails: bool
+) -> None:
+    quorum, controllers = ours
+    quorum.epoch = Epoch(50)
+    quorum.leader = leader
+    async with connect(addresses_of(controllers)) as client:
+        watch = client.watch(0, allow_stale=allow_stale)
+        await anext(watch)
+        quorum.epoch = Epoch(5)
+        quorum.elect(1)
+        with pytest.raises(RolledBackError, match="epoch 6") if fails else nullcontext():
+            while (await anext(watch)).header.epoch == 50:
+                pass
+
+
+async def test_a_watch_fails_if_the_log_has_become_shorter(ours: World) -> None:
+    _, controllers = ours
+    async with connect(addresses_of(controllers)) as client:
+        watch = client.watch(0)
+        await anext(watch)
+        for controller in controllers.values():
+            controller.failures += 2 * [BadRequestError({"from_offset": "is beyond the end"})]
+        with pytest.raises(RolledBackError, match="beyond the end"):
+            _ = [response async for response in watch]
+        with pytest.raises(BadRequestError):  # The caller's own offset may simply be wrong.
+            await anext(client.watch(1_000))
 
 
 async def test_a_controller_without_metadata_is_no_new_cluster(ours: World) -> None:
