@@ -703,8 +703,8 @@ class ControllerClient:
             try:
                 while True:
                     response = await self._checked(node, _next_joined(call, silence_ms_max))
-                    if last is None or response.header.leader_id != last.header.leader_id:
-                        self.controllers.refresh_soon()
+                    if last is not None and response.header.leader_id != last.header.leader_id:
+                        self.controllers.refresh_soon()  # The leader may have been removed.
                     if not allow_stale:
                         epoch = _checked_epoch(epoch, response.header)
                     last = response
