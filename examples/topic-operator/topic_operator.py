@@ -13,6 +13,7 @@ from klamm.client import (
     ControllerClient,
     KlammError,
     RefusedItemsError,
+    WrongClusterError,
     check_items,
     connect,
     pages,
@@ -36,6 +37,8 @@ class Operator:
         while True:
             try:
                 await self.reconcile()
+            except WrongClusterError as error:
+                sys.exit(str(error))  # A client never changes its cluster.
             except KlammError as error:
                 # Even if the outcome is unknown, the next round only has to read again.
                 print(error, file=sys.stderr)
