@@ -8,7 +8,7 @@ nowhere. So this client differs from a node's in these ways:
   each response, because either side may learn the cluster uid only while a call is under way.
 - It sends a change only to an address at which the leader itself has responded.
 - It reconnects to a given address that leads to a standby, or to a controller that fails.
-- From its first response on, it keeps learning the addresses of new voters that it can reach.
+- Every few seconds after its first response, it learns the new voters that it can reach.
 - It accepts a confirmed leader of an earlier epoch, since volumes may have been put back.
 
 It never changes its cluster. A call avoids an address that leads to another one, and raises
@@ -106,7 +106,7 @@ class NamedCluster(Controllers):
             address, other = min(self._alternatives.items())
             raise WrongClusterError(
                 f"the given addresses lead to different clusters: {address} belongs to {other}, "
-                f"and another one to {self._identity}. Name only the controllers of one cluster"
+                f"and another one to {self._identity}. Connect again, with those of one cluster"
             )
         self._is_settled = True
 
@@ -175,6 +175,9 @@ class NamedCluster(Controllers):
         """Learn the voters from the first controller that knows a leader. One that was removed
         may know only the former voters."""
         with suppress(WrongClusterError):  # The user's calls report it.
+            # Now, because an address may be reused long before the first change.
+            await self.compare_addresses()
+        with suppress(WrongClusterError):
             for address in dict.fromkeys((self.any().address, *reversed(self.addresses))):
                 if address not in self._nodes:
                     continue

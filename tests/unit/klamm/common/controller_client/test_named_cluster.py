@@ -175,6 +175,18 @@ async def test_addresses_that_disagree_allow_changes_only_if_the_cluster_is_name
     assert "CreateTopics" in controllers[3].calls
 
 
+async def test_an_address_that_is_reused_later_does_not_prevent_the_first_change(
+    ours: World,
+) -> None:
+    _, controllers = ours
+    async with connect(addresses_of(controllers)) as client:
+        await client.describe_cluster(DescribeClusterRequest(), DEADLINE_MS)
+        await client.controllers.refresh()  # As it does every few seconds.
+        give_away(controllers[1])
+        await client.create_topics(CreateTopicsRequest(), DEADLINE_MS)
+    assert "CreateTopics" in controllers[3].calls
+
+
 async def test_a_silent_address_does_not_prevent_the_first_change(ours: World) -> None:
     _, controllers = ours
     with socket.create_server(("127.0.0.1", 0)) as silent:
