@@ -77,4 +77,5 @@ def test_the_enum_of_the_protos_has_the_errors_of_all_items() -> None:
         if path.stem not in without_items
         for name in re.findall(r"ErrorCode\.([A-Z_]+)", path.read_text())
     }
-    assert used <= in_protos.keys()
+    of_whole_calls = {"OFFSET_OUT_OF_RANGE"}
+    assert used - of_whole_calls <= in_protos.keys()
