@@ -4,9 +4,9 @@ A rolling restart stops the next broker once this one is ready. If that were bef
 in the ISRs, partitions would have too few replicas in sync, or lose their last complete one.
 """
 
-from klamm.common.errors import NOT_IN_SYNC
 from klamm.common.ids import NO_NODE, NodeId
 from klamm.common.metadata.image import TopicsImage
+from klamm.common.not_ready import Awaited, NotReady
 
 
 class FirstSync:
@@ -16,7 +16,7 @@ class FirstSync:
         self._broker_id = broker_id
         self._is_done = False
 
-    def not_ready(self, topics: TopicsImage) -> list[str]:
+    def not_ready(self, topics: TopicsImage) -> list[NotReady]:
         """The reason why the broker is not ready, until a call finds it in the ISR of each of its
         partitions that has a leader; from then on, none. Without a leader there is nothing to copy.
 
@@ -35,4 +35,10 @@ class FirstSync:
         ]
         self._is_done = not behind
         others = f" and {len(behind) - 1} more" if len(behind) > 1 else ""
-        return [f"{NOT_IN_SYNC}: it is not in the ISR of {behind[0]}{others}"] if behind else []
+        if not behind:
+            return []
+        text = (
+            "the broker has not been in sync since it started: it is not in the ISR of "
+            f"{behind[0]}{others}"
+        )
+        return [NotReady(text, Awaited.REPLICATION)]

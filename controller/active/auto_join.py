@@ -19,6 +19,7 @@ from controller.raft.voters import Voter
 from klamm.common.controller_client.client import ControllerClient
 from klamm.common.errors import KlammError
 from klamm.common.ids import NO_EPOCH, NO_NODE, Epoch
+from klamm.common.quorum.reasons import NoVote, NoVoteReason
 from klamm.common.rpc.transport import Transport
 from klamm.common.telemetry import logs
 from klamm.v1.admin_pb2 import ChangeVotersRequest
@@ -55,6 +56,12 @@ class AutoJoin:
         voters = self._quorum.voters
         me = self._config.raft.key
         return not voters.admits(me) and me not in voters.removed
+
+    def no_vote(self) -> NoVote | None:
+        """Why this controller has no vote yet; None unless it still has to join."""
+        if not self.is_pending:
+            return None
+        return NoVote(reason=NoVoteReason.JOINING, detail=self.obstacle)
 
     async def run(self) -> None:
         """Join the voters whenever that is necessary, until cancelled."""

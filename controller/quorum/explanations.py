@@ -1,91 +1,56 @@
-"""Messages for people: why a controller knows no leader or has no vote, and what to do.
+"""Why this controller knows no leader or has no vote, and advice for its log. Pure.
 
-They are part of error messages, also of brokers and commands, and of `/readyz`.
+`klamm/common/quorum/wording.py` has the words for the reasons.
 """
 
 from collections.abc import Sequence
 
 from controller.quorum.ports import Peer
 from controller.raft.state import RaftState
-from klamm.common.errors import NO_MAJORITY, NOT_A_VOTER
 from klamm.common.ids import LOG_START, NO_NODE, Epoch, NodeId
-
-_RECOVER = "see `klamm quorum recover --help`"
-
-NOT_BEGUN = (
-    "a controller with an empty log votes only when all other voters have responded, so start "
-    "them all, and check that their host names resolve"
-)
-"""For a controller with an empty log that misses other voters, as while a new cluster starts."""
-
-LOGS_LOST = (
-    "this controller's log is empty, and it votes only if all voters began with empty logs "
-    "together. If this lasts although all of them run, disks were lost. If one of them still has "
-    f"its log, keep that disk, and {_RECOVER}. If none has, restore a backup with `klamm metadata "
-    "restore`, or restart all controllers to begin a new cluster without topics"
-)
-"""For a controller with an empty log that reaches all other voters. It takes a restart to begin
-anew, because until then each remembers the first disk that it has seen of every other voter."""
+from klamm.common.quorum.reasons import NoLeader, NoLeaderReason, NoVote, NoVoteReason
+from klamm.common.quorum.status import majority_of
+from klamm.common.quorum.wording import LOGS_LOST, NOT_BEGUN
 
 
-def explain_no_leader(
-    me: NodeId,
+def why_no_leader(
     voters: Sequence[Peer],
     unreachable: Sequence[Peer],
     earlier_leader: tuple[NodeId, Epoch] | None,
     *,
     has_log: bool,
     foreign: Sequence[Peer] = (),
-) -> str:
-    """Why a controller knows no leader, and what to do.
+) -> NoLeader:
+    """The reason of a controller that knows no leader.
 
     Args:
-        me: The controller.
         voters: The voters that it knows.
         unreachable: The voters to which it has no connection, or that have stopped responding.
         earlier_leader: See `Quorum.earlier_leader`.
         has_log: Whether its log has ever had a record.
         foreign: The voters at whose addresses another cluster responds.
     """
+    concerned: dict[int, str] = {peer.node_id: peer.address for peer in foreign or unreachable}
+    earlier_epoch = 0
     if earlier_leader is not None:
-        leader, epoch = earlier_leader
-        return (
-            f"the others follow controller {leader} in epoch {epoch}, and do not accept this "
-            "one as a voter: if it was removed, empty its directory and restart it"
-        )
-    if not voters:
-        return (
-            f"controller {me} has not found the quorum that it joins: start the controllers of "
-            "controller.quorum.bootstrap.servers. The first controller of a new cluster needs "
-            "`kafka-storage format --standalone`"
-        )
-    if foreign:
-        addresses = ", ".join(peer.address for peer in foreign)
-        return (
-            f"controller {me} finds another cluster id at {addresses}: format all controllers with "
-            "the same cluster id, or correct the addresses of the voters"
-        )
-    needed = f"{len(voters) // 2 + 1} of {len(voters)} voters are needed"
-    names = ", ".join(f"{peer.node_id} at {peer.address}" for peer in unreachable)
-    if 2 * len(unreachable) >= len(voters):
-        advice = f"if they are lost permanently, {_RECOVER}" if has_log else NOT_BEGUN
-        return (
-            f"{NO_MAJORITY}: {needed}, and controller {me} cannot reach {names}. "
-            f"Start them or repair the network; {advice}"
-        )
-    if not has_log:
-        advice = NOT_BEGUN if unreachable else LOGS_LOST
-        return f"the quorum has not elected a leader yet: {advice}"
-    advice = (
-        f"{needed}. If this lasts, too many of them are paused or have no vote, which their "
-        f"/readyz shows; if their disks are lost permanently, {_RECOVER}"
+        reason = NoLeaderReason.NOT_ACCEPTED
+        leader, earlier_epoch = earlier_leader
+        concerned = {leader: next((peer.address for peer in voters if peer.node_id == leader), "")}
+    elif not voters:
+        reason = NoLeaderReason.QUORUM_NOT_FOUND
+    elif foreign:
+        reason = NoLeaderReason.OTHER_CLUSTER
+    elif len(voters) - len(unreachable) < majority_of(len(voters)):
+        reason = NoLeaderReason.NO_MAJORITY
+    else:
+        reason = NoLeaderReason.ELECTING if has_log else NoLeaderReason.EMPTY_LOG
+    return NoLeader(
+        reason=reason,
+        concerned=concerned,
+        voter_count=len(voters),
+        has_log=has_log,
+        earlier_epoch=earlier_epoch,
     )
-    if unreachable:
-        return (
-            f"controller {me} knows no leader, and cannot reach {names}. If the leader is among "
-            f"them, repair the network or its advertised.listeners. To elect another one, {advice}"
-        )
-    return f"the quorum has not elected a leader yet: {advice}"
 
 
 def advise_without_leader(state: RaftState) -> str:
@@ -99,31 +64,20 @@ def advise_without_leader(state: RaftState) -> str:
     return LOGS_LOST if state.others and responded.issuperset(state.others) else NOT_BEGUN
 
 
-def explain_no_vote(state: RaftState) -> str:
-    """Why a controller has no vote, and how it gets one; empty if it has one."""
+def why_no_vote(state: RaftState) -> NoVote | None:
+    """Why a controller has no vote; None if it has one."""
     me = state.config.me
     if state.recovering is not None:
-        return f"no vote until the log is complete again: {state.recovering.reason}"
+        return NoVote(reason=NoVoteReason.RECOVERING, detail=state.recovering.reason)
     if state.is_voter:
         # Without a leader, a voter does not know what is committed.
         if state.leader == NO_NODE or (state.vote_counts(me) and state.was_named(me)):
-            return ""
-        return "no vote until the leader has committed this controller's directory id"
+            return None
+        return NoVote(reason=NoVoteReason.DISK_NOT_COMMITTED)
+    is_id_taken = me in state.voters.ids
     if state.config.key in state.voters.removed:
-        change = "replace" if me in state.voters.ids else "add"
-        return (
-            f"{NOT_A_VOTER}: it was removed. Stop it, or add it again with "
-            f"`klamm quorum {change} --id {me} --readmit`"
-        )
-    if me in state.voters.ids:
-        return (
-            f"{NOT_A_VOTER}: its disk is new, and voter {me} is still the former disk. If that is "
-            f"lost, run `klamm quorum replace --id {me}` before you stop another controller"
-        )
-    return (
-        f"{NOT_A_VOTER}: it is an observer. Add it with `klamm quorum add --id {me}` or "
-        "`kafka-metadata-quorum add-controller`, or set controller.quorum.auto.join.enable=true"
-    )
+        return NoVote(reason=NoVoteReason.REMOVED, is_id_taken=is_id_taken)
+    return NoVote(reason=NoVoteReason.NEW_DISK if is_id_taken else NoVoteReason.OBSERVER)
 
 
 def explain_other_voters(state: RaftState) -> str:

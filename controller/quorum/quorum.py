@@ -13,14 +13,14 @@ Long because it describes all that other parts of a controller use.
 
 import asyncio
 import random
-from collections.abc import Awaitable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 
 import grpc.aio
 
 from controller.quorum.disk.store import LogStore
 from controller.quorum.driver import QuorumDriver
 from controller.quorum.endpoint_directory import EndpointDirectory
-from controller.quorum.explanations import explain_no_leader, explain_no_vote
+from controller.quorum.explanations import why_no_leader, why_no_vote
 from controller.quorum.ports import (
     Peer,
     SnapshotPoint,
@@ -57,6 +57,8 @@ from klamm.common.log.records import NewRecord
 from klamm.common.log.snapshot import SnapshotFiles
 from klamm.common.metadata.features import Supported
 from klamm.common.metadata.records import Endpoint
+from klamm.common.quorum import wording
+from klamm.common.quorum.reasons import NoLeader, NoVote
 from klamm.common.rpc.transport import Transport
 from klamm.common.telemetry import logs, metrics
 from klamm.v1 import quorum_pb2 as pb
@@ -95,6 +97,9 @@ class Quorum:
         self._rng = rng
         self._service = QuorumService(config.cluster_id, driver, store, observers, clock)
         self._service.add_endpoint = peers.add_endpoint
+        self._service.no_vote = lambda: self.no_vote
+        self.no_vote_while_joining: Callable[[], NoVote | None] = lambda: None
+        """With auto-join, it returns the reason that takes the place of all others."""
 
     @classmethod
     def open(
@@ -317,26 +322,32 @@ class Quorum:
         return tuple(peer for peer in self.peers if peer.node_id in self._peers.foreign())
 
     @property
-    def no_leader_reason(self) -> str:
-        """For people: why this controller knows no leader, and what to do; empty if it knows
-        one."""
+    def no_leader(self) -> NoLeader | None:
+        """Why this controller knows no leader; None if it knows one."""
         if self.leader != NO_NODE:
-            return ""
+            return None
         has_log = self.log_end.offset > 0
         missing = [peer for peer in self.peers if peer in (*self.unreachable, *self.silent)]
-        return explain_no_leader(
-            self.node_id,
-            self.peers,
-            missing,
-            self.earlier_leader,
-            has_log=has_log,
-            foreign=self.foreign,
+        return why_no_leader(
+            self.peers, missing, self.earlier_leader, has_log=has_log, foreign=self.foreign
         )
 
     @property
+    def no_leader_reason(self) -> str:
+        """`no_leader` for people, with what to do; empty if this controller knows a leader."""
+        why = self.no_leader
+        return "" if why is None else wording.no_leader(self.node_id, why)
+
+    @property
+    def no_vote(self) -> NoVote | None:
+        """Why this controller has no vote; None if it has one."""
+        return self.no_vote_while_joining() or why_no_vote(self._driver.state)
+
+    @property
     def no_vote_reason(self) -> str:
-        """For people: why this controller has no vote, and how it gets one; empty if it has one."""
-        return explain_no_vote(self._driver.state)
+        """`no_vote` for people, with how it gets one; empty if this controller has a vote."""
+        why = self.no_vote
+        return "" if why is None else wording.no_vote(self.node_id, why)
 
     def propose(
         self,

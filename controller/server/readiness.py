@@ -12,12 +12,12 @@ klamm.v1.ControllerService  the health of their servers find the active controll
 import asyncio
 from typing import Protocol
 
-from controller.active.auto_join import AutoJoin
 from controller.active.decisions import DecisionLog
 from controller.quorum.quorum import Quorum
 from controller.server.grpc_server import GrpcServer
-from klamm.common.errors import NOT_A_VOTER
 from klamm.common.ids import NO_NODE
+from klamm.common.not_ready import Awaited, NotReady
+from klamm.common.quorum.reasons import NoVote
 from klamm.common.telemetry.logs import logger
 
 _log = logger(__name__)
@@ -40,33 +40,27 @@ class Health(Protocol):
 class Readiness:
     """Updates the health service as long as `run` runs."""
 
-    def __init__(
-        self,
-        quorum: Quorum,
-        metadata: DecisionLog,
-        health: GrpcServer | Health,
-        auto_join: AutoJoin | None = None,
-    ) -> None:
+    def __init__(self, quorum: Quorum, metadata: DecisionLog, health: GrpcServer | Health) -> None:
         self._quorum = quorum
         self._metadata = metadata
         self._health = health
-        self._auto_join = auto_join
         self._caught_up = False
-        self._logged_reason = ""
+        self._logged_no_vote: NoVote | None = None
         self._reported: dict[str, bool] = {}
 
-    def not_ready(self) -> list[str]:
+    def not_ready(self) -> list[NotReady]:
         """Why this controller is not ready; empty if it is."""
-        reasons = [reason] if (reason := self._no_vote_reason()) else []
+        reasons = []
+        if (no_vote := self._quorum.no_vote) is not None:
+            awaited = Awaited.ADMINISTRATOR if no_vote.reason.needs_administrator else Awaited.OTHER
+            reasons.append(NotReady(self._quorum.no_vote_reason, awaited))
         if self._quorum.leader == NO_NODE:
-            reasons.append(f"no active controller is known in epoch {self._quorum.epoch}")
-            reasons.append(self._quorum.no_leader_reason)
+            epoch = self._quorum.epoch
+            reasons.append(NotReady(f"no active controller is known in epoch {epoch}"))
+            reasons.append(NotReady(self._quorum.no_leader_reason))
         if not self._caught_up and not self._is_caught_up():
-            applied = self._metadata.image.provenance.offset
-            reasons.append(
-                f"the metadata has not caught up: applied {applied} of "
-                f"{self._quorum.high_watermark}"
-            )
+            applied = f"{self._metadata.image.provenance.offset} of {self._quorum.high_watermark}"
+            reasons.append(NotReady(f"the metadata has not caught up: applied {applied}"))
         return reasons
 
     async def run(self) -> None:
@@ -74,15 +68,6 @@ class Readiness:
         while True:
             await self._update()
             await asyncio.sleep(CHECK_INTERVAL_MS / 1_000)
-
-    def _no_vote_reason(self) -> str:
-        if self._auto_join is not None and self._auto_join.is_pending:
-            obstacle = self._auto_join.obstacle or "it needs a leader and a copy of the log"
-            return (
-                "this controller cannot vote until auto-join has added it to the voter set: "
-                f"{obstacle}"
-            )
-        return self._quorum.no_vote_reason
 
     def _is_caught_up(self) -> bool:
         """Whether a leader is known, and the image includes everything that is committed."""
@@ -107,7 +92,7 @@ class Readiness:
 
     def _log_missing_vote(self) -> None:
         """Log once that this controller is not a voter, and again if the reason changes."""
-        reason = self._no_vote_reason()
-        if reason != self._logged_reason and reason.startswith(NOT_A_VOTER):
-            _log.warning("not ready", reason=reason)
-        self._logged_reason = reason
+        no_vote = self._quorum.no_vote
+        if no_vote != self._logged_no_vote and no_vote and no_vote.reason.needs_administrator:
+            _log.warning("not ready", reason=self._quorum.no_vote_reason)
+        self._logged_no_vote = no_vote

@@ -16,5 +16,4 @@ this package.
     outages       finds the quorum's outages and their lengths, for the history
     quorum_by_grpc    sends the requests of --bootstrap-controller to controllers instead of brokers
     controllers   the interface of the controllers' gRPC services, and the loop over their pages
-    controller_states    each controller's own role, epoch, vote and log end
 """

@@ -8,6 +8,7 @@ from klamm.common.config.listeners import format_address
 from klamm.common.controller_client.paging import Response, pages
 from klamm.common.identity import Identity
 from klamm.common.ids import Offset
+from klamm.common.quorum.survey import Survey
 
 if TYPE_CHECKING:  # Generated code and gRPC take a tenth of a second to import.
     from klamm.v1 import admin_pb2 as admin
@@ -57,9 +58,15 @@ class ControllerApi(Protocol):
         self, timeout_ms: int
     ) -> "metadata.MetadataServiceDescribeQuorumResponse": ...
 
-    async def describe_controllers(
+    async def describe_quorum_by_leader(
         self, timeout_ms: int
-    ) -> "dict[str, quorum.DescribeQuorumResponse]": ...
+    ) -> "quorum.DescribeQuorumResponse": ...
+
+    async def has_leader(self, timeout_ms: int) -> bool: ...
+
+    async def describe_controllers(
+        self, timeout_ms: int, request: "quorum.DescribeQuorumRequest | None" = None
+    ) -> Survey: ...
 
     async def list_brokers(
         self, request: "metadata.ListBrokersRequest", timeout_ms: int

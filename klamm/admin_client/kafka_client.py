@@ -27,15 +27,15 @@ from klamm.common.config.client import bootstrap_addresses
 from klamm.common.config.listeners import format_address
 from klamm.common.config.security import PLAIN_TEXT, LinkSecurity
 from klamm.common.errors import (
-    NO_MAJORITY,
-    NOTHING_CHANGED,
     UNKNOWN_OUTCOMES,
     ApiError,
     CommitUnknownError,
     ErrorCode,
     KlammError,
+    TimeoutCause,
     UnreachableError,
     WrongClusterError,
+    timeout_causes,
 )
 from klamm.common.identity import ANY_CLUSTER, Identity
 from klamm.common.ids import format_uuid
@@ -517,7 +517,7 @@ class KafkaClient:
         with closing(other), suppress(KlammError, TimeoutError):
             async with asyncio.timeout(EXPLAIN_S):
                 reason = (await other.any(ApiKey.DESCRIBE_QUORUM, DESCRIBE_QUORUM)).error_message
-            if reason and reason.startswith(NO_MAJORITY):
+            if TimeoutCause.NO_MAJORITY in timeout_causes(reason):
                 return f"{why.removesuffix(_SEE_STATUS)}; {reason}"
         return why
 
@@ -618,7 +618,7 @@ def _check_outcome_known(part: object) -> None:
     elif is_dataclass(part):
         if (code := getattr(part, "error_code", 0)) in UNKNOWN_OUTCOMES:
             error = error_of(code, getattr(part, "error_message", None))
-            if not error.message.startswith(NOTHING_CHANGED):
+            if TimeoutCause.NOTHING_CHANGED not in timeout_causes(error.message):
                 raise CommitUnknownError(f"{error.message.rstrip('.')} ({error.code.name})")
         _check_outcome_known([getattr(part, field.name) for field in fields(part)])
 

@@ -15,6 +15,7 @@ from enum import Enum, auto
 from typing import NamedTuple
 
 from klamm.admin_client.changes import CUT_OFF, NodeEvent
+from klamm.common.quorum.status import electable
 
 SILENCE_MS = 2_500
 """A gap in the log is an outage if it is this much longer than the interval of NoOp records. An
@@ -75,12 +76,7 @@ class Outages:
     @property
     def has_majority(self) -> bool:
         """False if the events so far leave no voter that can reach a majority."""
-        running = [voter for voter in self.voters if voter not in self._down]
-        return not self.voters or any(
-            2 * sum(not self._cuts[frozenset((candidate, voter))] for voter in running)
-            > len(self.voters)
-            for candidate in running
-        )
+        return not self.voters or bool(electable(self.voters, self._down, self._cuts))
 
     def on_node_event(self, event: NodeEvent) -> Iterator[Notice]:
         """The notice if this event takes the majority away, or brings it back."""

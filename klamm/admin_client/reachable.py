@@ -15,7 +15,14 @@ from klamm.admin_client.kafka_client import DESCRIBE_QUORUM, KafkaClient, check
 from klamm.common.config.client import bootstrap_addresses
 from klamm.common.config.listeners import format_address, parse_address
 from klamm.common.config.security import PLAIN_TEXT, LinkSecurity
-from klamm.common.errors import NO_MAJORITY, CommandError, ErrorCode, KlammError, UnreachableError
+from klamm.common.errors import (
+    CommandError,
+    ErrorCode,
+    KlammError,
+    TimeoutCause,
+    UnreachableError,
+    timeout_causes,
+)
 from klamm.common.identity import ANY_CLUSTER, Identity
 from klamm.common.net.kafka_link import KafkaLink
 from klamm.common.protocol.api import ApiKey
@@ -113,7 +120,7 @@ def _check_has_leader(response: DescribeQuorumResponse) -> None:
     if response.error_code != ErrorCode.REQUEST_TIMED_OUT or not response.error_message:
         return
     why = response.error_message
-    if NO_MAJORITY not in why:
+    if TimeoutCause.NO_MAJORITY not in timeout_causes(why):
         why = f"The broker reaches no controller that has a majority: {why}"
     raise UnreachableError(why)
 

@@ -2,15 +2,16 @@
 
 import asyncio
 import inspect
+import time
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, replace
-from functools import cached_property, wraps
+from functools import cached_property, partial, wraps
 from typing import TYPE_CHECKING, Any, TypeVar
 
 import typer
 
 from klamm.admin_client.controllers import ControllerApi
-from klamm.cli import target
+from klamm.cli import diagnosis, target
 from klamm.cli.network import Network, network_of
 from klamm.cli.options import (
     TIMEOUT_S,
@@ -20,8 +21,9 @@ from klamm.cli.options import (
     DirOption,
     TimeoutOption,
 )
-from klamm.cli.target import WithoutMajority
+from klamm.cli.target import FOREVER_S, WithoutMajority
 from klamm.common.config.security import LinkSecurity
+from klamm.common.quorum.status import QuorumStatus, Verdict
 
 if TYPE_CHECKING:
     from klamm.admin_client.kafka_client import KafkaClient
@@ -88,6 +90,29 @@ class Connection:
             at_most_s=at_most_s,
             without_majority=self.without_majority if needs_majority else WithoutMajority.GO_ON,
         )
+
+    def quorum_status(self) -> QuorumStatus:
+        """The state of the quorum. If it has no leader but may elect one, this waits until the
+        timeout. Raises the errors of `ask` only if no controller's address can be used."""
+        deadline_s = time.monotonic() + self.timeout_s
+
+        async def question(controllers: ControllerApi) -> QuorumStatus:
+            ask_each = partial(diagnosis.quorum_status, controllers, self.target.directory)
+            status = await ask_each()
+            has_waited = False
+            while status.verdict is not Verdict.LEADER and time.monotonic() < deadline_s:
+                # Controllers that have just started say so, too, until they have connected.
+                is_certain = has_waited or not status.electable
+                is_hopeless = status.verdict is Verdict.NO_MAJORITY and is_certain
+                if is_hopeless and self.without_majority is WithoutMajority.FAIL:
+                    break
+                wait_s = min(diagnosis.ELECTION_S, deadline_s - time.monotonic())
+                await controllers.has_leader(round(wait_s * 1_000))
+                has_waited = True
+                status = await ask_each()
+            return status
+
+        return self.ask(question, at_most_s=FOREVER_S, needs_majority=False)
 
     def check_majority(self) -> None:
         """Call this before a change that does not use `ask`; see `target.check_majority`."""

@@ -1,36 +1,52 @@
-"""Explains why the controllers do not respond, and what to do.
+"""Finds the state of the quorum for a command, and says what to do if it has no leader."""
 
-Controllers answer DescribeQuorum even without a leader. So if the majority is lost, the error
-message can name the controllers that are left.
-"""
-
-import asyncio
 import time
 from collections.abc import Sequence
-from itertools import combinations
+from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING
 
+from klamm.admin_client.controllers import ControllerApi
 from klamm.cli.network import Network
-from klamm.common.errors import (
-    NO_MAJORITY,
-    CommandError,
-    KlammError,
-    NoMajorityError,
-    UnreachableError,
-    WrongClusterError,
+from klamm.common.errors import CommandError, NoMajorityError, UnreachableError
+from klamm.common.quorum import wording
+from klamm.common.quorum.status import (
+    Process,
+    QuorumStatus,
+    Standing,
+    Verdict,
+    combine,
+    electable,
 )
-from klamm.common.identity import Identity
+from klamm.common.quorum.survey import SURVEY_TIMEOUT_MS
 from klamm.local_cluster.processes import cluster_file
-
-if TYPE_CHECKING:
-    from klamm.v1 import metadata_pb2 as pb
-
-RESPONSE_TIMEOUT_S = 1.0
-"""How long to wait for each controller."""
 
 ELECTION_S = 2.0
 """How long `check_majority` waits for a leader before it asks why there is none."""
+
+_LOST = f"If too many controllers are permanently lost, {wording.SEE_RECOVER}."
+
+
+async def quorum_status(controllers: ControllerApi, directory: Path | None) -> QuorumStatus:
+    """Ask each controller about itself. `directory`: of a local cluster; else None.
+
+    Raises:
+        WrongClusterError: The addresses lead to another cluster, or to different ones.
+    """
+    survey = await controllers.describe_controllers(SURVEY_TIMEOUT_MS)
+    if directory is None and survey.views and survey.failures:
+        with suppress(UnreachableError):
+            await controllers.identify(SURVEY_TIMEOUT_MS)  # It compares the addresses.
+    return combine(survey, cluster_file.local_controllers(directory))
+
+
+async def _status_at(
+    network: Network, addresses: Sequence[str], directory: Path | None
+) -> QuorumStatus:
+    controllers = network.connect(addresses)
+    try:
+        return await quorum_status(controllers, directory)
+    finally:
+        await controllers.close()
 
 
 async def explain(
@@ -47,61 +63,65 @@ async def explain(
     Raises:
         WrongClusterError: The addresses lead to different clusters.
     """
-    answers, failures = await _ask_all(network, addresses)
-    if not answers:
-        # Some commands give up early if they know that local controllers are down or paused.
-        within = f" within {timeout_s:g} s" if directory is None else ""
-        why = f"No controller responded{within}: {'; '.join(failures)}."
-        return UnreachableError(f"{why} {_advice(directory)}")
-    latest = max(answers, key=lambda answer: answer.quorum.leader_epoch)
-    leader = cluster_file.controller_label(latest.quorum.leader_id, directory)
-    unasked = len(latest.quorum.voters) - len(addresses)
-    if latest.quorum.leader_id < 0:
-        return _no_leader(answers, directory, failures)
-    if unasked > 0 and latest.quorum.leader_id not in {
-        answer.header.responder_id for answer in answers
-    }:
+    status = await _status_at(network, addresses, directory)
+    leader = status.leader
+    if leader is None:
+        return error_of(status, directory)
+    if leader.view is None and directory is None:
         return UnreachableError(
-            f"The leader, {leader}, cannot be reached at its advertised address. Containers often "
-            "advertise names that do not resolve outside their network: set --controller to the "
-            "addresses of all controllers, HOST:PORT,…"
+            f"The leader, {leader.name}, cannot be reached at its advertised address. Containers "
+            "often advertise names that do not resolve outside their network: set --controller to "
+            "the addresses of all controllers, HOST:PORT,…"
         )
     return UnreachableError(
-        f"The leader, {leader}, did not respond within {timeout_s:g} s: it may be busy or paused. "
-        "Try again, or increase --timeout."
+        f"The request was not completed within {timeout_s:g} s. The quorum has a leader now, "
+        f"{leader.name}. Try again, or increase --timeout."
     )
 
 
-def _no_leader(
-    answers: "Sequence[pb.MetadataServiceDescribeQuorumResponse]",
-    directory: Path | None,
-    failures: Sequence[str] = (),
-) -> UnreachableError:
-    latest = max(answers, key=lambda answer: answer.quorum.leader_epoch)
-    voters = {voter.voter_id for voter in latest.quorum.voters}
-    responding = sorted({answer.header.responder_id for answer in answers} & voters)
-    answered = f"{_listed(responding, directory)} responded"
-    advice = _quorum_advice(directory, has_begun=latest.quorum.leader_epoch > 0)
-    if directory is None and failures:
-        advice = f"The others: {'; '.join(failures)}. {advice}"
-    is_majority = 2 * len(responding) > len(voters)
-    # Outside a local cluster, the user may not have named all controllers.
-    if latest.no_leader_reason and (is_majority or directory is None):
-        return UnreachableError(_sentence(latest.no_leader_reason, directory))
-    if is_majority or not voters:
-        return UnreachableError(f"The quorum has no leader. {advice}")
-    return NoMajorityError(
-        f"The quorum has no majority: of its {len(voters)} voters, {answered}, but "
-        f"{len(voters) // 2 + 1} are needed. {advice}"
-    )
+def error_of(status: QuorumStatus, directory: Path | None) -> UnreachableError:
+    """The error for a quorum without a leader: its problem, and what to do."""
+    if directory is not None and not status.survey.views and _is_all_down(directory):
+        return _cluster_down(directory)
+    problem = wording.sentence(wording.problem(status, status.names))
+    advice = _advice(status) if directory is None else _local_advice(status, directory)
+    kind = NoMajorityError if status.verdict is Verdict.NO_MAJORITY else UnreachableError
+    return kind(f"{problem} {advice}".rstrip())
 
 
-def _sentence(reason: str, directory: Path | None) -> str:
-    """A controller's reason for knowing no leader, for a user. If too many controllers of a local
-    cluster cannot be reached, their names and the commands that help replace its advice."""
-    if directory is not None and reason.startswith(NO_MAJORITY):
-        return f"The quorum has no majority. {_quorum_advice(directory)}"
-    return f"{reason[0].upper()}{reason[1:]}."
+def _advice(status: QuorumStatus) -> str:
+    """What to do; empty if a controller's own reason has said it."""
+    match status.verdict:
+        case Verdict.NO_RESPONSE:
+            return (
+                "Check that these are the addresses of running controllers. To connect to a "
+                "broker, use --bootstrap-server. To wait longer, increase --timeout."
+            )
+        case Verdict.UNCONFIRMED_LEADER:
+            return "An election may be under way. Try again, or increase --timeout."
+        case Verdict.NO_MAJORITY if not status.electable:
+            return _LOST
+    return ""
+
+
+def _local_advice(status: QuorumStatus, directory: Path) -> str:
+    """The commands that bring the controllers of a local cluster back."""
+
+    def commands(verb: str, standing: Standing) -> str:
+        names = [row.name for row in status.voters if row.standing is standing]
+        return " and ".join(f"`klamm {verb} {name} --dir {directory}`" for name in names)
+
+    advice = []
+    if status.local is not None and status.local.cuts:
+        advice.append(f"To heal the network, run `klamm cut --heal --dir {directory}`.")
+    if resume := commands("resume", Standing.PAUSED):
+        advice.append(f"To resume what is paused, run {resume}.")
+    if start := commands("start", Standing.DOWN):
+        advice.append(f"To start what is down, run {start}.")
+    lost = (Standing.DOWN, Standing.NO_VOTE)
+    if not status.electable and any(row.standing in lost for row in status.voters):
+        advice.append(_LOST)
+    return " ".join(advice) or f"The logs may show why: {directory / 'logs'}."
 
 
 async def check_majority(
@@ -110,24 +130,23 @@ async def check_majority(
     """Wait for a leader that a majority confirms, but only until that is known to be missing.
 
     Raises:
-        NoMajorityError: All controllers that respond say so, or too many local ones are paused.
+        NoMajorityError: The quorum has no majority.
         UnreachableError: There was no leader within `timeout_s` for another reason.
     """
-    if network.why_no_leader is None:
-        return
     deadline_s = time.monotonic() + timeout_s
     wait_s = ELECTION_S
-    while (reason := await network.why_no_leader(addresses, wait_s)) is not None:
-        if directory is None and not reason:  # The link may be too slow for that time.
-            wait_s = max(ELECTION_S, min(2 * wait_s, deadline_s - time.monotonic()))
-        controllers = () if directory is None else _controllers(directory)
-        running = sum(controller.state == "running" for controller in controllers)
-        if controllers and 2 * running <= len(controllers):
-            reason = NO_MAJORITY
-        if reason.startswith(NO_MAJORITY):
-            raise NoMajorityError(_sentence(reason, directory))
-        if time.monotonic() >= deadline_s:
-            raise await explain(network, addresses, directory, timeout_s)
+    controllers = network.connect(addresses)
+    try:
+        while not await controllers.has_leader(round(wait_s * 1_000)):
+            status = await quorum_status(controllers, directory)
+            if status.verdict is Verdict.LEADER:
+                return
+            if status.verdict is Verdict.NO_MAJORITY or time.monotonic() >= deadline_s:
+                raise error_of(status, directory)
+            if status.verdict is not Verdict.NO_LEADER:  # The link may be too slow for that time.
+                wait_s = max(ELECTION_S, min(2 * wait_s, deadline_s - time.monotonic()))
+    finally:
+        await controllers.close()
 
 
 def check_brokers_not_down(directory: Path) -> None:
@@ -143,128 +162,35 @@ def check_brokers_not_down(directory: Path) -> None:
 
     if not all(connection_error(broker.address) for broker in brokers):
         return
-    if all(node.pid is None for node in _nodes(directory)):
-        raise UnreachableError(_advice(directory))
+    if _is_all_down(directory):
+        raise _cluster_down(directory)
     start = f"`klamm start {brokers[0].name} --dir {directory}`"
-    raise UnreachableError(f"All brokers are down. Start them: {start}.")
+    raise UnreachableError(f"All brokers are down. To start one, run {start}.")
 
 
 async def check_not_down(network: Network, addresses: Sequence[str], directory: Path) -> None:
-    """Fail at once if too many controllers of a local cluster are down.
+    """Fail at once if too many controllers of a local cluster are down. Pauses and cuts do not
+    count: a user who has set a timeout may wait for their end.
 
     Raises:
         UnreachableError: There is no majority, and nobody has started the controllers elsewhere.
     """
-    controllers = _controllers(directory)
-    down = sum(controller.pid is None for controller in controllers)
-    if not down or 2 * down < len(controllers):
+    controllers = cluster_file.read(directory).controllers
+    down = [controller.name for controller in controllers if controller.state is Process.DOWN]
+    if electable([controller.name for controller in controllers], down):
         return
-    answers, _ = await _ask_all(network, addresses)
-    if not answers:
-        raise UnreachableError(_advice(directory))
-    if 2 * len(answers) <= len(
-        addresses
-    ):  # They may not have noticed yet that their leader is gone.
-        raise _no_leader(answers, directory)
+    status = await _status_at(network, addresses, directory)
+    if status.verdict is Verdict.NO_MAJORITY:
+        raise error_of(status, directory)
 
 
-async def _ask_all(
-    network: Network, addresses: Sequence[str]
-) -> "tuple[list[pb.MetadataServiceDescribeQuorumResponse], list[str]]":
-    """The responses of all controllers that respond, and what has happened at each other address.
-
-    Raises:
-        WrongClusterError: The addresses lead to different clusters.
-    """
-    outcomes = await asyncio.gather(*(_ask(network, address) for address in addresses))
-    identities = {
-        address: Identity(outcome.header.cluster_id, outcome.header.cluster_uid)
-        for address, outcome in zip(addresses, outcomes, strict=True)
-        if not isinstance(outcome, str)
-    }
-    if not all(one.matches(other) for one, other in combinations(identities.values(), 2)):
-        seen = "; ".join(f"{address}: {identity}" for address, identity in identities.items())
-        raise WrongClusterError(f"The addresses lead to different clusters: {seen}.")
-    responses = [outcome for outcome in outcomes if not isinstance(outcome, str)]
-    return responses, [outcome for outcome in outcomes if isinstance(outcome, str)]
+def _is_all_down(directory: Path) -> bool:
+    with suppress(CommandError):
+        return all(node.pid is None for node in cluster_file.read(directory).nodes)
+    return True
 
 
-async def _ask(network: Network, address: str) -> "pb.MetadataServiceDescribeQuorumResponse | str":
-    """The response, or a phrase such as `localhost:9093: connection refused`."""
-    controllers = network.connect((address,))
-    try:
-        async with asyncio.timeout(2 * RESPONSE_TIMEOUT_S):
-            return await controllers.describe_quorum(timeout_ms=round(RESPONSE_TIMEOUT_S * 1_000))
-    except TimeoutError:
-        return f"{address}: timed out"
-    except KlammError as error:
-        _, is_named, problem = str(error).partition(address)
-        return f"{address}{problem}" if is_named else f"{address}: {error}"
-    finally:
-        await controllers.close()
-
-
-def _listed(ids: Sequence[int], directory: Path | None) -> str:
-    names = (
-        str(node_id) if directory is None else cluster_file.controller_label(node_id, directory)
-        for node_id in ids
+def _cluster_down(directory: Path) -> UnreachableError:
+    return UnreachableError(
+        f"The cluster in {directory} is down. Start it with `klamm up --dir {directory}`."
     )
-    return f"{len(ids)} ({', '.join(names)})" if ids else "none"
-
-
-def _advice(directory: Path | None) -> str:
-    if directory is None:
-        return (
-            "Check that these are the addresses of running controllers. To connect to a broker, "
-            "use --bootstrap-server. To wait longer, increase --timeout."
-        )
-    if all(node.pid is None for node in _nodes(directory)):
-        return f"The cluster in {directory} is down. Start it with `klamm up --dir {directory}`."
-    if all(controller.state != "running" for controller in _controllers(directory)):
-        return _sentence(NO_MAJORITY, directory)
-    return _quorum_advice(directory)
-
-
-def _quorum_advice(directory: Path | None, *, has_begun: bool = True) -> str:
-    lost = "If too many controllers are permanently lost, see `klamm quorum recover --help`."
-    if not has_begun:
-        lost = "A new cluster needs all of its controllers, and their host names must resolve."
-    if directory is None:
-        return f"Start the controllers that are down, or repair the way to them. {lost}"
-    controllers = _controllers(directory)
-    down = [controller.name for controller in controllers if controller.state == "down"]
-    paused = [controller.name for controller in controllers if controller.state == "paused"]
-    advice = []
-    if cuts := _cuts(directory):
-        heal = f"`klamm cut --heal --dir {directory}`"
-        advice.append(f"The network is cut: {'; '.join(cuts)}. Heal it: {heal}.")
-    if paused:
-        resume = f"`klamm resume {paused[0]} --dir {directory}`"
-        advice.append(f"Paused: {', '.join(paused)}. Resume them: {resume}.")
-    if down:
-        start = f"`klamm start {down[0]} --dir {directory}`"
-        advice.append(f"Down: {', '.join(down)}. Start them: {start}. {lost}")
-    return " ".join(advice) or f"The logs may show why: {directory / 'logs'}. {lost}"
-
-
-def _cuts(directory: Path) -> list[str]:
-    from klamm.local_cluster import lifecycle
-
-    try:
-        return [str(cut) for cut in lifecycle.current_cuts(directory)]
-    except CommandError:
-        return []
-
-
-def _controllers(directory: Path) -> Sequence[cluster_file.RunningNode]:
-    try:
-        return cluster_file.read(directory).controllers
-    except CommandError:
-        return ()
-
-
-def _nodes(directory: Path) -> Sequence[cluster_file.RunningNode]:
-    try:
-        return cluster_file.read(directory).nodes
-    except CommandError:
-        return ()

@@ -37,9 +37,6 @@ class Network:
     """Raises CommandError or UnreachableError if brokers refuse the security settings."""
     check_quorum: "Callable[[str], Coroutine[object, object, None]] | None" = None
     """Raises UnreachableError if these bootstrap servers find no active controller."""
-    why_no_leader: "Callable[[Sequence[str], float], Awaitable[str | None]] | None" = None
-    """Waits for a leader of these controllers, for a time in seconds. Returns None if there is one;
-    else the controllers' reason, which is empty if they give none."""
     secured: "Callable[[LinkSecurity, Identity], Network] | None" = None
     """Creates the result of `to`; None in tests, where its arguments have no effect."""
     runner: asyncio.Runner | None = None
@@ -78,7 +75,6 @@ def _real(security: "LinkSecurity", expected: Identity = ANY_CLUSTER) -> Network
         check_controllers=_check_controllers if security.tls is None else None,
         check_access=partial(_check_access, security),
         check_quorum=partial(_check_quorum, security),
-        why_no_leader=partial(_why_no_leader, security, expected),
         secured=_real,
     )
 
@@ -90,18 +86,6 @@ def _connect(
     from klamm.common.rpc.transport import Transport
 
     return ControllerClient(addresses, transport=Transport(security.tls), expected=expected)
-
-
-async def _why_no_leader(
-    security: "LinkSecurity", expected: Identity, addresses: Sequence[str], wait_s: float
-) -> str | None:
-    async with _connect(security, expected, addresses) as client:
-        try:
-            async with asyncio.timeout(wait_s):
-                await client.controllers.wait_majority()
-        except TimeoutError:
-            return await client.controllers.ask_why_no_leader()
-    return None
 
 
 async def _check_listening(addresses: Sequence[str]) -> None:

@@ -7,15 +7,16 @@ from typing import Any
 
 import typer
 
-from klamm.admin_client import controller_states
-from klamm.admin_client.controller_states import offline_voters, records_behind
 from klamm.admin_client.controllers import ControllerApi, all_pages
-from klamm.cli import output
+from klamm.cli import diagnosis, output
 from klamm.cli.brokers import broker_json
-from klamm.cli.connection import DISPLAY_TIMEOUT_S, Connection, pass_connection
+from klamm.cli.connection import Connection, pass_connection
 from klamm.cli.options import Output, OutputOption
 from klamm.cli.target import FOREVER_S
-from klamm.common.errors import KlammError, UnreachableError
+from klamm.common.errors import KlammError
+from klamm.common.quorum import wording
+from klamm.common.quorum.status import Process, QuorumStatus, Standing, Verdict, records_behind
+from klamm.common.quorum.survey import SURVEY_TIMEOUT_MS
 from klamm.local_cluster.processes import cluster_file, state
 
 
@@ -31,6 +32,7 @@ def status(
 ) -> None:
     """Show a cluster's leaders, nodes and problems.
 
+    All controllers are listed, also observers and those without a vote, with what to do.
     If the quorum has no leader, the command shows what is still known, and exits with status 3. It
     waits only a few seconds for a leader, unless you set --timeout.
 
@@ -40,17 +42,15 @@ def status(
     """
     connection = connection.for_display()
     directory = connection.target.directory
-    try:
-        cluster = connection.ask(partial(_status, timeout_ms=connection.timeout_ms))
-    except UnreachableError:
-        if not connection.target.controllers:  # Without a leader, brokers do not name them.
-            raise
-        question = partial(_status_from_each, directory=directory)
-        cluster = connection.ask(question, at_most_s=FOREVER_S, needs_majority=False)
-        if cluster["leader_id"] is None:
-            _write(cluster, directory, format_)
-            raise
+    quorum = connection.quorum_status()
+    if quorum.verdict is Verdict.LEADER:
+        question = partial(_with_leader, quorum=quorum, timeout_ms=connection.timeout_ms)
+        _write(connection.ask(question), directory, format_)
+        return
+    question = partial(_without_leader, quorum=quorum, directory=directory)
+    cluster = connection.ask(question, at_most_s=FOREVER_S, needs_majority=False)
     _write(cluster, directory, format_)
+    raise diagnosis.error_of(quorum, directory)
 
 
 def _write(cluster: dict[str, Any], directory: Path | None, format_: Output) -> None:
@@ -66,85 +66,93 @@ def _write(cluster: dict[str, Any], directory: Path | None, format_: Output) -> 
         _write_nodes(cluster)
 
 
-async def _status(controllers: ControllerApi, timeout_ms: int) -> dict[str, Any]:
+async def _with_leader(
+    controllers: ControllerApi, quorum: QuorumStatus, timeout_ms: int
+) -> dict[str, Any]:
     from klamm.v1 import metadata_pb2 as pb
 
-    answer = await controllers.describe_cluster(pb.DescribeClusterRequest(), timeout_ms=timeout_ms)
-    leader_id = answer.header.leader_id
-    quorum = await controller_states.describe_by(controllers, leader_id, timeout_ms)
-    offline = offline_voters(quorum)
-    voters_behind = records_behind(quorum, quorum.current_voters)
-    # A broker that got a new disk is listed with both; the one that has fetched last counts.
-    observers = sorted(quorum.observers, key=lambda observer: observer.last_fetch_timestamp_ms)
-    latest_observers = {observer.node_id: observer for observer in observers}
-    brokers_behind = records_behind(quorum, latest_observers.values())
+    assert quorum.leader is not None
+    cluster = await controllers.describe_cluster(pb.DescribeClusterRequest(), timeout_ms=timeout_ms)
+    behind: dict[int, int] = {}
+    brokers_behind: dict[int, int] = {}
+    if (description := quorum.leader_description) is not None:
+        # A node that got a new disk is listed with both; the one that has fetched last counts.
+        replicas = sorted(
+            (*description.current_voters, *description.observers),
+            key=lambda replica: replica.last_fetch_timestamp_ms,
+        )
+        of_controllers = {row.node_id: row for row in replicas if not row.is_reader}
+        of_brokers = {row.node_id: row for row in replicas if row.is_reader}
+        behind = records_behind(description, of_controllers.values())
+        brokers_behind = records_behind(description, of_brokers.values())
     return {
-        "cluster_id": answer.header.cluster_id,
-        "leader_id": leader_id,
-        "epoch": answer.header.epoch,
-        "offset": answer.header.offset,
-        "controllers": [
-            {
-                "id": controller.node_id,
-                "grpc": controller.grpc,
-                "state": controller_states.standing(controller.node_id, leader_id, offline),
-                "active": controller.active,
-                "offline": controller.node_id in offline,
-                "records_behind": voters_behind.get(controller.node_id, 0),
-            }
-            for controller in answer.controllers
-        ],
+        "cluster_id": cluster.header.cluster_id,
+        "leader_id": quorum.leader.id,
+        "epoch": quorum.epoch,
+        "offset": cluster.header.offset,
+        **_quorum_json(quorum, behind),
         "brokers": [
             broker_json(broker) | {"records_behind": brokers_behind.get(broker.broker_id, 0)}
-            for broker in answer.brokers
+            for broker in cluster.brokers
         ],
-        "topics": answer.topic_count,
-        "partitions": answer.partition_count,
-        "offline_partitions": answer.offline_partition_count,
-        "under_replicated_partitions": answer.under_replicated_partition_count,
+        "topics": cluster.topic_count,
+        "partitions": cluster.partition_count,
+        "offline_partitions": cluster.offline_partition_count,
+        "under_replicated_partitions": cluster.under_replicated_partition_count,
     }
 
 
-async def _status_from_each(controllers: ControllerApi, directory: Path | None) -> dict[str, Any]:
-    """The fields of `_status`, from the controllers that respond and a local cluster's file."""
+async def _without_leader(
+    controllers: ControllerApi, quorum: QuorumStatus, directory: Path | None
+) -> dict[str, Any]:
+    """The fields of `_with_leader`, from any controller and a local cluster's file."""
     from klamm.v1 import metadata_pb2 as pb
 
-    timeout_ms = controller_states.RESPONSE_TIMEOUT_MS
-    responses = await controllers.describe_controllers(timeout_ms)
-    if controller_states.of_confirmed_leader(responses):  # The user has named one that is cut off.
-        return await _status(controllers, round(DISPLAY_TIMEOUT_S * 1_000))
     brokers: dict[int, dict[str, Any]] = {}
-    if responses:
+    if quorum.survey.views:
         request = pb.ListBrokersRequest(
             consistency=pb.Consistency(level=pb.CONSISTENCY_LEVEL_LOCAL)
         )
         with suppress(KlammError):
-            listed = await all_pages(controllers.list_brokers, request, timeout_ms)
+            listed = await all_pages(controllers.list_brokers, request, SURVEY_TIMEOUT_MS)
             brokers = {broker.broker_id: broker_json(broker) for broker in listed.brokers}
     for node in () if directory is None else cluster_file.read(directory).brokers:
         brokers.setdefault(node.node_id, {"id": node.node_id, "rack": node.rack, "listeners": {}})
     unknown = dict.fromkeys(("leaders", "replicas", "broker_epoch", "records_behind"))
-    expected = cluster_file.controller_addresses(directory)
     return {
-        "cluster_id": next((response.cluster_id for response in responses.values()), None),
+        "cluster_id": next((view.cluster_id for view in quorum.survey.views), None),
         **dict.fromkeys(("leader_id", "epoch", "offset")),
-        "controllers": [
-            {
-                "id": controller.id,
-                "grpc": controller.address,
-                "state": controller_states.standing_without_leader(controller),
-                "active": None if controller.role is None else False,
-                "offline": None,
-                "records_behind": None,
-            }
-            for controller in controller_states.combine(responses, expected)
-        ],
+        **_quorum_json(quorum, {}),
         "brokers": [
             {**brokers[node_id], **unknown, "state": "unknown"} for node_id in sorted(brokers)
         ],
         **dict.fromkeys(
             ("topics", "partitions", "offline_partitions", "under_replicated_partitions")
         ),
+    }
+
+
+def _quorum_json(quorum: QuorumStatus, behind: dict[int, int]) -> dict[str, Any]:
+    """`behind` has the number of records that a controller lacks, by id."""
+    has_leader = quorum.verdict is Verdict.LEADER
+    missing = (Standing.OFFLINE, Standing.PAUSED, Standing.DOWN)
+    return {
+        "controllers": [
+            {
+                "id": row.id,
+                "grpc": row.address,
+                "state": row.standing,
+                "voter": row.is_voter and row.no_vote is None,
+                "active": None
+                if row.standing is Standing.UNREACHABLE and not has_leader
+                else row.standing is Standing.ACTIVE,
+                "offline": row.standing in missing or (False if has_leader else None),
+                "records_behind": behind.get(row.id, 0) if has_leader else None,
+            }
+            for row in quorum.controllers
+        ],
+        "can_lose": quorum.can_lose if has_leader else None,
+        "notes": [wording.sentence(note) for note in wording.notes(quorum)],
     }
 
 
@@ -160,8 +168,6 @@ def _with_processes(cluster: dict[str, Any], directory: Path) -> dict[str, Any]:
                 node |= {"name": row.name, "pid": row.pid, "process": row.state}
                 if kind == "brokers":
                     node["address"] = row.address
-                elif row.state != "running":  # The leader notices it later.
-                    node |= {"state": "offline", "active": False, "offline": True}
     return {
         **cluster,
         "cluster_id": cluster["cluster_id"] or nodes.cluster_id,
@@ -195,14 +201,12 @@ def _write_summary(cluster: dict[str, Any]) -> None:
             "Run `klamm topics describe --at-min-isr-partitions` to see where one more failure "
             "would stop writes."
         )
-    if any(controller["offline"] for controller in cluster["controllers"]):
-        typer.echo(f"Controllers: {_tolerance(cluster['controllers'])}.")
 
 
 def _write_nodes(cluster: dict[str, Any]) -> None:
     local = "dir" in cluster
     rows = [
-        _status_row(controller, "controller", controller["grpc"], None, local)
+        _status_row(controller, "controller", controller["grpc"] or None, None, local)
         for controller in cluster["controllers"]
     ]
     for broker in cluster["brokers"]:
@@ -212,26 +216,17 @@ def _write_nodes(cluster: dict[str, Any]) -> None:
         rows.append(_status_row(broker, "broker", address, leads, local))
     columns = ["NODE", "STATE", "ADDRESS", "LEADS"]
     output.write_table(["NODE", "ID", *columns[1:], "PID"] if local else columns, rows)
-
-
-def _tolerance(controllers: list[dict[str, Any]]) -> str:
-    """How many more controllers may fail."""
-    from klamm.cli.quorum.voters import tolerance_text
-    from klamm.v1 import admin_pb2 as admin
-
-    voters = len(controllers)
-    healthy = sum(not controller["offline"] for controller in controllers)
-    can_lose = healthy - (voters // 2 + 1)
-    return tolerance_text(admin.FaultTolerance(voters=voters, healthy=healthy, can_lose=can_lose))
+    for note in cluster["notes"]:
+        typer.echo(note)
 
 
 def _status_row(
-    node: dict[str, Any], kind: str, address: str, leads: str | None, local: bool
+    node: dict[str, Any], kind: str, address: str | None, leads: str | None, local: bool
 ) -> tuple[object, ...]:
     standing = node["state"]
-    if node.get("process", "running") != "running":
+    if kind == "broker" and node.get("process", Process.RUNNING) is not Process.RUNNING:
         standing = node["process"]
-    elif node["records_behind"] and standing not in ("offline", "fenced"):
+    elif node["records_behind"] and not node.get("offline") and standing != "fenced":
         standing += f", metadata {node['records_behind']} records behind"
     if not local:
         return f"{kind}-{node['id']}", standing, address, leads

@@ -1,6 +1,8 @@
 """What controllers and brokers are made of. Nodes import nothing else of `klamm` but `klamm.v1`.
 
 controller_client   finds the active controller, and retries a call if that is safe
+quorum              one view of the quorum: who leads, why nobody does, who has no vote
+not_ready           the reasons in /readyz
 node                starts and stops the process of a node
 interrupts          keeps a command from losing Ctrl-C
 turns, event_loop   let long work share the event loop; measure its longest step

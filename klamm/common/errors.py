@@ -21,7 +21,7 @@
 """
 
 import errno
-from enum import IntEnum
+from enum import Enum, IntEnum, auto
 
 from klamm.common.ids import NO_EPOCH, NO_NODE, Epoch, NodeId
 
@@ -182,7 +182,7 @@ NOTHING_CHANGED = "nothing was changed"
 """A broker's message for REQUEST_TIMED_OUT begins with this if the broker knows the outcome."""
 
 NO_MAJORITY = "the quorum has no majority"
-"""The beginning of the reason of a controller that reaches too few voters for an election."""
+"""The message for a missing majority begins with this."""
 
 NO_DESCRIPTOR = frozenset({errno.EMFILE, errno.ENFILE})
 """Too many open files, in this process or the whole system. Nothing was done."""
@@ -190,11 +190,23 @@ NO_DESCRIPTOR = frozenset({errno.EMFILE, errno.ENFILE})
 RAISE_LIMIT = "Raise the limit with ulimit -n, or with LimitNOFILE in a systemd service"
 """What to do after an error in NO_DESCRIPTOR."""
 
-NOT_A_VOTER = "this controller is not a voter"
-"""The beginning of the reason in /readyz of a controller that waits for an administrator."""
 
-NOT_IN_SYNC = "the broker has not been in sync since it started"
-"""The beginning of the reason in /readyz of a broker that serves clients, but still copies."""
+class TimeoutCause(Enum):
+    """What a broker's message for REQUEST_TIMED_OUT says."""
+
+    NOTHING_CHANGED = auto()
+    NO_MAJORITY = auto()
+
+
+def timeout_causes(message: str | None) -> set[TimeoutCause]:
+    """Read the message of an error that came over Kafka's protocol, which has only text for it.
+    This is the only code that decides by Klamm's own sentences."""
+    causes = set[TimeoutCause]()
+    if message and message.startswith(NOTHING_CHANGED):
+        causes.add(TimeoutCause.NOTHING_CHANGED)
+    if message and NO_MAJORITY in message:
+        causes.add(TimeoutCause.NO_MAJORITY)
+    return causes
 
 
 def lacks_descriptor(error: BaseException | None) -> bool:

@@ -7,10 +7,10 @@ import grpc.aio
 
 from klamm.common.controller_client.client import ControllerClient
 from klamm.common.controller_client.paging import pages
-from klamm.common.errors import NO_MAJORITY
 from klamm.common.rpc.standard import message_class
 from klamm.v1 import admin_pb2 as admin
 from klamm.v1 import metadata_pb2 as metadata
+from klamm.v1.quorum_pb2 import NO_LEADER_REASON_NO_MAJORITY
 from klamm.v1.records_pb2 import CONFIG_RESOURCE_TYPE_BROKER
 
 TIMEOUT_MS = 4_000
@@ -49,7 +49,7 @@ class OwnController:
         except grpc.aio.AioRpcError:
             return False
         has_had_leader = found.header.offset > 0
-        is_in_minority = found.no_leader_reason.startswith(NO_MAJORITY)
+        is_in_minority = found.no_leader.reason == NO_LEADER_REASON_NO_MAJORITY
         return found.header.leader_id < 0 and (has_had_leader or is_in_minority)
 
     async def brokers(self) -> list[int]:

@@ -1,14 +1,12 @@
 """The page's heading and its tables of nodes: what is so now, and what is unknown. Pure."""
 
-from collections.abc import Callable, Mapping, Sequence
-from dataclasses import asdict, dataclass
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
 from typing import Any
 
-from klamm.admin_client import controller_states
-from klamm.admin_client.controller_states import ControllerState
-from klamm.common.errors import NO_MAJORITY, KlammError
+from klamm.common.quorum import wording
+from klamm.common.quorum.status import ControllerStatus, QuorumStatus, Standing
 from klamm.v1 import metadata_pb2 as pb
-from klamm.v1.quorum_pb2 import DescribeQuorumResponse
 
 Json = dict[str, Any]
 
@@ -18,81 +16,49 @@ class Report:
     """The cluster as its leader has last described it."""
 
     cluster: pb.DescribeClusterResponse
-    quorum: DescribeQuorumResponse
     topics: list[Json]
     """See `grid.of_topics`."""
 
 
-def problem(error: KlammError) -> str:
-    """The banner for a failed request, without the console's own timeout or gRPC's status."""
-    text = str(error)
-    if NO_MAJORITY in text:
-        reason = text[text.index(NO_MAJORITY) :]
-        return f"{reason[0].upper()}{reason[1:]}."
-    if text.startswith("no controller answered"):
-        return f"No controller answers: {text.partition(' ms: ')[2]}."
-    return text
-
-
 def describe(
-    report: Report | None,
-    states: Sequence[ControllerState],
-    processes: Mapping[str, str],
-    label: Callable[[int], str],
-    *,
-    has_failed: bool,
+    report: Report | None, quorum: QuorumStatus, processes: Mapping[str, str], failure: str | None
 ) -> Json:
     """The JSON for the page. If its `leader` is None, its `topics` are the last known ones.
 
     Args:
         report: None if no leader has responded yet.
-        states: What the controllers say about themselves.
+        quorum: The state of the quorum.
         processes: running, paused or down for each node of a local cluster.
-        label: Returns the name of a controller.
-        has_failed: Whether the latest request for a report has failed.
+        failure: Why the latest request for a report has failed; None if it has not.
     """
     cluster = pb.DescribeClusterResponse() if report is None else report.cluster
-    leader_id = cluster.header.leader_id
-    has_resigned = any(
-        state.id == leader_id
-        and state.role != "leader"
-        and state.epoch is not None
-        and state.epoch >= cluster.header.epoch
-        for state in states
-    )
-    is_running = processes.get(label(leader_id), "running") == "running"
-    current = report if is_running and not has_failed and not has_resigned else None
+    leader = quorum.leader
+    is_current = leader is not None and report is not None and failure is None
     heading = {
-        "leader": label(leader_id),
-        "epoch": cluster.header.epoch,
+        "leader": None if leader is None else leader.name,
+        "epoch": quorum.epoch,
         "offline": cluster.offline_partition_count,
         "under_replicated": cluster.under_replicated_partition_count,
     }
+    # An election ends before a request fails, so it needs no banner.
+    problem = None if failure is None else wording.problem(quorum, quorum.names)
     return {
-        **(heading if current else dict.fromkeys(heading)),
+        **(heading if is_current else dict.fromkeys(heading)),
         "cluster_id": cluster.header.cluster_id or None,
-        "controllers": [_controller(state, current, label) for state in states],
-        "brokers": _brokers(cluster.brokers, processes, is_current=current is not None),
+        "problem": wording.sentence(problem) if problem else failure,
+        "controllers": [_controller(row) for row in quorum.controllers],
+        "notes": [wording.sentence(note) for note in wording.notes(quorum)],
+        "brokers": _brokers(cluster.brokers, processes, is_current=is_current),
         "topic_count": None if report is None else cluster.topic_count,
         "topics": None if report is None else report.topics,
     }
 
 
-def _controller(
-    state: ControllerState, current: Report | None, label: Callable[[int], str]
-) -> Json:
-    if current is None:
-        standing = controller_states.standing_without_leader(state)
-    elif all(voter.node_id != state.id for voter in current.quorum.current_voters):
-        standing = "not a voter"
-    else:
-        offline = controller_states.offline_voters(current.quorum)
-        standing = controller_states.standing(state.id, current.cluster.header.leader_id, offline)
+def _controller(row: ControllerStatus) -> Json:
     return {
-        **asdict(state),
-        "name": label(state.id),
-        "state": standing,
-        "active": standing == "active",
+        **row.to_json(),
+        "role_text": wording.role(row),
+        "active": row.standing is Standing.ACTIVE,
     }
 
 

@@ -10,12 +10,14 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from klamm.admin_client import controller_states, history
+from klamm.admin_client import history
 from klamm.admin_client.controllers import ControllerApi, bootstrap_servers_of
 from klamm.admin_client.same_cluster import Brokers
 from klamm.common.errors import ApiError, KlammError
 from klamm.common.faults.fault import OBSERVER
 from klamm.common.identity import ANY_CLUSTER, Identity
+from klamm.common.quorum.status import LocalControllers, Process, QuorumStatus, combine
+from klamm.common.quorum.survey import SURVEY_TIMEOUT_MS, Survey
 from klamm.http import failovers, grid, overview
 from klamm.local_cluster.processes import cluster_file
 
@@ -71,7 +73,11 @@ class View:
         self._report: overview.Report | None = None
         self._problem: str | None = self.now["problem"]
         """Why the latest request for a report has failed."""
-        self._states: list[controller_states.ControllerState] = []
+        self._survey: Survey | None = None
+        """None until the controllers were asked."""
+        self._running: set[int] = set()
+        """The local controllers that were running when that survey began."""
+        self._is_survey_due = asyncio.Event()
         self._has_changes = asyncio.Event()
         self._changed = asyncio.Condition()
         self._version = 0
@@ -96,8 +102,10 @@ class View:
             try:
                 self._report = await self._ask_leader()
                 self._problem = None
+                if self._report.cluster.header.epoch != self._quorum().epoch:
+                    self._is_survey_due.set()
             except KlammError as error:
-                self._problem = overview.problem(error)
+                self._problem = str(error)
             await self._publish()
             await asyncio.sleep(UPDATE_PAUSE_S)
             with suppress(TimeoutError):
@@ -107,29 +115,43 @@ class View:
     async def _update_controllers(self) -> None:
         """Has its own loop, so that a paused controller does not delay the rest of the page."""
         while True:
-            timeout_ms = controller_states.RESPONSE_TIMEOUT_MS
+            self._is_survey_due.clear()
+            running = self._running_controllers()
+            known = {row.id: row.address for row in self._quorum().voters}
             try:
-                responses = await self.controllers().describe_controllers(timeout_ms)
+                survey = await self.controllers().describe_controllers(SURVEY_TIMEOUT_MS)
             except KlammError:  # `_update` shows the problem, if it lasts.
-                responses = {}
-            expected = {} if responses else {state.id: state.address for state in self._states}
-            with suppress(KlammError):  # The local cluster may have been deleted.
-                expected |= cluster_file.controller_addresses(self.directory)
-            self._states = controller_states.combine(responses, expected)
+                survey = Survey()
+            self._survey = replace(survey, last_known_voters=known)
+            self._running = running
             await self._publish()
-            await asyncio.sleep(UPDATE_INTERVAL_S)
+            await asyncio.sleep(UPDATE_PAUSE_S)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(UPDATE_INTERVAL_S):
+                    await self._is_survey_due.wait()
+
+    def _local_controllers(self) -> LocalControllers | None:
+        with suppress(KlammError):  # The local cluster may have been deleted.
+            return cluster_file.local_controllers(self.directory)
+        return None
+
+    def _running_controllers(self) -> set[int]:
+        local = self._local_controllers()
+        rows = () if local is None else local.controllers
+        return {row.id for row in rows if row.process is Process.RUNNING}
+
+    def _quorum(self) -> QuorumStatus:
+        """The state of the quorum. What a controller said before it was killed does not count."""
+        stopped = self._running - self._running_controllers()
+        return combine((self._survey or Survey()).without(stopped), self._local_controllers())
 
     async def _publish(self) -> None:
         """Put together `now`, and tell the open pages if it has changed."""
+        if self._survey is None:
+            return
         found = self._processes_and_failovers()
-        found |= overview.describe(
-            self._report,
-            self._states,
-            found["processes"] or {},
-            self._controller,
-            has_failed=self._problem is not None,
-        )
-        found["problem"] = self._problem
+        processes = found["processes"] or {}
+        found |= overview.describe(self._report, self._quorum(), processes, self._problem)
         found["groups"] = self._groups
         found["are_groups_current"] = self._are_groups_current
         found["decisions"] = list(self._decisions)
@@ -144,7 +166,6 @@ class View:
 
         ask = self.controllers()
         cluster = await ask.describe_cluster(pb.DescribeClusterRequest(), timeout_ms=TIMEOUT_MS)
-        quorum = await controller_states.describe_by(ask, cluster.header.leader_id, TIMEOUT_MS)
         topics = await ask.describe_topics(
             pb.DescribeTopicsRequest(page_size=TOPICS_MAX), timeout_ms=TIMEOUT_MS
         )
@@ -154,7 +175,7 @@ class View:
         if self.brokers.identity != ANY_CLUSTER:
             identity = Identity(cluster.header.cluster_id, cluster.header.cluster_uid)
             self.brokers = replace(self.brokers, identity=identity)
-        return overview.Report(cluster, quorum, grid.of_topics(topics.topics, cluster.brokers))
+        return overview.Report(cluster, grid.of_topics(topics.topics, cluster.brokers))
 
     def _processes_and_failovers(self) -> Json:
         """Needs no controller, so that the page also shows the failure that costs the majority.
@@ -173,11 +194,6 @@ class View:
                 marks += map(failovers.of_process, events)
         found = failovers.group((*marks, *self._marks))
         return {"processes": processes, "failovers": [asdict(failover) for failover in found]}
-
-    def _controller(self, node_id: int) -> str:
-        with suppress(KlammError):  # The local cluster may have been deleted.
-            return cluster_file.controller_label(node_id, self.directory)
-        return cluster_file.controller_label(node_id, None)
 
     async def _follow(self) -> None:
         """Collect decisions and their marks. If the cluster was replaced, begin again."""

@@ -4,7 +4,16 @@ The harness knows which nodes it has killed, paused or cut off. So an operation 
 quorum fails soon in that case, and otherwise keeps its whole timeout for a slow election.
 """
 
-from klamm.common.errors import NO_MAJORITY, NoMajorityError, UnreachableError
+from klamm.common.errors import NoMajorityError, UnreachableError
+from klamm.common.quorum import wording
+from klamm.common.quorum.status import (
+    LocalController,
+    LocalControllers,
+    Process,
+    QuorumStatus,
+    combine,
+)
+from klamm.common.quorum.survey import Survey
 from klamm.local_cluster.harness import Harness
 
 PATIENCE_S = 1.0
@@ -12,20 +21,27 @@ PATIENCE_S = 1.0
 differ from the cluster's processes, or a controller may be restarting."""
 
 
+def _status(harness: Harness) -> QuorumStatus:
+    """The state of the quorum, as far as it is known without asking a controller."""
+    network = harness.local.network
+    processes = harness.nodes
+    controllers = tuple(
+        LocalController(
+            id=node.node_id,
+            name=node.name,
+            address=node.address,
+            process=Process(processes[node.name]),
+        )
+        for node in harness.local.layout.controllers
+    )
+    cuts = tuple(map(str, network.cuts))
+    return combine(Survey(), LocalControllers(controllers, network.cut_links, cuts))
+
+
 def why_missing(harness: Harness) -> str:
     """Why no running controller can reach a majority of the controllers; empty if one can."""
-    network = harness.local.network
-    states = {name: harness.nodes[name] for name in harness.controllers}
-    running = [name for name, state in states.items() if state == "running"]
-    needed = len(states) // 2 + 1
-    if _electable(harness):
-        return ""
-    causes = [f"{name} is {state}" for name, state in states.items() if state != "running"]
-    if len(running) >= needed:
-        causes.append(f"the network is cut ({'; '.join(map(str, network.cuts))})")
-    return (
-        f"{NO_MAJORITY}: it needs {needed} of {len(states)} controllers, but {' and '.join(causes)}"
-    )
+    status = _status(harness)
+    return "" if status.electable else wording.problem(status, status.names)
 
 
 def obstacle(harness: Harness, node: str) -> str:
@@ -34,23 +50,11 @@ def obstacle(harness: Harness, node: str) -> str:
     if why := why_missing(harness):
         return f"{node} is waiting for a majority of the controllers; {why}."
     network = harness.local.network
-    if unreachable := [name for name in _electable(harness) if network.is_cut(node, name)]:
+    if unreachable := [name for name in _status(harness).electable if network.is_cut(node, name)]:
         return (
             f"{node} is waiting for the controllers; it is cut off from {', '.join(unreachable)}."
         )
     return ""
-
-
-def _electable(harness: Harness) -> list[str]:
-    """The running controllers that reach a majority of the controllers."""
-    network = harness.local.network
-    running = [name for name in harness.controllers if harness.nodes[name] == "running"]
-    needed = len(harness.controllers) // 2 + 1
-    return [
-        candidate
-        for candidate in running
-        if sum(not network.is_cut(candidate, voter) for voter in running) >= needed
-    ]
 
 
 async def check(harness: Harness) -> None:
@@ -63,7 +67,7 @@ async def check(harness: Harness) -> None:
     from klamm.v1.metadata_pb2 import DescribeClusterRequest
 
     harness.local.network.check_relay()
-    if not why_missing(harness):
+    if _status(harness).electable:
         return
     patience_ms = round(1_000 * (PATIENCE_S + harness.extra_wait_s))
     try:

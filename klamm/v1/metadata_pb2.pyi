@@ -278,6 +278,7 @@ class FindControllerResponse(_message.Message):
     HEADER_FIELD_NUMBER: _builtins.int
     CONTROLLERS_FIELD_NUMBER: _builtins.int
     NO_LEADER_REASON_FIELD_NUMBER: _builtins.int
+    NO_LEADER_FIELD_NUMBER: _builtins.int
     no_leader_reason: _builtins.str
     """For people: why this controller knows no leader, and what to do. Empty if it knows one."""
     @_builtins.property
@@ -288,16 +289,21 @@ class FindControllerResponse(_message.Message):
     def controllers(self) -> _containers.RepeatedCompositeFieldContainer[Global___Controller]:
         """The voters."""
 
+    @_builtins.property
+    def no_leader(self) -> _quorum_pb2.NoLeader:
+        """The same for programs; absent if this controller knows a leader."""
+
     def __init__(
         self,
         *,
         header: Global___ResponseHeader | None = ...,
         controllers: _abc.Iterable[Global___Controller] | None = ...,
         no_leader_reason: _builtins.str = ...,
+        no_leader: _quorum_pb2.NoLeader | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "no_leader", b"no_leader"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["controllers", b"controllers", "header", b"header", "no_leader_reason", b"no_leader_reason"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["controllers", b"controllers", "header", b"header", "no_leader", b"no_leader", "no_leader_reason", b"no_leader_reason"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -435,6 +441,7 @@ class MetadataServiceDescribeQuorumResponse(_message.Message):
     HEADER_FIELD_NUMBER: _builtins.int
     QUORUM_FIELD_NUMBER: _builtins.int
     NO_LEADER_REASON_FIELD_NUMBER: _builtins.int
+    NO_LEADER_FIELD_NUMBER: _builtins.int
     no_leader_reason: _builtins.str
     """For people: why this controller knows no leader, and what to do. Empty if it knows one."""
     @_builtins.property
@@ -447,16 +454,21 @@ class MetadataServiceDescribeQuorumResponse(_message.Message):
         its responder_id is not its leader_id.
         """
 
+    @_builtins.property
+    def no_leader(self) -> _quorum_pb2.NoLeader:
+        """The same for programs; absent if this controller knows a leader."""
+
     def __init__(
         self,
         *,
         header: Global___ResponseHeader | None = ...,
         quorum: _quorum_pb2.DescribeQuorumResponse | None = ...,
         no_leader_reason: _builtins.str = ...,
+        no_leader: _quorum_pb2.NoLeader | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "quorum", b"quorum"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "no_leader", b"no_leader", "quorum", b"quorum"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "no_leader_reason", b"no_leader_reason", "quorum", b"quorum"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "no_leader", b"no_leader", "no_leader_reason", b"no_leader_reason", "quorum", b"quorum"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

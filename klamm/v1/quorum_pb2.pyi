@@ -80,6 +80,98 @@ QUORUM_ERROR_DUPLICATE_VOTER: QuorumError.ValueType  # 20
 """The caller has the same node.id as the responder (Kafka 126)."""
 Global___QuorumError: _TypeAlias = QuorumError  # noqa: Y015
 
+class _NoLeaderReason:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _NoLeaderReasonEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_NoLeaderReason.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    NO_LEADER_REASON_UNSPECIFIED: _NoLeaderReason.ValueType  # 0
+    """It knows a leader."""
+    NO_LEADER_REASON_ELECTING: _NoLeaderReason.ValueType  # 1
+    """It may reach a majority, but no leader yet. Concerned: the voters that it cannot reach."""
+    NO_LEADER_REASON_NO_MAJORITY: _NoLeaderReason.ValueType  # 2
+    """It reaches too few voters for an election, although the others may have a leader. Concerned:
+    the voters that it cannot reach.
+    """
+    NO_LEADER_REASON_EMPTY_LOG: _NoLeaderReason.ValueType  # 3
+    """Its log is empty, so it votes only if all other voters report empty logs. Concerned: the voters
+    that it cannot reach.
+    """
+    NO_LEADER_REASON_NOT_ACCEPTED: _NoLeaderReason.ValueType  # 4
+    """The others follow a leader of an earlier epoch, and do not accept it as a voter. Concerned:
+    that leader.
+    """
+    NO_LEADER_REASON_QUORUM_NOT_FOUND: _NoLeaderReason.ValueType  # 5
+    """It joins a quorum of which it knows no voter yet."""
+    NO_LEADER_REASON_OTHER_CLUSTER: _NoLeaderReason.ValueType  # 6
+    """Concerned: the voters at whose addresses it finds another cluster id."""
+
+class NoLeaderReason(_NoLeaderReason, metaclass=_NoLeaderReasonEnumTypeWrapper):
+    """Why a controller knows no leader. The comments say which controllers NoLeader.concerned has."""
+
+NO_LEADER_REASON_UNSPECIFIED: NoLeaderReason.ValueType  # 0
+"""It knows a leader."""
+NO_LEADER_REASON_ELECTING: NoLeaderReason.ValueType  # 1
+"""It may reach a majority, but no leader yet. Concerned: the voters that it cannot reach."""
+NO_LEADER_REASON_NO_MAJORITY: NoLeaderReason.ValueType  # 2
+"""It reaches too few voters for an election, although the others may have a leader. Concerned:
+the voters that it cannot reach.
+"""
+NO_LEADER_REASON_EMPTY_LOG: NoLeaderReason.ValueType  # 3
+"""Its log is empty, so it votes only if all other voters report empty logs. Concerned: the voters
+that it cannot reach.
+"""
+NO_LEADER_REASON_NOT_ACCEPTED: NoLeaderReason.ValueType  # 4
+"""The others follow a leader of an earlier epoch, and do not accept it as a voter. Concerned:
+that leader.
+"""
+NO_LEADER_REASON_QUORUM_NOT_FOUND: NoLeaderReason.ValueType  # 5
+"""It joins a quorum of which it knows no voter yet."""
+NO_LEADER_REASON_OTHER_CLUSTER: NoLeaderReason.ValueType  # 6
+"""Concerned: the voters at whose addresses it finds another cluster id."""
+Global___NoLeaderReason: _TypeAlias = NoLeaderReason  # noqa: Y015
+
+class _NoVoteReason:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _NoVoteReasonEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_NoVoteReason.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    NO_VOTE_REASON_UNSPECIFIED: _NoVoteReason.ValueType  # 0
+    """It has a vote."""
+    NO_VOTE_REASON_RECOVERING: _NoVoteReason.ValueType  # 1
+    """Its log may lack records that it has acknowledged. It votes again when it has fetched them."""
+    NO_VOTE_REASON_DISK_NOT_COMMITTED: _NoVoteReason.ValueType  # 2
+    """The record that names its directory id is not committed yet."""
+    NO_VOTE_REASON_JOINING: _NoVoteReason.ValueType  # 3
+    """Auto-join has not made it a voter yet."""
+    NO_VOTE_REASON_NEW_DISK: _NoVoteReason.ValueType  # 4
+    """The voter with its node.id has another directory id."""
+    NO_VOTE_REASON_REMOVED: _NoVoteReason.ValueType  # 5
+    """Its directory id was removed from the voters."""
+    NO_VOTE_REASON_OBSERVER: _NoVoteReason.ValueType  # 6
+    """No voter has its node.id."""
+
+class NoVoteReason(_NoVoteReason, metaclass=_NoVoteReasonEnumTypeWrapper):
+    """Why a controller has no vote."""
+
+NO_VOTE_REASON_UNSPECIFIED: NoVoteReason.ValueType  # 0
+"""It has a vote."""
+NO_VOTE_REASON_RECOVERING: NoVoteReason.ValueType  # 1
+"""Its log may lack records that it has acknowledged. It votes again when it has fetched them."""
+NO_VOTE_REASON_DISK_NOT_COMMITTED: NoVoteReason.ValueType  # 2
+"""The record that names its directory id is not committed yet."""
+NO_VOTE_REASON_JOINING: NoVoteReason.ValueType  # 3
+"""Auto-join has not made it a voter yet."""
+NO_VOTE_REASON_NEW_DISK: NoVoteReason.ValueType  # 4
+"""The voter with its node.id has another directory id."""
+NO_VOTE_REASON_REMOVED: NoVoteReason.ValueType  # 5
+"""Its directory id was removed from the voters."""
+NO_VOTE_REASON_OBSERVER: NoVoteReason.ValueType  # 6
+"""No voter has its node.id."""
+Global___NoVoteReason: _TypeAlias = NoVoteReason  # noqa: Y015
+
 @_typing.final
 class OffsetAndEpoch(_message.Message):
     """A position in the log, with the epoch of the record before it."""
@@ -686,6 +778,7 @@ class ReplicaState(_message.Message):
     LAST_CAUGHT_UP_TIMESTAMP_MS_FIELD_NUMBER: _builtins.int
     RECOVERING_FIELD_NUMBER: _builtins.int
     IS_READER_FIELD_NUMBER: _builtins.int
+    ENDPOINT_FIELD_NUMBER: _builtins.int
     node_id: _builtins.int
     """The node.id."""
     directory_id: _builtins.bytes
@@ -702,6 +795,10 @@ class ReplicaState(_message.Message):
     """
     is_reader: _builtins.bool
     """True for an observer that only reads committed records, such as a broker; false for controllers."""
+    @_builtins.property
+    def endpoint(self) -> _records_pb2.Endpoint:
+        """For a controller that is not a voter: its advertised address, if it has sent one."""
+
     def __init__(
         self,
         *,
@@ -712,14 +809,105 @@ class ReplicaState(_message.Message):
         last_caught_up_timestamp_ms: _builtins.int = ...,
         recovering: _builtins.bool = ...,
         is_reader: _builtins.bool = ...,
+        endpoint: _records_pb2.Endpoint | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["endpoint", b"endpoint"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["directory_id", b"directory_id", "is_reader", b"is_reader", "last_caught_up_timestamp_ms", b"last_caught_up_timestamp_ms", "last_fetch_timestamp_ms", b"last_fetch_timestamp_ms", "log_end_offset", b"log_end_offset", "node_id", b"node_id", "recovering", b"recovering"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["directory_id", b"directory_id", "endpoint", b"endpoint", "is_reader", b"is_reader", "last_caught_up_timestamp_ms", b"last_caught_up_timestamp_ms", "last_fetch_timestamp_ms", b"last_fetch_timestamp_ms", "log_end_offset", b"log_end_offset", "node_id", b"node_id", "recovering", b"recovering"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___ReplicaState: _TypeAlias = ReplicaState  # noqa: Y015
+
+@_typing.final
+class NoLeader(_message.Message):
+    """Why a controller knows no leader, for programs."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class ConcernedEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.int
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.int = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    REASON_FIELD_NUMBER: _builtins.int
+    CONCERNED_FIELD_NUMBER: _builtins.int
+    VOTER_COUNT_FIELD_NUMBER: _builtins.int
+    HAS_LOG_FIELD_NUMBER: _builtins.int
+    EARLIER_EPOCH_FIELD_NUMBER: _builtins.int
+    reason: Global___NoLeaderReason.ValueType
+    """The reason."""
+    voter_count: _builtins.int
+    """The number of voters that the controller knows."""
+    has_log: _builtins.bool
+    """Whether its log has ever had a record."""
+    earlier_epoch: _builtins.int
+    """For NOT_ACCEPTED: the epoch of the others."""
+    @_builtins.property
+    def concerned(self) -> _containers.ScalarMap[_builtins.int, _builtins.str]:
+        """The controllers that the reason is about: their host:port by node.id, or empty if unknown."""
+
+    def __init__(
+        self,
+        *,
+        reason: Global___NoLeaderReason.ValueType = ...,
+        concerned: _abc.Mapping[_builtins.int, _builtins.str] | None = ...,
+        voter_count: _builtins.int = ...,
+        has_log: _builtins.bool = ...,
+        earlier_epoch: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["concerned", b"concerned", "earlier_epoch", b"earlier_epoch", "has_log", b"has_log", "reason", b"reason", "voter_count", b"voter_count"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___NoLeader: _TypeAlias = NoLeader  # noqa: Y015
+
+@_typing.final
+class NoVote(_message.Message):
+    """Why a controller has no vote, for programs."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    REASON_FIELD_NUMBER: _builtins.int
+    DETAIL_FIELD_NUMBER: _builtins.int
+    IS_ID_TAKEN_FIELD_NUMBER: _builtins.int
+    reason: Global___NoVoteReason.ValueType
+    """The reason."""
+    detail: _builtins.str
+    """For people. RECOVERING: how records were lost. JOINING: why the last attempt has failed."""
+    is_id_taken: _builtins.bool
+    """For REMOVED: whether a voter with another directory id has its node.id."""
+    def __init__(
+        self,
+        *,
+        reason: Global___NoVoteReason.ValueType = ...,
+        detail: _builtins.str = ...,
+        is_id_taken: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["detail", b"detail", "is_id_taken", b"is_id_taken", "reason", b"reason"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___NoVote: _TypeAlias = NoVote  # noqa: Y015
 
 @_typing.final
 class DescribeQuorumResponse(_message.Message):
@@ -740,6 +928,7 @@ class DescribeQuorumResponse(_message.Message):
     RESPONDER_RECOVERING_FIELD_NUMBER: _builtins.int
     RESPONDER_FEATURES_FIELD_NUMBER: _builtins.int
     RESPONDER_VOTED_ID_FIELD_NUMBER: _builtins.int
+    RESPONDER_NO_VOTE_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.str
     """Cluster id."""
     leader_id: _builtins.int
@@ -774,6 +963,10 @@ class DescribeQuorumResponse(_message.Message):
     def responder_features(self) -> _containers.RepeatedCompositeFieldContainer[_records_pb2.SupportedFeature]:
         """The feature levels that the responder supports."""
 
+    @_builtins.property
+    def responder_no_vote(self) -> Global___NoVote:
+        """Why the responder has no vote; absent if it has one."""
+
     def __init__(
         self,
         *,
@@ -790,10 +983,11 @@ class DescribeQuorumResponse(_message.Message):
         responder_recovering: _builtins.str = ...,
         responder_features: _abc.Iterable[_records_pb2.SupportedFeature] | None = ...,
         responder_voted_id: _builtins.int = ...,
+        responder_no_vote: Global___NoVote | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["responder_no_vote", b"responder_no_vote"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "current_voters", b"current_voters", "high_watermark", b"high_watermark", "leader_epoch", b"leader_epoch", "leader_id", b"leader_id", "observers", b"observers", "responder_features", b"responder_features", "responder_id", b"responder_id", "responder_log_end_offset", b"responder_log_end_offset", "responder_recovering", b"responder_recovering", "responder_role", b"responder_role", "responder_voted_id", b"responder_voted_id", "voters", b"voters"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "current_voters", b"current_voters", "high_watermark", b"high_watermark", "leader_epoch", b"leader_epoch", "leader_id", b"leader_id", "observers", b"observers", "responder_features", b"responder_features", "responder_id", b"responder_id", "responder_log_end_offset", b"responder_log_end_offset", "responder_no_vote", b"responder_no_vote", "responder_recovering", b"responder_recovering", "responder_role", b"responder_role", "responder_voted_id", b"responder_voted_id", "voters", b"voters"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

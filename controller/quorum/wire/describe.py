@@ -2,7 +2,8 @@
 name.
 """
 
-from controller.quorum.control_records import voter_to_wire
+from controller.quorum.control_records import endpoint_to_wire, voter_to_wire
+from controller.quorum.endpoint_directory import EndpointDirectory
 from controller.quorum.wire.observers import Observer
 from controller.raft import membership
 from controller.raft.events import Moment
@@ -11,11 +12,18 @@ from klamm.common.clock import Clock
 from klamm.common.ids import NO_NODE, NodeId
 from klamm.common.metadata.codec import features_to_proto
 from klamm.common.metadata.features import supported
+from klamm.common.quorum.reasons import NoVote
 from klamm.v1 import quorum_pb2 as pb
 
 
 def describe(
-    state: RaftState, *, cluster_id: str, clock: Clock, observers: tuple[Observer, ...]
+    state: RaftState,
+    *,
+    cluster_id: str,
+    clock: Clock,
+    observers: tuple[Observer, ...],
+    endpoints: EndpointDirectory,
+    no_vote: NoVote | None,
 ) -> pb.DescribeQuorumResponse:
     """The quorum as this controller sees it. Only the leader knows the progress of the others."""
     role = state.role
@@ -33,7 +41,7 @@ def describe(
             _voter(state, voter.node_id, progress.get(voter.node_id), clock.wall_ms(), behind_ms)
             for voter in state.voters.voters
         ],
-        observers=[_learner(learner, behind_ms) for learner in learners]
+        observers=[_learner(learner, endpoints, behind_ms) for learner in learners]
         + [
             pb.ReplicaState(
                 node_id=observer.key.node_id,
@@ -56,19 +64,22 @@ def describe(
         responder_voted_id=NO_NODE if state.voted_for is None else state.voted_for.node_id,
         responder_log_end_offset=state.log.end_offset,
         responder_recovering="" if state.recovering is None else state.recovering.reason,
+        responder_no_vote=None if no_vote is None else no_vote.to_wire(),
         responder_features=features_to_proto(supported()),
     )
 
 
-def _learner(learner: Learner, behind_ms: int) -> pb.ReplicaState:
+def _learner(learner: Learner, endpoints: EndpointDirectory, behind_ms: int) -> pb.ReplicaState:
     disk = learner.key.directory_id
     seen = learner.progress
+    endpoint = dict(endpoints.find(learner.key.node_id)).get(learner.key)
     return pb.ReplicaState(
         node_id=learner.key.node_id,
         directory_id=b"" if disk is None else disk.bytes,
         log_end_offset=seen.end_offset,
         last_fetch_timestamp_ms=seen.fetched_ms + behind_ms,
         last_caught_up_timestamp_ms=seen.caught_up_ms + behind_ms if seen.caught_up_ms >= 0 else -1,
+        endpoint=None if endpoint is None else endpoint_to_wire(endpoint),
     )
 
 

@@ -1,7 +1,6 @@
 """`klamm quorum describe` and `transfer`."""
 
 import json
-from dataclasses import asdict
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
@@ -9,15 +8,13 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from klamm.admin_client import controller_states
-from klamm.admin_client.controller_states import Responses, leading_replica
 from klamm.admin_client.controllers import ControllerApi
-from klamm.cli import output
+from klamm.cli import diagnosis, output
 from klamm.cli.connection import Connection, pass_connection
 from klamm.cli.options import Output, OutputOption
-from klamm.cli.target import FOREVER_S
 from klamm.common.config.listeners import format_address
-from klamm.common.errors import UnreachableError
+from klamm.common.quorum import wording
+from klamm.common.quorum.status import QuorumStatus, Verdict
 from klamm.local_cluster.processes import cluster_file
 
 if TYPE_CHECKING:
@@ -71,12 +68,14 @@ def describe(
     klamm quorum describe --replication --human-readable
     klamm quorum describe -o json | jq .leader_id
     """
-    responses, answer, problem = _ask(connection.for_display())
+    connection = connection.for_display()
+    quorum_status = connection.quorum_status()
+    answer = _best_description(connection, quorum_status)
     replicas = replicas_json(answer)
     directory = connection.target.directory
     if directory is not None:
         replicas = _with_names(replicas, directory)
-    controllers = _controllers_json(responses, directory)
+    controllers = [row.to_json() for row in quorum_status.controllers]
     described = {**status_json(answer), "replicas": replicas, "controllers": controllers}
     if format_ is Output.JSON:
         output.write_json(described)
@@ -86,82 +85,50 @@ def describe(
         if replication or not status:
             typer.echo(replication_text(replicas, human_readable=human_readable))
     elif controllers:
-        _write_controllers(controllers, answer.leader_id, directory)
-    if problem is not None:
-        raise problem
+        _write_controllers(quorum_status)
+    if quorum_status.verdict is not Verdict.LEADER:
+        raise diagnosis.error_of(quorum_status, directory)
 
 
-def _ask(
-    connection: Connection,
-) -> tuple[Responses, "quorum.DescribeQuorumResponse", UnreachableError | None]:
-    """Each controller's own view, the best view of the whole quorum, and the error if no leader
-    was found. Raises the errors of `Connection.ask` if no controller's address can be used."""
+def _best_description(
+    connection: Connection, status: QuorumStatus
+) -> "quorum.DescribeQuorumResponse":
+    """The leader's description; without a leader, the most recent one, which then names none."""
     from klamm.v1.quorum_pb2 import DescribeQuorumResponse
 
-    async def ask_each(controllers: ControllerApi) -> Responses:
-        return await controllers.describe_controllers(controller_states.RESPONSE_TIMEOUT_MS)
-
-    async def ask_leader(controllers: ControllerApi) -> DescribeQuorumResponse:
-        view = (await controllers.describe_quorum(timeout_ms=connection.timeout_ms)).quorum
-        if view.responder_id != view.leader_id:
-            raise UnreachableError("no leader responded")  # `Connection.ask` finds out why.
-        return view
-
-    responses = connection.ask(ask_each, at_most_s=FOREVER_S, needs_majority=False)
-    if leader := controller_states.of_confirmed_leader(responses):
-        return responses, leader, None
-    # An election may be under way, or the leader can be reached only through another controller.
-    described = DescribeQuorumResponse(leader_id=-1, leader_epoch=-1, high_watermark=-1)
-    problem = None
-    try:
-        described = connection.ask(ask_leader)
-    except UnreachableError as error:
-        problem = error
-    if responses or problem is None:  # The roles may have changed during the wait.
-        responses = connection.ask(ask_each, at_most_s=FOREVER_S, needs_majority=False)
-    if leader := controller_states.of_confirmed_leader(responses):
-        return responses, leader, None
-    if problem is not None and responses:
-        described.CopyFrom(controller_states.latest(responses))
-        described.leader_id = -1
-    return responses, described, problem
+    if status.leader_description is not None:
+        return status.leader_description
+    if status.verdict is Verdict.LEADER:  # If the user lacks the right, the error will say so.
+        return connection.ask(lambda asked: asked.describe_quorum_by_leader(connection.timeout_ms))
+    description = DescribeQuorumResponse(leader_epoch=-1, high_watermark=-1)
+    if status.latest_view is not None and status.latest_view.description is not None:
+        description.CopyFrom(status.latest_view.description)
+    description.leader_id = -1
+    return description
 
 
-def _controllers_json(responses: Responses, directory: Path | None) -> list[dict[str, Any]]:
-    """Each controller's name and `ControllerState`."""
-    states = controller_states.combine(responses, cluster_file.controller_addresses(directory))
-    label = cluster_file.controller_labels(directory)
-    return [{"name": label(state.id), **asdict(state)} for state in states]
-
-
-def _write_controllers(
-    controllers: list[dict[str, Any]], leader_id: int, directory: Path | None
-) -> None:
-    def role(controller: dict[str, Any]) -> str:
-        if controller["role"] == "leader" and controller["id"] != leader_id:
-            return "leader (unconfirmed)"  # It has not noticed yet that it has no majority.
-        return str(controller["role"] or "unknown")
+def _write_controllers(status: QuorumStatus) -> None:
+    names = status.names
 
     def name(node_id: int | None) -> str | None:
         if node_id is None:
             return None
-        return "none" if node_id < 0 else cluster_file.controller_label(node_id, directory)
+        return "none" if node_id < 0 else names.get(node_id, f"controller {node_id}")
 
-    rows = [
-        (
-            controller["name"],
-            controller["id"],
-            role(controller),
-            controller["epoch"],
-            name(controller["voted_for"]),
-            name(controller["leader_id"]),
-            controller["log_end_offset"],
-            controller["address"],
+    rows = []
+    for controller in status.controllers:
+        own = controller.to_json()
+        rows.append(
+            (
+                *(controller.name, controller.id, wording.role(controller), own["epoch"]),
+                *(name(own["voted_for"]), name(own["leader_id"]), own["log_end_offset"]),
+                controller.address or None,
+            )
         )
-        for controller in controllers
-    ]
     columns = ("NODE", "ID", "ROLE", "EPOCH", "VOTE", "LEADER", "LOG-END", "ADDRESS")
     output.write_table(columns, rows)
+    for note in wording.notes(status):
+        typer.echo(wording.sentence(note))
 
 
 @app.command("transfer")
@@ -225,7 +192,7 @@ def status_json(answer: "quorum.DescribeQuorumResponse") -> dict[str, Any]:
 
 def replicas_json(answer: "quorum.DescribeQuorumResponse") -> list[dict[str, Any]]:
     """The rows of Kafka's `describe --replication`: the leader, then followers, then observers."""
-    leader = leading_replica(answer)
+    leader = _leading_replica(answer)
     leader_end = leader.log_end_offset if leader is not None else answer.high_watermark
     followers = [voter for voter in answer.current_voters if voter.node_id != answer.leader_id]
     rows = [("Leader", leader)] if leader is not None else []
@@ -246,6 +213,12 @@ def replicas_json(answer: "quorum.DescribeQuorumResponse") -> list[dict[str, Any
         }
         for role, replica in rows
     ]
+
+
+def _leading_replica(answer: "quorum.DescribeQuorumResponse") -> "quorum.ReplicaState | None":
+    """The leader among the voters; None if there is none."""
+    voters = answer.current_voters
+    return next((voter for voter in voters if voter.node_id == answer.leader_id), None)
 
 
 def _with_names(replicas: list[dict[str, Any]], directory: Path) -> list[dict[str, Any]]:
@@ -323,7 +296,7 @@ def _kafka_spelling(node: dict[str, Any]) -> dict[str, Any]:
 
 def _max_follower_lag(answer: "quorum.DescribeQuorumResponse") -> tuple[int, int]:
     """The largest lag of a voter in records and in ms; -1 if it is unknown."""
-    leader = leading_replica(answer)
+    leader = _leading_replica(answer)
     if leader is None:
         return -1, -1
     last = min(answer.current_voters, key=lambda voter: voter.log_end_offset)

@@ -6,7 +6,6 @@ remove   it is no longer a voter ──▶ stop the process; its directory is ke
 If a change is interrupted, the same command with the controller's id completes it.
 """
 
-import asyncio
 from collections.abc import Callable
 from itertools import count
 from pathlib import Path
@@ -27,8 +26,6 @@ if TYPE_CHECKING:
 
 MARGIN_MS = 2_000
 """Time for the leader's own timeout error to arrive."""
-
-POLL_S = 0.1
 
 Write = Callable[["admin.ChangeVotersResponse"], None]
 """Prints a response."""
@@ -109,16 +106,10 @@ def ask(
 def _describe(
     network: Network, where: target.Target, timeout_s: float
 ) -> "quorum.DescribeQuorumResponse":
-    """The state of the quorum. Waits for a leader, because only a leader can change the voters."""
+    """The quorum as its leader sees it, because only a leader can change the voters."""
 
     async def question(controllers: ControllerApi) -> "quorum.DescribeQuorumResponse":
-        while True:
-            described = (
-                await controllers.describe_quorum(timeout_ms=round(timeout_s * 1_000))
-            ).quorum
-            if described.leader_id >= 0:
-                return described
-            await asyncio.sleep(POLL_S)
+        return await controllers.describe_quorum_by_leader(round(timeout_s * 1_000))
 
     return target.ask(network, where, question, timeout_s)
 

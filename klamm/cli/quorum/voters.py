@@ -13,6 +13,7 @@ from klamm.cli.options import Output, OutputOption, TimeoutOption
 from klamm.cli.quorum import local_controllers
 from klamm.cli.quorum.local_controllers import ask
 from klamm.common.config.listeners import parse_addresses
+from klamm.common.quorum import wording
 from klamm.local_cluster.processes import cluster_file
 
 if TYPE_CHECKING:
@@ -229,13 +230,10 @@ def change_text(
     `directory`: of a local cluster; else None.
     """
     ids = [voter.voter_id for voter in answer.voters]
-    voters = ", ".join(
-        str(node_id) if directory is None else cluster_file.controller_label(node_id, directory)
-        for node_id in ids
-    )
+    voters = ", ".join(cluster_file.controller_label(node_id, directory) for node_id in ids)
     lines = [
-        f"before: {tolerance_text(answer.before)}",
-        f"after:  {tolerance_text(answer.after)}",
+        f"before: {_tolerance(answer.before)}",
+        f"after:  {_tolerance(answer.after)}",
     ]
     if answer.refusal:
         lines.append(f"The change would be rejected: {answer.refusal}.")
@@ -246,9 +244,5 @@ def change_text(
     return "\n".join(lines)
 
 
-def tolerance_text(tolerance: "admin.FaultTolerance") -> str:
-    voters = f"{tolerance.voters} voter{'s' if tolerance.voters != 1 else ''}"
-    healthy = f"{voters}, {tolerance.healthy} healthy"
-    if tolerance.can_lose < 0:
-        return f"{healthy}: no majority"
-    return f"{healthy}: {tolerance.can_lose} more can fail"
+def _tolerance(tolerance: "admin.FaultTolerance") -> str:
+    return wording.tolerance(tolerance.voters, tolerance.healthy)

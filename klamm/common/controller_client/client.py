@@ -28,17 +28,17 @@ from google.protobuf.message import Message
 from tenacity import AsyncRetrying, RetryCallState, retry_if_exception, wait_random
 
 from klamm.common.clock import Clock, SystemClock
-from klamm.common.config.listeners import format_address
 from klamm.common.controller_client.controllers import RECONNECT_PAUSE_S, Controllers, Leader
 from klamm.common.controller_client.named_cluster import NamedCluster
 from klamm.common.controller_client.node_channel import Node
+from klamm.common.controller_client.surveying import take_survey
 from klamm.common.errors import (
-    NO_MAJORITY,
     CommitUnknownError,
     DefiniteError,
     HandshakeError,
     IndefiniteError,
     KlammError,
+    NoMajorityError,
     NotControllerError,
     OverloadedError,
     RolledBackError,
@@ -46,6 +46,9 @@ from klamm.common.errors import (
 )
 from klamm.common.identity import ANY_CLUSTER, Identity
 from klamm.common.ids import NO_EPOCH, NO_NODE, Epoch, NodeId
+from klamm.common.quorum import wording
+from klamm.common.quorum.status import Verdict
+from klamm.common.quorum.survey import SURVEY_TIMEOUT_MS, Survey
 from klamm.common.rpc.status import BadRequestError, CompactedError, ConnectionLostError, from_call
 from klamm.common.rpc.stream import MessageStream
 from klamm.common.rpc.transport import Transport
@@ -424,9 +427,9 @@ class ControllerClient:
                 could elect one. The message says what to do.
         """
         if self.controllers.leader is None:
-            why = await self.controllers.ask_why_no_leader()
-            if why.startswith(NO_MAJORITY):
-                raise UnreachableError(why)
+            status = await self.controllers.ask_why_no_leader()
+            if status.verdict is Verdict.NO_MAJORITY:
+                raise NoMajorityError(wording.problem(status))
         request = metadata.MetadataServiceDescribeQuorumRequest()
 
         async def call(
@@ -443,45 +446,36 @@ class ControllerClient:
 
         return (await self._query(call, timeout_ms)).quorum
 
-    async def describe_controllers(
-        self, timeout_ms: int = READ_ATTEMPT_MS_MAX
-    ) -> dict[str, DescribeQuorumResponse]:
-        """Each controller's own view of the quorum, by its address. This needs no majority.
+    async def has_leader(self, timeout_ms: int) -> bool:
+        """Wait until a controller names a leader that a majority confirms; False if none does in
+        time. This needs no right, and no connection to that leader.
 
-        The known addresses are asked first, and then the advertised addresses of the voters that
-        are still missing. Each gets `timeout_ms`. A controller that fails or refuses is left out.
+        Raises:
+            HandshakeError, WrongClusterError: See the module's docstring.
+        """
+        with suppress(TimeoutError):
+            async with asyncio.timeout(timeout_ms / 1_000):
+                await self.controllers.wait_majority()
+                return True
+        return False
+
+    async def describe_controllers(
+        self, timeout_ms: int = SURVEY_TIMEOUT_MS, request: DescribeQuorumRequest | None = None
+    ) -> Survey:
+        """What each controller says about itself. This needs no majority.
+        `klamm.common.quorum.status.combine` makes the state of the quorum of it.
+
+        The known addresses are asked first, and then the advertised addresses of the voters and
+        observers that are still missing.
+
+        Args:
+            timeout_ms: For each request to a controller.
+            request: What its description is to include.
 
         Raises:
             WrongClusterError: All addresses lead to other clusters.
         """
-        responses: dict[str, DescribeQuorumResponse] = {}
-
-        async def ask(node: Node) -> None:
-            if await self.controllers.identify(node, timeout_ms) is not None:
-                with suppress(grpc.aio.AioRpcError):
-                    responses[node.address] = await node.quorum.DescribeQuorum(
-                        DescribeQuorumRequest(), timeout=timeout_ms / 1_000
-                    )
-
-        async def ask_advertised(address: str) -> None:
-            node = self.controllers.new_node(address)
-            async with node.channel:
-                await ask(node)
-            # An address that works only inside a container network would delay later queries.
-            if address in responses:
-                self.controllers.add(address, NodeId(responses[address].responder_id))
-
-        known = self.controllers.addresses
-        await asyncio.gather(*(ask(self.controllers.node(address)) for address in known))
-        responders = {response.responder_id for response in responses.values()}
-        missing = {
-            format_address(voter.endpoint.host, voter.endpoint.port)
-            for response in responses.values()
-            for voter in response.voters
-            if voter.voter_id not in responders and voter.HasField("endpoint")
-        }
-        await asyncio.gather(*map(ask_advertised, sorted(missing.difference(known))))
-        return responses
+        return await take_survey(self.controllers, request or DescribeQuorumRequest(), timeout_ms)
 
     # Each of these returns one page; `paging.pages` iterates over all.
 
@@ -876,7 +870,8 @@ class ControllerClient:
         """
         failures = self.controllers.describe()
         # A query that waits for a leader only times out, so the reason takes another request.
-        if await self.controllers.ask_why_no_leader():
+        status = await self.controllers.ask_why_no_leader()
+        if status.verdict in (Verdict.NO_MAJORITY, Verdict.NO_LEADER):
             return self.controllers.describe()
         self.controllers.check_not_replaced()
         return failures

@@ -32,7 +32,7 @@ from tenacity import AsyncRetrying, retry_if_result, wait_random_exponential
 
 from klamm.common.config.listeners import parse_address
 from klamm.common.controller_client.node_channel import Node
-from klamm.common.controller_client.observations import Observations, common_reason
+from klamm.common.controller_client.observations import Observations
 from klamm.common.errors import (
     HandshakeError,
     KlammError,
@@ -43,6 +43,7 @@ from klamm.common.errors import (
 from klamm.common.identity import Identity
 from klamm.common.ids import NO_EPOCH, NO_NODE, Epoch, NodeId
 from klamm.common.net import names
+from klamm.common.quorum.status import QuorumStatus
 from klamm.common.rpc import status
 from klamm.common.rpc.status import HintedNotControllerError
 from klamm.common.rpc.transport import Transport
@@ -250,6 +251,10 @@ class Controllers:
         """What was last seen at each address, for an error message."""
         return self._seen.describe(self._nodes)
 
+    def seen_at(self, address: str) -> str:
+        """What was last seen at one address, such as "connection refused"."""
+        return self._seen.at(address)
+
     def mark_unreachable(self, address: str) -> None:
         """A call to this address has failed: find out in the background whether a slow link or TLS
         is the reason."""
@@ -340,16 +345,23 @@ class Controllers:
 
         await until_found(attempt)
 
-    async def ask_why_no_leader(self) -> str:
-        """Ask all controllers why there is no leader, for at most REASON_WAIT_MS.
-
-        Returns their `common_reason`; empty if one of them knows a leader, or none responds.
+    async def ask_why_no_leader(self) -> QuorumStatus:
+        """Ask all controllers why there is no leader, for at most REASON_WAIT_MS. That is too short
+        to confirm one, so the verdict is never LEADER.
 
         Raises:
             WrongClusterError: As `on_response`.
         """
         asked = (self.identify(self.node(address), REASON_WAIT_MS) for address in self.addresses)
-        return common_reason(filter(None, await asyncio.gather(*asked)))
+        await asyncio.gather(*asked)
+        return self._seen.status()
+
+    async def confirm(self, node: Node, wait_ms: int) -> pb.FindControllerResponse | None:
+        """Ask a controller for a leader that a majority confirms within `wait_ms`. Returns None if
+        it names none. Raises as `identify`."""
+        request = pb.FindControllerRequest(after_epoch=NO_EPOCH, max_wait_ms=wait_ms)
+        response = await self._find_controller(node, request, wait_ms + ASK_GRACE_MS)
+        return None if response is None or response.header.leader_id == NO_NODE else response
 
     async def identify(self, node: Node, timeout_ms: int) -> pb.FindControllerResponse | None:
         """Ask who is at an address. This needs neither a majority nor a right. Returns None if the

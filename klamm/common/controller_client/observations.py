@@ -2,8 +2,10 @@
 
 from collections.abc import Iterable
 
-from klamm.common.errors import NO_MAJORITY
 from klamm.common.ids import NO_NODE
+from klamm.common.quorum import wording
+from klamm.common.quorum.status import QuorumStatus, Verdict, combine
+from klamm.common.quorum.survey import OwnView, Survey
 from klamm.v1.metadata_pb2 import FindControllerResponse
 
 RESPONDERS_MAX = 9
@@ -36,26 +38,26 @@ class Observations:
     def describe(self, addresses: Iterable[str]) -> str:
         """What was seen at these addresses. If no controller knows a leader, their reason follows,
         which says what to do."""
-        parts = [f"{address}: {self._at(address)}" for address in addresses]
-        responses = (response for at in self._responses.values() for response in at.values())
-        if reason := common_reason(responses):
-            parts.append(reason)
+        parts = [f"{address}: {self.at(address)}" for address in addresses]
+        status = self.status()
+        if status.verdict in (Verdict.NO_MAJORITY, Verdict.NO_LEADER) and status.explainer:
+            parts.append(wording.problem(status))
         return "; ".join(parts)
 
-    def _at(self, address: str) -> str:
+    def at(self, address: str) -> str:
+        """What was seen at one address, as a phrase."""
         responses = self._responses.get(address, {})
         described = ", ".join(_describe(responses[node_id]) for node_id in sorted(responses))
         return described or self._failures.get(address, "no response")
 
-
-def common_reason(responses: Iterable[FindControllerResponse]) -> str:
-    """One controller's reason for knowing no leader; empty if any of them knows one.
-
-    It begins with NO_MAJORITY only if all reasons do, because a controller that is cut off reaches
-    no majority while the others may elect a leader.
-    """
-    reasons = (response.no_leader_reason for response in responses)
-    return min(reasons, key=lambda why: (bool(why), why.startswith(NO_MAJORITY)), default="")
+    def status(self) -> QuorumStatus:
+        """The state of the quorum by these responses, of which none confirms a leader."""
+        views = tuple(
+            OwnView.of(address, response)
+            for address, responses in self._responses.items()
+            for response in responses.values()
+        )
+        return combine(Survey(views, self._failures))
 
 
 def _describe(response: FindControllerResponse) -> str:

@@ -5,7 +5,8 @@
     GET /metrics  200 metrics in Prometheus' text format
 
 Each connection has one request. With `Accept: application/json` or `?format=json`, the response is
-JSON: `{"ok": false, "reasons": ["no active controller is known"]}`.
+JSON, with a code for each reason:
+`{"ok": false, "reasons": ["no active controller is known"], "waits_for": ["other"]}`.
 """
 
 import asyncio
@@ -17,6 +18,7 @@ from functools import partial
 
 from klamm.common.errors import StartError
 from klamm.common.net.strangers import Strangers, TlsServerProtocol
+from klamm.common.not_ready import NotReady
 from klamm.common.telemetry.logs import logger
 
 REQUEST_BYTES_MAX = 8_192
@@ -30,8 +32,8 @@ BACKLOG = 100
 
 _log = logger(__name__)
 
-Reasons = Callable[[], Sequence[str]]
-"""Returns why a check fails, as sentences; an empty sequence if it succeeds."""
+Reasons = Callable[[], Sequence[NotReady]]
+"""Returns why a check fails; an empty sequence if it succeeds."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -156,12 +158,14 @@ class HealthServer:
         return _Answer("200 OK", text, self._pages.metrics_content_type)
 
 
-def _health(reasons: Sequence[str], *, as_json: bool) -> _Answer:
+def _health(reasons: Sequence[NotReady], *, as_json: bool) -> _Answer:
     status = "503 Service Unavailable" if reasons else "200 OK"
+    texts = [reason.text for reason in reasons]
     if as_json:
-        body = json.dumps({"ok": not reasons, "reasons": list(reasons)}) + "\n"
+        waits_for = [reason.waits_for for reason in reasons]
+        body = json.dumps({"ok": not reasons, "reasons": texts, "waits_for": waits_for}) + "\n"
         return _Answer(status, body.encode(), "application/json")
-    return _Answer(status, "".join(f"{reason}\n" for reason in reasons or ("ok",)).encode())
+    return _Answer(status, "".join(f"{text}\n" for text in texts or ("ok",)).encode())
 
 
 def _encode(answer: _Answer, *, head_only: bool) -> bytes:

@@ -16,7 +16,7 @@ function buttons(name, process) {
   return box;
 }
 
-const TONES = {active: "good", standby: "", unknown: "quiet", leaderless: "warn", "not a voter": "warn", paused: "warn"};
+const TONES = {active: "good", standby: "", unknown: "quiet", leaderless: "warn", "no vote": "warn", observer: "warn", paused: "warn"};
 
 function state(process, word) {
   const shown = process === "down" || process === "paused" ? process : word;
@@ -50,11 +50,12 @@ function show(view) {
   markLastKnown("topics", !view.leader && view.topics !== null);
   markLastKnown("groups", !view.are_groups_current && view.groups.length > 0);
   fill(by("controllers"), view.controllers.map(controller => {
-    const {name, id} = controller, process = processes?.[name] ?? "running";
-    const own = process === "running" ? controller : {};   // Its last response may be a second old.
-    return row(name, id, state(process, controller.state), own.role ?? element("span", "unknown", "quiet"), own.epoch ?? "–",
-      own.voted_for < 0 ? "none" : own.voted_for ?? "–", own.log_end_offset ?? "–", ...actions(name));
+    const {name, id, voted_for} = controller;
+    const vote = voted_for < 0 ? "none" : view.controllers.find(other => other.id === voted_for)?.name ?? voted_for ?? "–";
+    return row(name, id, state(undefined, controller.state), element("span", controller.role_text, controller.role ? "" : "quiet"),
+      controller.epoch ?? "–", vote, controller.log_end_offset ?? "–", ...actions(name));
   }));
+  fill(by("notes"), view.notes.map(note => element("li", note)));
   fill(by("brokers"), view.brokers.length ? view.brokers.map(broker => {
     const name = `broker-${broker.id}`;
     return row(name, state(processes?.[name], broker.state), broker.leads === null ? "–" : `${broker.leads} of ${broker.replicas}`, ...actions(name));

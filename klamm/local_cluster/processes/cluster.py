@@ -393,7 +393,12 @@ class LocalCluster:
 
     def _write_file(self) -> None:
         if not self.is_deleted:
-            cluster_file.write(self.layout, *self._processes())
+            cluster_file.write(
+                self.layout,
+                *self._processes(),
+                cuts=map(str, self.network.cuts),
+                cut_links=self.network.cut_links,
+            )
 
 
 def _first_start_error(errors: ExceptionGroup) -> Exception:

@@ -11,6 +11,7 @@ from typing import Any
 
 from klamm.admin_client.changes import NodeEvent
 from klamm.common.errors import CommandError
+from klamm.common.quorum.status import LocalController, LocalControllers, Process
 from klamm.local_cluster.processes.layout import ClusterLayout, NodeLayout, controller_name
 
 NAME = "cluster.json"
@@ -28,9 +29,10 @@ class RunningNode:
     rack: str | None = None
 
     @property
-    def state(self) -> str:
-        """running, paused or down."""
-        return "down" if self.pid is None else "paused" if self.paused else "running"
+    def state(self) -> Process:
+        if self.pid is None:
+            return Process.DOWN
+        return Process.PAUSED if self.paused else Process.RUNNING
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -42,6 +44,10 @@ class ClusterFile:
     """The latest, the oldest first."""
     controllers: tuple[RunningNode, ...]
     brokers: tuple[RunningNode, ...]
+    cuts: tuple[str, ...]
+    """The current network partitions, in words."""
+    cut_links: frozenset[frozenset[str]]
+    """The pairs of a node and a controller, by name, whose link they interrupt."""
 
     @property
     def nodes(self) -> tuple[RunningNode, ...]:
@@ -70,9 +76,12 @@ def write(
     pids: Mapping[str, int | None],
     paused: Collection[str] = (),
     events: Iterable[NodeEvent] = (),
+    *,
+    cuts: Iterable[str] = (),
+    cut_links: Iterable[frozenset[str]] = (),
 ) -> None:
     """Write the file. `pids` has the process ids by the nodes' names, and `paused` the names of
-    those that are paused."""
+    those that are paused. See `ClusterFile` for the rest."""
 
     def process(node: NodeLayout) -> dict[str, object]:
         return {"id": node.node_id, "pid": pids.get(node.name), "paused": node.name in paused}
@@ -87,6 +96,8 @@ def write(
             {**process(broker), "kafka": broker.address, "rack": broker.rack}
             for broker in layout.brokers
         ],
+        "cuts": list(cuts),
+        "cut_links": sorted(map(sorted, cut_links)),
         "events": [[event.at_ms, event.node, event.what, *event.peers] for event in events],
     }
     replace_file(layout.directory / NAME, json.dumps(data, indent=2) + "\n")
@@ -104,6 +115,8 @@ def read(directory: Path) -> ClusterFile:
         data: dict[str, Any] = json.loads(path.read_bytes())
         return ClusterFile(
             cluster_id=data["cluster_id"],
+            cuts=tuple(data.get("cuts", ())),
+            cut_links=frozenset(map(frozenset, data.get("cut_links", ()))),
             events=tuple(
                 NodeEvent(at_ms, node, what, tuple(peers))
                 for at_ms, node, what, *peers in data.get("events", ())
@@ -167,14 +180,20 @@ def controller_names(directory: Path | None) -> list[str]:
     return [] if directory is None else [node.name for node in read(directory).controllers]
 
 
-def controller_addresses(directory: Path | None) -> dict[int, str]:
-    """The addresses of a local cluster's controllers by id; nothing without a directory.
+def local_controllers(directory: Path | None) -> LocalControllers | None:
+    """The processes and cuts of a local cluster's controllers; None without a directory.
 
     Raises:
         CommandError: The local cluster does not exist any more.
     """
-    controllers = () if directory is None else read(directory).controllers
-    return {controller.node_id: controller.address for controller in controllers}
+    if directory is None:
+        return None
+    cluster = read(directory)
+    controllers = tuple(
+        LocalController(id=node.node_id, name=node.name, address=node.address, process=node.state)
+        for node in cluster.controllers
+    )
+    return LocalControllers(controllers, cluster.cut_links, cluster.cuts)
 
 
 def node_events(directory: Path | None) -> tuple[NodeEvent, ...]:

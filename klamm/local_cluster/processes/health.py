@@ -4,12 +4,16 @@ import asyncio
 import json
 import ssl
 
+from klamm.common.not_ready import Awaited, NotReady
+
 ANSWER_BYTES_MAX = 65_536
 TIMEOUT_S = 1.0
-NO_RESPONSE = ("it is not responding",)
+NO_RESPONSE = (NotReady("it is not responding"),)
 
 
-async def not_ready(host: str, port: int, tls: ssl.SSLContext | None = None) -> tuple[str, ...]:
+async def not_ready(
+    host: str, port: int, tls: ssl.SSLContext | None = None
+) -> tuple[NotReady, ...]:
     """Returns why the node is not ready; nothing if it is. Without `tls`, it asks in plain text."""
     try:
         async with asyncio.timeout(TIMEOUT_S):
@@ -17,7 +21,7 @@ async def not_ready(host: str, port: int, tls: ssl.SSLContext | None = None) -> 
     except (OSError, TimeoutError):
         return NO_RESPONSE
     except ValueError:
-        return ("its response is not from a Klamm node",)
+        return (NotReady("its response is not from a Klamm node"),)
 
 
 async def _get(host: str, port: int, target: str, tls: ssl.SSLContext | None) -> bytes:
@@ -35,8 +39,13 @@ async def _get(host: str, port: int, target: str, tls: ssl.SSLContext | None) ->
     return answer.partition(b"\r\n\r\n")[2]
 
 
-def _reasons(body: bytes) -> tuple[str, ...]:
+def _reasons(body: bytes) -> tuple[NotReady, ...]:
     answer = json.loads(body)
     if not isinstance(answer, dict) or not isinstance(answer.get("reasons"), list):
         raise ValueError("not a valid /readyz response")
-    return tuple(str(reason) for reason in answer["reasons"])
+    # The tests of upgrades start nodes that send no codes.
+    codes = answer.get("waits_for") or [Awaited.OTHER] * len(answer["reasons"])
+    return tuple(
+        NotReady(str(text), Awaited(code))
+        for text, code in zip(answer["reasons"], codes, strict=True)
+    )

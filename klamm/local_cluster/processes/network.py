@@ -76,9 +76,14 @@ class Network:
         """The current network partitions, oldest first."""
         return list(self._cuts)
 
+    @property
+    def cut_links(self) -> frozenset[frozenset[str]]:
+        """The pairs of a node and a controller, by name, whose link is interrupted."""
+        return frozenset(map(frozenset, self._interrupted().by_relay))
+
     def is_cut(self, node: str, controller: str) -> bool:
         """Whether the link between a node and a controller is interrupted."""
-        return not self._interrupted().by_relay.isdisjoint({(node, controller), (controller, node)})
+        return frozenset((node, controller)) in self.cut_links
 
     def check_relay(self) -> None:
         """Check that the relay is still running, if there is one.

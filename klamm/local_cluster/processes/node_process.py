@@ -15,7 +15,8 @@ from pathlib import Path
 from types import MappingProxyType
 
 from klamm import run_node
-from klamm.common.errors import NOT_A_VOTER, NOT_IN_SYNC, CommandError, StartError
+from klamm.common.errors import CommandError, StartError
+from klamm.common.not_ready import Awaited, NotReady
 from klamm.local_cluster.processes import credentials, forked_process
 from klamm.local_cluster.processes.environment import node_environment
 from klamm.local_cluster.processes.forked_process import ForkedProcess
@@ -30,9 +31,6 @@ NOTICE_S = 0.25
 LOG_TAIL_BYTES = 4_096
 FIRST_POLL_S = 0.01
 POLL_S_MAX = 0.025
-PROGRESS = "checked after a crash"
-"""Part of the reason that a broker gives while it checks its logs. The rest says how much is
-done."""
 SAY_S = 2.0
 """The time until a node that is not ready is reported, and the time between two such reports."""
 
@@ -167,7 +165,7 @@ class NodeProcess:
             StartError: The node has ended, or is not ready in time. The message has the node's
                 reason.
         """
-        reasons: tuple[str, ...] = ("it did not respond",)
+        reasons: tuple[NotReady, ...] = (NotReady("it did not respond"),)
         loop = asyncio.get_running_loop()
         pause_s = FIRST_POLL_S
         say_at = loop.time() + SAY_S
@@ -190,22 +188,23 @@ class NodeProcess:
                     if self.is_left_waiting:
                         say(obstacle())
                         return
-                    if len(reasons) == 1 and reasons[0].startswith(NOT_A_VOTER):
-                        say(f"{self.name} is running, but {reasons[0]}.")
+                    awaited = [reason.waits_for for reason in reasons]
+                    if awaited == [Awaited.ADMINISTRATOR]:
+                        say(f"{self.name} is running, but {_joined(reasons)}.")
                         return
-                    if len(reasons) == 1 and reasons[0].startswith(NOT_IN_SYNC):
+                    if awaited == [Awaited.REPLICATION]:
                         return  # A test may have paused or cut off the leaders on purpose.
-                    if PROGRESS in str(reasons) and reasons != before:
+                    if Awaited.LOGS in awaited and reasons != before:
                         limit.reschedule(loop.time() + timeout_s)
                     if reasons != reported and reasons and loop.time() >= say_at:
                         say_at = loop.time() + SAY_S
                         reported = reasons
-                        say(f"{self.name} is running but not ready: {'; '.join(reasons)}")
+                        say(f"{self.name} is running but not ready: {_joined(reasons)}")
                     if reasons:
                         await asyncio.sleep(pause_s)
                         pause_s = min(pause_s * 1.5, POLL_S_MAX)
         except TimeoutError:
-            why = "; ".join(reasons)
+            why = _joined(reasons)
             raise StartError(
                 f"{self.name} was not ready after {timeout_s:.0f} s: {why}. Its log ends with:\n"
                 f"{last_log_lines(self.log_file)}"
@@ -285,3 +284,7 @@ def last_log_lines(log_file: Path) -> str:
         lines = []
     tail = "\n".join(lines[-8:]) or "It produced no output."
     return f"{tail}\nSee {log_file}."
+
+
+def _joined(reasons: tuple[NotReady, ...]) -> str:
+    return "; ".join(reason.text for reason in reasons)

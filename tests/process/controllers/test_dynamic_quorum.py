@@ -97,4 +97,4 @@ def test_initial_controllers_begin_a_cluster_together(nodes: Nodes) -> None:
     until(lambda: all(disks(nodes).values()), "the log to name all disks")
 
     begin(nodes, 3, option)
-    nodes.wait_logged(3, "its disk is new, and voter 3 is still the former disk")
+    nodes.wait_logged(3, "its disk is new, and the voter set still has its former disk")

@@ -13,7 +13,7 @@ from klamm.common.errors import CommitUnknownError, KlammError, UnreachableError
 from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.create_topics import CreatableTopic, CreateTopicsRequest
 from klamm.kafka_cli import command, metadata_quorum
-from klamm.v1 import admin_pb2, admin_pb2_grpc, metadata_pb2, metadata_pb2_grpc
+from klamm.v1 import admin_pb2, admin_pb2_grpc, metadata_pb2, metadata_pb2_grpc, quorum_pb2
 from tests.deadline import PROCESSES_S, until
 from tests.process.commands import klamm
 from tests.process.running import Running, running
@@ -35,7 +35,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Running]:
 
 def check_advice(cluster: Running, message: str) -> None:
     assert "the quorum has no majority: 2 of 3 voters are needed" in message
-    assert f"102 at {cluster.address('controller-2')}, 103 at " in message
+    assert f"102 at {cluster.address('controller-2')}, controller 103 at " in message
     assert "klamm quorum recover" in message
 
 
@@ -99,6 +99,8 @@ def test_grpc(cluster: Running) -> None:
         queries = metadata_pb2_grpc.MetadataServiceStub(channel)
         found = queries.FindController(metadata_pb2.FindControllerRequest())
         check_advice(cluster, found.no_leader_reason)
+        assert found.no_leader.reason == quorum_pb2.NO_LEADER_REASON_NO_MAJORITY
+        assert sorted(found.no_leader.concerned) == [102, 103]
         described = queries.DescribeQuorum(metadata_pb2.MetadataServiceDescribeQuorumRequest())
         check_advice(cluster, described.no_leader_reason)
         soon = metadata_pb2.Consistency(timeout_ms=10)

@@ -178,7 +178,7 @@ def query_with_fixture(kafka: Cluster) -> None:
         kafka.active_controller,
         lambda: kafka.leader(TOPIC),
     ):
-        with pytest.raises(NoMajorityError, match=r"needs 2 of 3 controllers, but .*controller-"):
+        with pytest.raises(NoMajorityError, match=r"2 of 3 voters are needed, but .*controller-"):
             query()
     assert time.monotonic() - began_s < TIMEOUT_S
 

@@ -15,7 +15,8 @@ from confluent_kafka.admin import AdminClient, NewTopic
 
 from klamm.admin_client.controllers import PAGE_SIZE
 from klamm.admin_client.reachable import controllers_of
-from klamm.common.errors import NOT_IN_SYNC, ApiError, CommandError, StartError, UnreachableError
+from klamm.common.errors import ApiError, CommandError, StartError, UnreachableError
+from klamm.common.not_ready import Awaited
 from klamm.local_cluster.host.remote import Link
 from klamm.local_cluster.processes.health import NO_RESPONSE, not_ready
 from klamm.testing import AsyncCluster, Cluster
@@ -199,7 +200,7 @@ def test_a_broker_can_come_back_before_the_majority(kafka: Cluster, fault: str) 
         kafka.restart("broker-1")
     reasons = asyncio.run(not_ready("127.0.0.1", kafka.layout.brokers[0].http_port))
     # A busy machine may delay the response.
-    assert all(reason.startswith((NOT_IN_SYNC, *NO_RESPONSE)) for reason in reasons)
+    assert reasons == NO_RESPONSE or all(why.waits_for is Awaited.REPLICATION for why in reasons)
 
 
 def test_a_node_comes_back_when_its_last_block_ends(kafka: Cluster) -> None:

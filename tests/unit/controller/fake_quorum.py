@@ -49,7 +49,7 @@ class FakeQuorum(Quorum):
     damaged_snapshots: frozenset[OffsetAndEpoch] = frozenset()
     peers = PEERS
     voters = VoterSet(tuple(Voter(node_id=peer.node_id) for peer in PEERS))
-    no_vote_reason = ""
+    no_vote = None
     unreachable: tuple[Peer, ...] = ()
     foreign: tuple[Peer, ...] = ()
     silent: tuple[Peer, ...] = ()

@@ -13,7 +13,7 @@ import grpc
 import pytest
 
 from controller.app import liveness_server
-from controller.quorum.explanations import explain_no_leader
+from controller.quorum.explanations import why_no_leader
 from controller.quorum.ports import Peer
 from controller.quorum.quorum_config import QuorumConfig
 from controller.server.grpc_server import GrpcServer
@@ -21,6 +21,7 @@ from controller.server.liveness_service import NAME, LivenessService
 from klamm.common.config.controller import ControllerConfig
 from klamm.common.errors import StartError
 from klamm.common.ids import DirectoryId, NodeId
+from klamm.common.quorum import wording
 from klamm.common.rpc import liveness
 from klamm.common.rpc.transport import FAILURES_BEFORE_WARNING, Transport
 from klamm.v1.controller_pb2_grpc import (
@@ -146,5 +147,5 @@ async def test_a_port_for_pings_that_leads_to_another_controller_is_not_used_and
 @pytest.mark.parametrize("has_log", [False, True])
 def test_recovery_is_advised_only_with_a_log(unreachable: int, has_log: bool) -> None:
     voters = [Peer(node_id=NodeId(node), address=f"c{node}:9093") for node in (3, 2, 1)]
-    said = explain_no_leader(NodeId(1), voters, voters[:unreachable], None, has_log=has_log)
+    said = wording.no_leader(1, why_no_leader(voters, voters[:unreachable], None, has_log=has_log))
     assert ("quorum recover" in said) == has_log

@@ -9,6 +9,7 @@ import pytest
 
 from klamm.common.errors import StartError
 from klamm.common.net.health import HealthServer, Pages
+from klamm.common.not_ready import NotReady
 
 SCRIPT = Path(__file__).parents[3] / "deploy" / "healthcheck.py"
 NO_VOTE = ["no vote"]
@@ -18,7 +19,7 @@ def server(reasons: Sequence[str]) -> HealthServer:
     return HealthServer(
         Pages(
             not_alive=list,
-            not_ready=lambda: reasons,
+            not_ready=lambda: [NotReady(text) for text in reasons],
             metrics=lambda: bytes,
             metrics_content_type="",
         )

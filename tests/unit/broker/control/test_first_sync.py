@@ -37,4 +37,4 @@ def test_it_waits_once_for_its_partitions_that_have_a_leader(
     images: list[TopicsImage], waits_for: list[str]
 ) -> None:
     *_, reasons = map(FirstSync(ME).not_ready, images)
-    assert [reason.partition("ISR of ")[2] for reason in reasons] == waits_for
+    assert [reason.text.partition("ISR of ")[2] for reason in reasons] == waits_for

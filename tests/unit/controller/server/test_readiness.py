@@ -1,8 +1,10 @@
 """Whether a controller is ready, and which of its services can be used."""
 
-from controller.quorum.explanations import explain_no_leader
+from controller.quorum.explanations import why_no_leader
 from controller.server.readiness import ADMIN, CONTROLLER, METADATA, NODE, QUORUM, Readiness
 from klamm.common.ids import NO_NODE, Epoch, NodeId, Offset
+from klamm.common.not_ready import NotReady
+from klamm.common.quorum import wording
 from tests.unit.controller.fake_quorum import FakeQuorum
 from tests.unit.controller.server.fakes import FakeMetadata, an_image
 
@@ -38,7 +40,7 @@ async def test_each_service_is_healthy_when_it_can_be_used() -> None:
     quorum.high_watermark = Offset(10)
     await serving._update()
     assert not health.said[METADATA]
-    assert serving.not_ready() == ["the metadata has not caught up: applied 0 of 10"]
+    assert serving.not_ready() == [NotReady("the metadata has not caught up: applied 0 of 10")]
 
     data.set_image(an_image(10))
     await serving._update()
@@ -66,14 +68,14 @@ async def test_each_service_is_healthy_when_it_can_be_used() -> None:
         ADMIN: False,
         CONTROLLER: False,
     }
-    assert serving.not_ready()[0] == "no active controller is known in epoch 2"
+    assert serving.not_ready()[0].text == "no active controller is known in epoch 2"
 
 
 async def test_without_a_majority_the_missing_voters_are_named() -> None:
     quorum = FakeQuorum()
     serving = Readiness(quorum, FakeMetadata(), Health())
     quorum.unreachable = quorum.peers[1:]
-    why = "2 of 3 voters are needed, and controller 1 cannot reach 2 at c2:9093, 3 at c3:9093"
+    why = "controller 1 cannot reach controller 2 at c2:9093, controller 3 at c3:9093"
     assert why in str(serving.not_ready())
     quorum.unreachable = quorum.peers[2:]
     assert "has not elected a leader yet" in str(serving.not_ready())
@@ -89,10 +91,10 @@ async def test_a_removed_voter_in_a_later_epoch_says_why_it_is_not_ready() -> No
     quorum = FakeQuorum()
     serving = Readiness(quorum, FakeMetadata(), Health())
     quorum.earlier_leader = (NodeId(2), Epoch(7))
-    why = "the others follow controller 2 in epoch 7, and do not accept this one as a voter"
-    assert any(name.startswith(why) for name in serving.not_ready())
+    why = "the others follow controller 2 in epoch 7, and do not accept controller 1 as a voter"
+    assert any(reason.text.startswith(why) for reason in serving.not_ready())
     quorum.elect(3)
-    assert not any(name.startswith(why) for name in serving.not_ready())
+    assert not any(reason.text.startswith(why) for reason in serving.not_ready())
 
 
 async def test_unchanged_health_is_not_reported_again() -> None:
@@ -108,7 +110,7 @@ async def test_unchanged_health_is_not_reported_again() -> None:
 
 def test_a_controller_that_misses_a_voter_does_not_claim_that_none_leads() -> None:
     voters = FakeQuorum().peers
-    why = explain_no_leader(NodeId(1), voters, voters[2:], None, has_log=True)
-    assert why.startswith("controller 1 knows no leader, and cannot reach 3 at c3:9093. If the")
-    why = explain_no_leader(NodeId(1), voters, (), None, has_log=True)
+    why = wording.no_leader(1, why_no_leader(voters, voters[2:], None, has_log=True))
+    assert why.startswith("controller 1 knows no leader, and cannot reach controller 3 at c3:9093")
+    why = wording.no_leader(1, why_no_leader(voters, (), None, has_log=True))
     assert why.startswith("the quorum has not elected a leader yet")

@@ -8,10 +8,11 @@ from klamm.cli.network import Network
 from klamm.common.errors import KlammError, UnreachableError
 from klamm.common.identity import Identity
 from klamm.common.ids import Offset
+from klamm.common.quorum.survey import OwnView, Survey
 from klamm.common.rpc.status import CompactedError
 from klamm.v1 import admin_pb2 as admin
 from klamm.v1 import metadata_pb2 as metadata
-from klamm.v1.quorum_pb2 import DescribeQuorumResponse
+from klamm.v1.quorum_pb2 import DescribeQuorumRequest, DescribeQuorumResponse
 
 HEADER = metadata.ResponseHeader(
     offset=42, epoch=3, leader_id=2, responder_id=1, cluster_id="the-cluster"
@@ -29,10 +30,9 @@ class FakeControllers:
     events: list[metadata.WatchEvent] = field(default_factory=list)
     voters: Sequence[int] = (2,)
     quorum: DescribeQuorumResponse = field(default_factory=DescribeQuorumResponse)
-    responder_id: int = HEADER.responder_id
-    """The controller that responds to DescribeQuorum. `quorum` may be the leader's state."""
-    own_views: dict[str, DescribeQuorumResponse] = field(default_factory=dict)
-    """What the controllers say about themselves, by address, even if the quorum is `down`."""
+    survey: Survey | None = None
+    """What the controllers say about themselves, even if the quorum is `down`. By default, they
+    confirm the leader, or do not respond if it is `down`."""
     watch_ends: Exception = field(
         default_factory=lambda: AssertionError("a dump ends where the log ended as it began")
     )
@@ -125,11 +125,41 @@ class FakeControllers:
         self, timeout_ms: int
     ) -> metadata.MetadataServiceDescribeQuorumResponse:
         self._hear("describe quorum")
-        header = metadata.ResponseHeader(responder_id=self.responder_id)
+        header = metadata.ResponseHeader(responder_id=HEADER.responder_id)
         return metadata.MetadataServiceDescribeQuorumResponse(header=header, quorum=self.quorum)
 
-    async def describe_controllers(self, timeout_ms: int) -> dict[str, DescribeQuorumResponse]:
-        return self.own_views
+    async def describe_quorum_by_leader(self, timeout_ms: int) -> DescribeQuorumResponse:
+        self._hear("describe quorum")
+        return self.quorum
+
+    async def has_leader(self, timeout_ms: int) -> bool:
+        """Without a `survey`, the command goes on to its own request, which fails."""
+        return self.survey is None or not self.down
+
+    async def describe_controllers(
+        self, timeout_ms: int, request: DescribeQuorumRequest | None = None
+    ) -> Survey:
+        if self.survey is not None:
+            return self.survey
+        if self.down:
+            return Survey(failures=dict.fromkeys(self.addresses, "timed out"))
+        description = DescribeQuorumResponse()
+        description.CopyFrom(self.quorum)
+        if not description.current_voters:
+            description.leader_id = HEADER.leader_id
+            description.leader_epoch = HEADER.epoch
+        description.responder_id = description.leader_id
+        voters = [voter.node_id for voter in description.current_voters] or self.voters
+        leader = OwnView(
+            id=description.leader_id,
+            address=f"c{description.leader_id}:9093",
+            epoch=description.leader_epoch,
+            leader_id=description.leader_id,
+            is_confirmed=True,
+            voters={voter: f"c{voter}:9093" for voter in voters},
+            description=description,
+        )
+        return Survey((leader,))
 
     async def list_brokers(
         self, request: metadata.ListBrokersRequest, timeout_ms: int

@@ -16,10 +16,12 @@ from klamm.cli.app import COMMANDS, SECTIONS, run
 from klamm.common.config.security import PLAIN_TEXT
 from klamm.common.errors import ApiError, CommitUnknownError, ErrorCode
 from klamm.common.ids import format_uuid
+from klamm.common.quorum.survey import Survey
 from klamm.v1 import metadata_pb2 as metadata
 from klamm.v1 import quorum_pb2 as quorum
 from klamm.v1 import records_pb2 as records
 from tests.unit.klamm.cli.fake_controllers import FakeControllers
+from tests.unit.klamm.common.quorum.views import leaderless
 
 TOPIC_ID = UUID(int=7)
 HERE = ("--controller", "c1:9093,c2:9093")
@@ -138,7 +140,7 @@ def test_unreachable_controllers_exit_with_3(
     controllers.down = True
     assert run(["brokers", "list", *HERE, "--timeout", "0.5"], controllers.network()) == 3
     assert capsys.readouterr().err.startswith(
-        "klamm: No controller responded within 0.5 s: c1:9093: nobody led in time; c2:9093: "
+        "klamm: No controller responded: c1:9093: timed out; c2:9093: "
     )
 
 
@@ -379,8 +381,7 @@ def test_quorum_as_json(controllers: FakeControllers, capsys: pytest.CaptureFixt
 def test_a_quorum_without_a_leader_exits_with_3(
     controllers: FakeControllers, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    controllers.quorum = the_quorum()
-    controllers.quorum.leader_id = -1
+    controllers.survey = Survey((leaderless(1, 2, 3),))
     assert run(["quorum", "describe", "--status", *HERE], controllers.network()) == 3
     assert "MaxFollowerLag:         -1" in capsys.readouterr().out
 

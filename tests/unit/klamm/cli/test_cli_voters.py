@@ -34,8 +34,8 @@ def test_the_output_says_how_many_voters_may_fail(
     assert run(["quorum", "remove", "--id", "3", *HERE], controllers.network()) == 0
     told = capsys.readouterr().out
     assert "before: 3 voters, 3 healthy: 1 more can fail" in told
-    assert "The voters are 1, 2, as of offset 41." in told
-    request = controllers.asked[0]
+    assert "The voters are controller-1, controller-2, as of offset 41." in told
+    request = controllers.asked[-2]
     assert request.remove.voter_id == 3
     assert not request.dry_run
 
@@ -46,8 +46,8 @@ def test_a_dry_run_with_json_output(
     words = ["quorum", "add", "--id", "4", "--dry-run", "-o", "json", *HERE]
     assert run(words, controllers.network()) == 0
     assert json.loads(capsys.readouterr().out)["after"]["healthy"] == 2
-    assert controllers.asked[0].dry_run
-    assert controllers.asked[0].add.voter_id == 4
+    assert controllers.asked[-2].dry_run
+    assert controllers.asked[-2].add.voter_id == 4
 
 
 def test_a_refused_dry_run_shows_how_many_voters_would_be_left() -> None:
@@ -65,7 +65,7 @@ def test_an_update_needs_an_address(controllers: FakeControllers) -> None:
     assert run(["quorum", "update", "--id", "4", *HERE], controllers.network()) == 2
     words = ["quorum", "update", "--id", "4", "--endpoint", "h:9093", *HERE]
     assert run(words, controllers.network()) == 0
-    assert controllers.asked[0].update.endpoint.port == 9093
+    assert controllers.asked[-2].update.endpoint.port == 9093
 
 
 def test_ages_are_calculated_with_the_leaders_clock() -> None:

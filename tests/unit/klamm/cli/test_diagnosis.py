@@ -10,21 +10,20 @@ from pathlib import Path
 
 import pytest
 
-from klamm.admin_client.controllers import ControllerApi
 from klamm.admin_client.reachable import check_access, check_controllers, check_listening
 from klamm.cli.app import run
 from klamm.cli.network import Network
 from klamm.common.config.security import PLAIN_TEXT, LinkSecurity, Login
-from klamm.common.errors import NO_MAJORITY, HandshakeError, UnreachableError
+from klamm.common.errors import HandshakeError, UnreachableError
 from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.metadata import MetadataResponse
+from klamm.common.quorum.survey import OwnView, Survey
 from klamm.local_cluster.processes import cluster_file
 from klamm.local_cluster.processes.layout import new_layout
-from klamm.v1 import records_pb2 as records
-from klamm.v1.quorum_pb2 import DescribeQuorumResponse
 from tests.deadline import DEADLINE_S
 from tests.unit.broker.listener.live import listening
 from tests.unit.klamm.cli.fake_controllers import FakeControllers
+from tests.unit.klamm.common.quorum.views import follower, leader, leaderless
 
 
 @pytest.fixture(autouse=True)
@@ -46,30 +45,21 @@ def directory(tmp_path: Path) -> Path:
     return where
 
 
-def network(*, up: int, leader: int = -1) -> Network:
-    """Three voters, of which `up` return their own state. All other requests fail."""
-    asked: list[str] = []
+def network(*views: OwnView) -> Network:
+    """Controllers that say this about themselves. All other requests fail."""
+    return FakeControllers(down=True, survey=Survey(views) if views else None).network()
 
-    def connect(addresses: Sequence[str]) -> FakeControllers:
-        if len(addresses) > 1:
-            return FakeControllers(down=True)
-        asked.extend(addresses)
-        node_id = 100 + len(asked)
-        voters = [records.Voter(voter_id=node_id) for node_id in (101, 102, 103)]
-        return FakeControllers(
-            down=len(asked) > up,
-            responder_id=node_id,
-            quorum=DescribeQuorumResponse(
-                leader_id=leader,
-                leader_epoch=4,
-                voters=voters,
-                responder_id=node_id
-                if leader < 0
-                else leader,  # Standbys forward the question to the leader.
-            ),
-        )
 
-    return Network(connect=connect, find_controllers=FakeControllers().network().find_controllers)
+def local(view: OwnView) -> OwnView:
+    """The view of a controller in a local cluster, whose ids begin at 101."""
+    return replace(view, id=100 + view.id, voters=dict.fromkeys((101, 102, 103), ""))
+
+
+def with_processes(directory: Path, *running: str) -> None:
+    layout = new_layout(
+        directory=directory, cluster_id="c", controllers=3, ports=tuple(range(1, 13)), overrides={}
+    )
+    cluster_file.write(layout, dict.fromkeys(running, os.getpid()))
 
 
 def said(capsys: pytest.CaptureFixture[str], it: Network, *words: str) -> str:
@@ -77,48 +67,60 @@ def said(capsys: pytest.CaptureFixture[str], it: Network, *words: str) -> str:
     return capsys.readouterr().err
 
 
-def test_missing_voters_are_named(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    told = said(capsys, network(up=1), "brokers", "list", "--dir", str(directory))
+def test_missing_voters_are_named_with_the_commands_that_start_them(
+    directory: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """The survivor has not noticed the loss yet. The command sends no request of its own."""
+    with_processes(directory, "controller-3")
+    controllers = FakeControllers(survey=Survey((local(leaderless(3)),)))
+    told = said(capsys, controllers.network(), "brokers", "list", "--dir", str(directory))
     assert told == (
-        "klamm: The quorum has no majority: of its 3 voters, 1 (controller-1) responded, but 2 are "
-        "needed. "
-        f"Down: controller-1. Start them: `klamm start controller-1 --dir {directory}`. "
+        "klamm: The quorum has no majority: 2 of 3 voters are needed, but controller-1 is down and "
+        "controller-2 is down. To start what is down, run "
+        f"`klamm start controller-1 --dir {directory}` and "
+        f"`klamm start controller-2 --dir {directory}`. "
         "If too many controllers are permanently lost, see `klamm quorum recover --help`.\n"
     )
+    assert controllers.asked == ["close"]
 
 
-def test_missing_voters_are_counted_outside_of_local_clusters(
+def test_missing_voters_are_named_outside_of_local_clusters(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    told = said(capsys, network(up=1), "brokers", "list", "--controller", "a:1,b:2,c:3")
-    assert (
-        "of its 3 voters, 1 (101) responded, but 2 are needed. The others: b:2: nobody led" in told
+    told = said(capsys, network(leaderless(1, 2, 3)), "brokers", "list", "--controller", "a:1")
+    assert told.startswith(
+        "klamm: The quorum has no majority: 2 of 3 voters are needed, and controller-1 cannot "
+        "reach controller-2 at c2:9093, controller-3 at c3:9093."
     )
 
 
-def test_a_controller_that_knows_no_leader(capsys: pytest.CaptureFixture[str]) -> None:
-    told = said(capsys, network(up=1), "brokers", "list", "--controller", "a:1,b:2")
-    assert "The quorum has no majority: of its 3 voters, 1 (101) responded" in told
+def test_a_controller_that_is_cut_off_does_not_speak_for_the_quorum(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    views = (leaderless(1, 2, 3), follower(2, 3), leader(3, hears=(2,)))
+    told = said(capsys, network(*views), "brokers", "list", "--controller", "a:1,b:2,c:3")
+    assert "The quorum has a leader now, controller-3. Try again" in told
 
 
 def test_a_leader_that_does_not_respond_is_named(capsys: pytest.CaptureFixture[str]) -> None:
-    told = said(capsys, network(up=3, leader=2), "brokers", "list", "--controller", "a:1,b:2,c:3")
-    assert "The leader, controller-2, did not respond within 0.2 s" in told
+    standby = follower(1, 2, is_confirmed=False)
+    told = said(capsys, network(standby), "brokers", "list", "--controller", "a:1,b:2,c:3")
+    assert "The leader of epoch 2, controller-2, does not respond" in told
     assert "--timeout" in told
 
 
 def test_a_leader_whose_address_is_unknown_outside_of_its_network(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    told = said(capsys, network(up=2, leader=3), "brokers", "list", "--controller", "a:1,b:2")
+    told = said(capsys, network(follower(1, 3)), "brokers", "list", "--controller", "a:1,b:2")
     assert "The leader, controller-3, cannot be reached at its advertised address" in told
     assert "set --controller to the addresses of all controllers" in told
 
 
 def test_no_controller_responds(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    told = said(capsys, network(up=0), "brokers", "list", "--controller", "a:1,b:2")
-    assert "No controller responded within 0.2 s: a:1: nobody led in time; b:2: nobody" in told
-    told = said(capsys, network(up=0), "brokers", "list", "--dir", str(directory))
+    told = said(capsys, network(), "brokers", "list", "--controller", "a:1,b:2")
+    assert "No controller responded: a:1: timed out; b:2: timed out." in told
+    told = said(capsys, network(), "brokers", "list", "--dir", str(directory))
     assert "No controller responded: 127.0.0.1:" in told
     assert "`klamm start controller-1" in told
 
@@ -126,70 +128,37 @@ def test_no_controller_responds(directory: Path, capsys: pytest.CaptureFixture[s
 def test_the_command_does_not_wait_for_a_stopped_cluster(
     directory: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    layout = new_layout(
-        directory=directory, cluster_id="c", controllers=2, ports=(1, 2, 3, 4, 5, 6), overrides={}
-    )
-    cluster_file.write(layout, {})
-    asked: list[Sequence[str]] = []
-
-    def connect(addresses: Sequence[str]) -> FakeControllers:
-        asked.append(addresses)
-        return FakeControllers(down=True)
-
-    it = Network(connect=connect, find_controllers=FakeControllers().network().find_controllers)
-    told = said(capsys, it, "brokers", "list", "--dir", str(directory))
+    with_processes(directory)
+    controllers = FakeControllers(survey=Survey())
+    told = said(capsys, controllers.network(), "brokers", "list", "--dir", str(directory))
     assert told == (
         f"klamm: The cluster in {directory} is down. Start it with `klamm up --dir {directory}`.\n"
     )
-    assert all(len(addresses) == 1 for addresses in asked), "only the connections must be checked"
-
-
-def test_the_command_does_not_wait_for_a_stopped_majority(
-    directory: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
-    layout = new_layout(
-        directory=directory, cluster_id="c", controllers=3, ports=tuple(range(1, 13)), overrides={}
-    )
-    cluster_file.write(layout, {"controller-3": os.getpid()})
-    asked: list[Sequence[str]] = []
-    one_left = network(up=1)
-
-    def connect(addresses: Sequence[str]) -> ControllerApi:
-        asked.append(addresses)
-        return one_left.connect(addresses)
-
-    it = Network(connect=connect, find_controllers=FakeControllers().network().find_controllers)
-    told = said(capsys, it, "brokers", "list", "--dir", str(directory))
-    assert (
-        "of its 3 voters, 1 (controller-1) responded, but 2 are needed. Down: controller-1, "
-        in told
-    )
-    assert all(len(addresses) == 1 for addresses in asked), "only the connections must be checked"
+    assert controllers.asked == ["close"]
 
 
 def test_the_command_that_starts_stopped_controllers_is_named(
     directory: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """`klamm up` would refuse, because brokers are running."""
-    layout = new_layout(
-        directory=directory, cluster_id="c", controllers=2, ports=(1, 2, 3, 4, 5, 6), overrides={}
-    )
-    cluster_file.write(layout, {"broker-1": os.getpid()})
-    told = said(capsys, network(up=0), "brokers", "list", "--dir", str(directory))
-    assert "Down: controller-1, controller-2. Start them: `klamm start controller-1" in told
+    with_processes(directory, "broker-1")
+    told = said(capsys, network(), "brokers", "list", "--dir", str(directory))
+    assert "To start what is down, run `klamm start controller-1" in told
     assert "klamm up" not in told
 
 
 def test_status_shows_the_processes_without_a_leader(
     directory: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    assert run(["status", "--dir", str(directory), "--timeout", "0.2"], network(up=2)) == 3
+    electing = network(local(leaderless(3)))
+    assert run(["status", "--dir", str(directory), "--timeout", "0.1"], electing) == 3
     out, err = capsys.readouterr()
-    assert "The quorum has no leader" in err
+    assert "The quorum has not elected a leader yet" in err
     rows = [line.split() for line in out.splitlines()]
     states = {row[0]: row[1:3] for row in rows}
     assert states["controller-1"] == ["101", "down"]
     assert states["controller-2"] == ["102", "unreachable"]
+    assert states["controller-3"] == ["103", "leaderless"]
     assert states["broker-1"] == ["1", "unknown"]
 
 
@@ -204,16 +173,14 @@ def test_the_shell_completes_names_of_nodes(
     assert capsys.readouterr().out.split() == ["controller-1", "controller-2", "controller-3"]
 
 
-@pytest.mark.slow
 def test_no_controller_is_added_to_a_quorum_without_a_leader(
     directory: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """No process is started either."""
     monkeypatch.setattr("klamm.local_cluster.lifecycle.change_controllers", None)
     monkeypatch.setattr("klamm.local_cluster.lifecycle.is_supervised", lambda directory: True)
-    leaderless = FakeControllers(quorum=DescribeQuorumResponse(leader_id=-1))
-    told = said(capsys, leaderless.network(), "quorum", "add", "--dir", str(directory))
-    assert "The quorum has no leader" in told
+    told = said(capsys, network(local(leaderless(3))), "quorum", "add", "--dir", str(directory))
+    assert "The quorum has not elected a leader yet" in told
 
 
 @pytest.mark.slow
@@ -273,23 +240,21 @@ async def test_the_addresses_of_brokers_and_controllers_are_distinguished() -> N
 def test_a_change_of_the_voters_does_not_wait_for_a_missing_majority(
     change: str, directory: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    async def why_no_leader(_addresses: Sequence[str], _wait_s: float) -> str:
-        return NO_MAJORITY
-
-    cut = replace(network(up=3), why_no_leader=why_no_leader)
+    cut = network(local(leaderless(2, 1, 3)), local(leaderless(3, 1, 2)))
     assert run(["quorum", *change.split(), "--dir", str(directory)], cut) == 3
-    assert "The quorum has no majority." in capsys.readouterr().err
+    assert "The quorum has no majority" in capsys.readouterr().err
 
 
 def test_a_user_whom_controllers_refuse_gets_to_the_brokers(
     directory: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    async def why_no_leader(_addresses: Sequence[str], _wait_s: float) -> str:
-        raise HandshakeError("the controllers require a certificate")
+    class Refusing(FakeControllers):
+        async def has_leader(self, timeout_ms: int) -> bool:
+            raise HandshakeError("the controllers require a certificate")
 
     async def at_brokers(_addresses: Sequence[str]) -> None:
         raise UnreachableError("the brokers were asked")
 
-    refusing = replace(network(up=3), why_no_leader=why_no_leader, check_access=at_brokers)
+    refusing = replace(Refusing().network(), check_access=at_brokers)
     status = run(["topics", "create", "orders", "--dir", str(directory)], refusing)
     assert (status, capsys.readouterr().err) == (3, "klamm: the brokers were asked\n")

@@ -8,32 +8,18 @@ from dataclasses import replace
 import pytest
 
 from klamm.cli.app import run
+from klamm.common.quorum.reasons import NoVoteReason
+from klamm.common.quorum.survey import OwnView, Survey
 from klamm.v1 import metadata_pb2 as metadata
-from klamm.v1.quorum_pb2 import DescribeQuorumResponse
 from tests.unit.klamm.cli.fake_controllers import FakeControllers
+from tests.unit.klamm.common.quorum.views import follower, leader, leaderless
 
-HERE = ("--controller", "host:1")
-
-
-def view(
-    node_id: int, role: str, epoch: int, leader_id: int, voted_id: int
-) -> DescribeQuorumResponse:
-    response = DescribeQuorumResponse(
-        responder_id=node_id,
-        responder_role=role,
-        leader_epoch=epoch,
-        leader_id=leader_id,
-        responder_voted_id=voted_id,
-        responder_log_end_offset=10 * epoch,
-    )
-    for voter_id in (1, 2, 3):
-        response.voters.add(voter_id=voter_id, endpoint={"host": f"c{voter_id}", "port": 9093})
-    return response
+HERE = ("--controller", "host:1", "--timeout", "0.1")
 
 
-def responding(*views: DescribeQuorumResponse) -> FakeControllers:
-    """Controllers at published ports, which describe only themselves."""
-    return FakeControllers(down=True, own_views={f"host:{own.responder_id}": own for own in views})
+def responding(*views: OwnView) -> FakeControllers:
+    """Controllers that describe only themselves."""
+    return FakeControllers(down=True, survey=Survey(views))
 
 
 def rows(capsys: pytest.CaptureFixture[str]) -> list[str]:
@@ -42,35 +28,56 @@ def rows(capsys: pytest.CaptureFixture[str]) -> list[str]:
 
 def test_both_sides_of_a_cut_are_shown(capsys: pytest.CaptureFixture[str]) -> None:
     controllers = responding(
-        view(1, "leader", 1, 1, 1),
-        view(2, "leader", 2, 2, 2),
-        view(3, "follower", 2, 2, 2),
-        view(4, "follower", 2, 2, -1),
+        leader(1, epoch=1, is_confirmed=False),
+        leader(2, hears=(3,)),
+        follower(3, 2),
+        follower(4, 2, no_vote=NoVoteReason.OBSERVER),
     )
     assert run(["quorum", "describe", *HERE], controllers.network()) == 0
-    assert rows(capsys) == [
+    *table, tolerance, advice = rows(capsys)
+    assert table == [
         "controller-1 1 leader (unconfirmed) 1 controller-1 controller-1 10 host:1",
         "controller-2 2 leader 2 controller-2 controller-2 20 host:2",
         "controller-3 3 follower 2 controller-2 controller-2 20 host:3",
-        "controller-4 4 observer 2 none controller-2 20 host:4",
+        "controller-4 4 observer 2 controller-2 controller-2 20 host:4",
     ]
+    assert tolerance == "Controllers: 3 voters, 2 healthy: 0 more can fail."
+    assert "`klamm quorum add --id controller-4`" in advice
 
 
 def test_a_leader_needs_a_majority_of_the_voters(capsys: pytest.CaptureFixture[str]) -> None:
-    controllers = responding(view(1, "leader", 1, 1, 1), view(4, "follower", 1, 1, -1))
+    controllers = responding(
+        leader(1, is_confirmed=False),
+        follower(4, 1, is_confirmed=False, no_vote=NoVoteReason.OBSERVER),
+    )
     assert run(["quorum", "describe", *HERE], controllers.network()) == 3
     assert rows(capsys)[1] == "controller-2 2 unknown - - - - c2:9093"
     assert run(["quorum", "describe", *HERE, "-o", "json"], controllers.network()) == 3
     described = json.loads(capsys.readouterr().out)
     assert described["leader_id"] == -1
-    assert [row["role"] for row in described["controllers"]] == ["leader", None, None, "observer"]
+    roles = [row["role"] for row in described["controllers"]]
+    assert roles == ["leader", None, None, "follower"]
+
+
+@pytest.mark.parametrize(
+    ("command", "word"), [("status", "no vote"), ("quorum describe", "follower (no vote)")]
+)
+def test_a_controller_with_a_new_disk_is_shown_with_the_way_out(
+    command: str, word: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    views = (leader(2, hears=(1,)), follower(1, 2), follower(3, 2, no_vote=NoVoteReason.NEW_DISK))
+    assert run([*command.split(), *HERE], FakeControllers(survey=Survey(views)).network()) == 0
+    *_, row, _, advice = rows(capsys)
+    assert row.startswith("controller-3 ")
+    assert word in row
+    assert "`klamm quorum replace --id controller-3`" in advice
 
 
 def test_status_has_the_same_fields_without_a_leader(capsys: pytest.CaptureFixture[str]) -> None:
     words = ["status", *HERE, "-o", "json"]
     assert run(words, FakeControllers(brokers=[metadata.Broker(broker_id=1)]).network()) == 0
     healthy = json.loads(capsys.readouterr().out)
-    assert run(words, responding(view(1, "prospective", 1, -1, 1)).network()) == 3
+    assert run(words, responding(leaderless(1, 2, 3)).network()) == 3
     status = json.loads(capsys.readouterr().out)
     assert list(status) == list(healthy)
     assert list(status["controllers"][0]) == list(healthy["controllers"][0])

@@ -15,6 +15,7 @@ from klamm.common.config.properties import read_properties
 from klamm.common.directory import DataDirectory
 from klamm.common.ids import NodeId
 from klamm.common.net.health import HealthServer, Pages
+from klamm.common.not_ready import NotReady
 
 
 async def main(keys: dict[str, str]) -> None:
@@ -31,7 +32,7 @@ async def main(keys: dict[str, str]) -> None:
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, stop.set)
     pages = Pages(
         not_alive=list,
-        not_ready=not_ready,
+        not_ready=lambda: [NotReady(text) for text in not_ready()],
         metrics=lambda: bytes,
         metrics_content_type="text/plain",
     )

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from controller.quorum.explanations import LOGS_LOST
 from klamm.admin_client.kafka_client import _SEE_STATUS
+from klamm.common.quorum.wording import LOGS_LOST
 from klamm.local_cluster.host.advice import for_tests
 from klamm.local_cluster.processes.node_process import last_log_lines
 from klamm.testing import AsyncCluster, Cluster

@@ -11,7 +11,6 @@ from typing import Any
 
 import pytest
 
-from klamm.cli import network
 from klamm.client import (
     BadRequestError,
     CommitUnknownError,
@@ -20,12 +19,12 @@ from klamm.client import (
     WrongClusterError,
     connect,
 )
-from klamm.common.config.security import PLAIN_TEXT
 from klamm.common.controller_client import named_cluster
 from klamm.common.controller_client.client import ControllerClient
 from klamm.common.controller_client.current_client import CurrentClient
 from klamm.common.identity import Identity
 from klamm.common.ids import NO_NODE, Epoch, NodeId
+from klamm.common.quorum.status import combine
 from klamm.v1.admin_pb2 import CreateTopicsRequest
 from klamm.v1.metadata_pb2 import DescribeClusterRequest
 from tests.deadline import DEADLINE_MS, DEADLINE_S, PROCESSES_S, wait_until
@@ -356,9 +355,11 @@ async def test_the_error_names_whom_a_balancer_has_reached(ours: World) -> None:
 
 async def test_a_command_finds_the_majority_through_a_standbys_published_port(ours: World) -> None:
     """Its queries need no connection to the leader, and neither do its changes through brokers."""
-    why_no_leader = network._real(PLAIN_TEXT).why_no_leader
-    assert why_no_leader is not None
-    assert await why_no_leader(hide(ours[1])[:1], DEADLINE_S) is None
+    async with connect(hide(ours[1])[0]) as client:
+        assert await client.has_leader(DEADLINE_MS)
+        leader = combine(await client.describe_controllers(DEADLINE_MS)).leader
+    assert leader is not None
+    assert leader.view is None
 
 
 async def test_the_error_names_a_port_with_nothing_behind_it() -> None:

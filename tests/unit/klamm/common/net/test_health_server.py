@@ -13,6 +13,7 @@ from klamm.common.config.broker import BrokerConfig
 from klamm.common.errors import StartError
 from klamm.common.net import health
 from klamm.common.net.health import HealthServer, Pages
+from klamm.common.not_ready import NotReady
 from klamm.common.security import tls
 from klamm.local_cluster.processes.certificate_authority import Authority
 from tests.deadline import DEADLINE_S, wait_until
@@ -35,8 +36,8 @@ def node() -> Node:
 async def port(node: Node) -> AsyncIterator[int]:
     server = HealthServer(
         Pages(
-            not_alive=lambda: node.not_alive,
-            not_ready=lambda: node.not_ready,
+            not_alive=lambda: [NotReady(text) for text in node.not_alive],
+            not_ready=lambda: [NotReady(text) for text in node.not_ready],
             metrics=lambda: lambda: b"up 1\n",
             metrics_content_type="text/plain",
         )
@@ -75,7 +76,8 @@ async def test_readiness_as_json(port: int, node: Node) -> None:
         ("/readyz", "Accept: application/json\r\n"),
     ):
         status, body = await get(port, target, headers)
-        assert (status, json.loads(body)) == (503, {"ok": False, "reasons": ["fenced"]})
+        assert status == 503
+        assert json.loads(body) == {"ok": False, "reasons": ["fenced"], "waits_for": ["other"]}
 
 
 async def test_metrics(port: int) -> None:

@@ -14,7 +14,7 @@ import pytest
 from klamm.common.errors import CommandError, StartError
 from klamm.local_cluster.processes import cluster_file
 from klamm.local_cluster.processes.cluster import LocalCluster
-from klamm.local_cluster.processes.health import not_ready
+from klamm.local_cluster.processes.health import NO_RESPONSE, not_ready
 from klamm.local_cluster.processes.layout import NodeLayout, controller_name
 from klamm.local_cluster.processes.node_process import NodeCommand, NodeProcess
 from klamm.local_cluster.processes.ports import PortLocks
@@ -102,7 +102,7 @@ async def test_a_paused_node_does_not_respond_until_it_is_resumed(cluster: Local
         node.name for node in cluster_file.read(cluster.layout.directory).nodes if node.paused
     ]
     assert paused == ["broker-1"]
-    assert await not_ready("127.0.0.1", node.layout.http_port) == ("it is not responding",)
+    assert await not_ready("127.0.0.1", node.layout.http_port) == NO_RESPONSE
     with pytest.raises(StartError, match="klamm resume broker-1"):
         await cluster.start_node("broker-1")
     cluster.resume("broker-1")

@@ -1,0 +1,88 @@
+"""Asks each controller about itself; see `klamm.common.quorum.survey`.
+
+FindController           who is there, and which leader it knows; needs no right
+FindController, waiting  only if it knows a leader: whether a majority confirms that leader
+DescribeQuorum           its role, vote and log; left out if the caller lacks the right
+"""
+
+import asyncio
+from contextlib import suppress
+from dataclasses import replace
+
+import grpc.aio
+
+from klamm.common.controller_client.controllers import Controllers
+from klamm.common.controller_client.node_channel import Node
+from klamm.common.ids import NodeId
+from klamm.common.quorum.status import observer_addresses
+from klamm.common.quorum.survey import OwnView, Survey
+from klamm.v1.metadata_pb2 import MetadataServiceDescribeQuorumRequest
+from klamm.v1.quorum_pb2 import DescribeQuorumRequest, DescribeQuorumResponse
+
+
+async def take_survey(
+    controllers: Controllers, request: DescribeQuorumRequest, timeout_ms: int
+) -> Survey:
+    """See `ControllerClient.describe_controllers`."""
+
+    async def ask_advertised(address: str) -> OwnView | None:
+        node = controllers.new_node(address)
+        async with node.channel:
+            view = await _ask(controllers, node, request, timeout_ms)
+        # An address that works only inside a container network would delay later queries.
+        if view is not None and view.id in view.voters:
+            controllers.add(address, NodeId(view.id))
+        return view
+
+    known = controllers.addresses
+    asked = (_ask(controllers, controllers.node(at), request, timeout_ms) for at in known)
+    results = dict(zip(known, await asyncio.gather(*asked), strict=True))
+    views = [view for view in results.values() if view is not None]
+    missing = sorted(_missing_addresses(views).difference(known))
+    results |= zip(missing, await asyncio.gather(*map(ask_advertised, missing)), strict=True)
+    views = [view for view in results.values() if view is not None]
+    failures = {at: controllers.seen_at(at) for at, view in results.items() if view is None}
+    return Survey(tuple(views), failures, await _forwarded(controllers, views, timeout_ms))
+
+
+async def _ask(
+    controllers: Controllers, node: Node, request: DescribeQuorumRequest, timeout_ms: int
+) -> OwnView | None:
+    response = await controllers.identify(node, timeout_ms)
+    if response is None:
+        return None
+    view = OwnView.of(node.address, response)
+    if view.leader_id is not None and (response := await controllers.confirm(node, timeout_ms)):
+        view = replace(OwnView.of(node.address, response), is_confirmed=True)
+    with suppress(grpc.aio.AioRpcError):
+        description = await node.quorum.DescribeQuorum(request, timeout=timeout_ms / 1_000)
+        if description.responder_id == view.id:  # A load balancer may choose for each call.
+            return replace(view, description=description)
+    return view
+
+
+def _missing_addresses(views: list[OwnView]) -> set[str]:
+    """The advertised addresses of the voters and observers that have no view among these."""
+    responders = {view.id for view in views}
+    return {
+        address
+        for view in views
+        for node_id, address in (observer_addresses(view.description) | dict(view.voters)).items()
+        if address and node_id not in responders
+    }
+
+
+async def _forwarded(
+    controllers: Controllers, views: list[OwnView], timeout_ms: int
+) -> DescribeQuorumResponse | None:
+    """The description of a confirmed leader that has not given one itself, through a standby."""
+    described = {view.id for view in views if view.description is not None}
+    for view in views:
+        is_needed = view.is_confirmed and view.leader_id not in described
+        if is_needed and view.address in controllers.addresses:
+            with suppress(grpc.aio.AioRpcError):
+                response = await controllers.node(view.address).metadata.DescribeQuorum(
+                    MetadataServiceDescribeQuorumRequest(), timeout=timeout_ms / 1_000
+                )
+                return response.quorum
+    return None

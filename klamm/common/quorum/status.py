@@ -1,0 +1,398 @@
+"""The state of the quorum, from a survey of the controllers and from a local cluster's processes.
+
+The first of these that applies is the verdict:
+
+    LEADER              any controller names a leader that a majority has just confirmed
+    NO_MAJORITY         no voter can reach a majority, by what is known of processes, cuts and
+                        votes; or all controllers that respond say that they cannot
+    NO_RESPONSE         no controller responds
+    UNCONFIRMED_LEADER  a controller still names a leader
+    NO_LEADER           an election may succeed, or something else is wrong; see `explainer`
+"""
+
+from collections.abc import Collection, Container, Iterable, Mapping
+from dataclasses import dataclass
+from enum import Enum, StrEnum, auto
+from typing import TYPE_CHECKING, Any
+
+from klamm.common.config.listeners import format_address
+from klamm.common.quorum.reasons import NoLeaderReason, NoVote, NoVoteReason
+from klamm.common.quorum.survey import OwnView, Survey
+
+if TYPE_CHECKING:  # Generated code takes a tenth of a second to import.
+    from klamm.v1.quorum_pb2 import DescribeQuorumResponse, ReplicaState
+
+FETCH_AGE_MS_MAX = 3_000
+"""Somewhat more than Kafka's controller.quorum.fetch.timeout.ms."""
+
+
+class Process(StrEnum):
+    """The state of a local node's process."""
+
+    RUNNING = "running"
+    PAUSED = "paused"
+    DOWN = "down"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LocalController:
+    id: int
+    name: str
+    address: str
+    process: Process
+
+
+@dataclass(frozen=True, slots=True)
+class LocalControllers:
+    """What the owner of a local cluster knows without asking any node."""
+
+    controllers: tuple[LocalController, ...]
+    cut_links: frozenset[frozenset[str]] = frozenset()
+    """The pairs of nodes, by name, that cannot reach each other."""
+    cuts: tuple[str, ...] = ()
+    """For people: the network partitions that interrupt these links."""
+
+
+class Verdict(Enum):
+    """See the module's docstring."""
+
+    LEADER = auto()
+    NO_MAJORITY = auto()
+    NO_RESPONSE = auto()
+    UNCONFIRMED_LEADER = auto()
+    NO_LEADER = auto()
+
+
+class Standing(StrEnum):
+    """The state of one controller. The values are shown to users."""
+
+    ACTIVE = "active"
+    """It is the leader, and a majority confirms that."""
+    STANDBY = "standby"
+    """It is a voter, and fetches from the active controller."""
+    NO_VOTE = "no vote"
+    """Its id is that of a voter, but it may not vote."""
+    OBSERVER = "observer"
+    """It runs, and its id is not that of a voter."""
+    LEADERLESS = "leaderless"
+    """It responds, but does not follow an active controller."""
+    OFFLINE = "offline"
+    """The active controller does not hear it."""
+    UNREACHABLE = "unreachable"
+    """It does not respond, and no active controller says more."""
+    PAUSED = "paused"
+    DOWN = "down"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ControllerStatus:
+    id: int
+    name: str
+    address: str
+    is_voter: bool
+    """Whether a voter has its id."""
+    standing: Standing
+    view: OwnView | None
+    """None if it has not responded."""
+    no_vote: NoVote | None
+    """Why it has no vote, by its own word or else by the leader's."""
+
+    def to_json(self) -> dict[str, Any]:
+        """Its state, and what it says about itself. Null stands for unknown, and -1 for none."""
+        own = None if self.view is None else self.view.description
+        return {
+            "name": self.name,
+            "id": self.id,
+            "address": self.address,
+            "state": self.standing,
+            "role": None if own is None else own.responder_role,
+            "epoch": None if own is None else own.leader_epoch,
+            "voted_for": None if own is None else own.responder_voted_id,
+            "leader_id": None if own is None else own.leader_id,
+            "log_end_offset": None if own is None else own.responder_log_end_offset,
+        }
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class QuorumStatus:
+    verdict: Verdict
+    controllers: tuple[ControllerStatus, ...]
+    """All voters, observers and local controllers, by id."""
+    epoch: int | None
+    """The epoch of the leader; None unless the verdict is LEADER."""
+    leader_description: "DescribeQuorumResponse | None"
+    """The quorum as the leader sees it; None without a leader, or without the right."""
+    electable: tuple[str, ...]
+    """The names of the voters that may reach a majority, by what is known of processes, cuts and
+    votes."""
+    survey: Survey
+    local: LocalControllers | None
+
+    @property
+    def leader(self) -> ControllerStatus | None:
+        """The active controller, if the verdict is LEADER."""
+        return next((row for row in self.controllers if row.standing is Standing.ACTIVE), None)
+
+    @property
+    def names(self) -> dict[int, str]:
+        return {row.id: row.name for row in self.controllers}
+
+    @property
+    def voters(self) -> tuple[ControllerStatus, ...]:
+        return tuple(row for row in self.controllers if row.is_voter)
+
+    @property
+    def healthy_count(self) -> int:
+        """The number of voters that take part in commits."""
+        return sum(row.standing in (Standing.ACTIVE, Standing.STANDBY) for row in self.voters)
+
+    @property
+    def can_lose(self) -> int:
+        """How many more voters may fail."""
+        return self.healthy_count - majority_of(len(self.voters))
+
+    @property
+    def latest_view(self) -> OwnView | None:
+        """The view with the latest epoch and the longest log."""
+        return max(self.survey.views, key=_progress, default=None)
+
+    @property
+    def explainer(self) -> OwnView | None:
+        """The controller whose reason for knowing no leader says most about the quorum. One that
+        reaches no majority comes last, because it may be cut off while the others elect."""
+        leaderless = [view for view in self.survey.views if view.no_leader is not None]
+        return min(
+            leaderless, key=lambda view: (_lacks_majority(view), not _has_log(view)), default=None
+        )
+
+
+def majority_of(voter_count: int) -> int:
+    return voter_count // 2 + 1
+
+
+def electable(
+    voters: Collection[str], missing: Container[str], cut_links: Container[frozenset[str]] = ()
+) -> tuple[str, ...]:
+    """The voters that reach a majority, by name.
+
+    Args:
+        voters: All voters.
+        missing: The voters that cannot vote, because they are down, paused or have lost their log.
+        cut_links: The pairs of nodes that cannot reach each other.
+    """
+    present = [voter for voter in voters if voter not in missing]
+    needed = majority_of(len(voters))
+    return tuple(
+        candidate
+        for candidate in present
+        if sum(frozenset((candidate, voter)) not in cut_links for voter in present) >= needed
+    )
+
+
+def combine(survey: Survey, local: LocalControllers | None = None) -> QuorumStatus:
+    """The state of the quorum.
+
+    Args:
+        survey: What the controllers have said. A response counts for more than the state of a
+            local process, because a controller may have been started by hand.
+        local: The processes, if it is a local cluster.
+    """
+    # Of two disks with the same id, the one with the vote comes last, and so it is kept.
+    views = {view.id: view for view in sorted(survey.views, key=lambda view: not view.no_vote)}
+    processes = {} if local is None else {row.id: row for row in local.controllers}
+    stopped = {
+        row.id: row.process
+        for row in processes.values()
+        if row.process is not Process.RUNNING and row.id not in views
+    }
+    confirmations = [
+        view for view in survey.views if view.is_confirmed and view.leader_id not in stopped
+    ]
+    witness = max(confirmations, key=_progress, default=None)
+    description = None if witness is None else _leader_description(survey, witness)
+    voters = _voters(survey, witness, processes.values())
+    addresses = {
+        **observer_addresses(description),
+        **voters,
+        **{row.id: row.address for row in processes.values()},
+        **{view.id: view.address for view in views.values()},
+    }
+    if witness is not None and witness.leader_id is not None:
+        addresses.setdefault(witness.leader_id, "")  # A leader that is being removed is no voter.
+    controllers = []
+    for node_id, address in sorted(addresses.items()):
+        view = views.get(node_id)
+        if node_id in stopped:
+            standing = Standing(stopped[node_id])
+        else:
+            standing = _standing(node_id, view, witness, description, is_voter=node_id in voters)
+        controllers.append(
+            ControllerStatus(
+                id=node_id,
+                name=_name(node_id, local),
+                address=address,
+                is_voter=node_id in voters,
+                standing=standing,
+                view=view,
+                no_vote=None if node_id in stopped else _no_vote(node_id, view, description),
+            )
+        )
+    candidates = _electable(controllers, survey, local)
+    return QuorumStatus(
+        verdict=_verdict(survey, witness, is_electable=bool(candidates) or not voters),
+        controllers=tuple(controllers),
+        epoch=None if witness is None else witness.epoch,
+        leader_description=description,
+        electable=candidates,
+        survey=survey,
+        local=local,
+    )
+
+
+def _verdict(survey: Survey, witness: OwnView | None, *, is_electable: bool) -> Verdict:
+    if witness is not None:
+        return Verdict.LEADER
+    if not is_electable:
+        return Verdict.NO_MAJORITY
+    if not survey.views:
+        return Verdict.NO_RESPONSE
+    if any(view.leader_id is not None for view in survey.views):
+        return Verdict.UNCONFIRMED_LEADER
+    if all(_lacks_majority(view) for view in survey.views):
+        return Verdict.NO_MAJORITY
+    return Verdict.NO_LEADER
+
+
+def _electable(
+    controllers: Iterable[ControllerStatus], survey: Survey, local: LocalControllers | None
+) -> tuple[str, ...]:
+    voters = [row for row in controllers if row.is_voter]
+    missing = [row.name for row in voters if row.standing in (Standing.PAUSED, Standing.DOWN)]
+    # Only a leader gives a vote back, unless all logs are empty, as in a new cluster.
+    knows_leader = any(view.leader_id is not None for view in survey.views)
+    if not knows_leader and any(_has_log(view) for view in survey.views):
+        lost = (NoVoteReason.RECOVERING, NoVoteReason.NEW_DISK, NoVoteReason.JOINING)
+        missing += [row.name for row in voters if row.no_vote and row.no_vote.reason in lost]
+    return electable([row.name for row in voters], missing, local.cut_links if local else ())
+
+
+def _voters(
+    survey: Survey, witness: OwnView | None, local: Iterable[LocalController]
+) -> Mapping[int, str]:
+    """The voters' addresses by id, from the source that is most likely to be up to date."""
+    if witness is not None:
+        own = (view for view in survey.views if view.id == witness.leader_id)
+        return next(own, witness).voters
+    informed = [view for view in survey.views if view.voters]
+    if informed:
+        return max(informed, key=_progress).voters
+    return survey.last_known_voters or {row.id: row.address for row in local}
+
+
+def _leader_description(survey: Survey, witness: OwnView) -> "DescribeQuorumResponse | None":
+    for description in (*(view.description for view in survey.views), survey.forwarded):
+        if description is not None and (
+            description.responder_id == description.leader_id == witness.leader_id
+        ):
+            return description
+    return None
+
+
+def _no_vote(
+    node_id: int, view: OwnView | None, description: "DescribeQuorumResponse | None"
+) -> NoVote | None:
+    if view is not None and view.description is not None:
+        return view.no_vote
+    if description is None:
+        return None
+    is_voter = any(voter.node_id == node_id for voter in description.current_voters)
+    voter = heard_voters(description).get(node_id)
+    if voter is not None:
+        return NoVote(reason=NoVoteReason.RECOVERING) if voter.recovering else None
+    if node_id in observer_addresses(description):
+        return NoVote(reason=NoVoteReason.NEW_DISK if is_voter else NoVoteReason.OBSERVER)
+    return None
+
+
+def _standing(
+    node_id: int,
+    view: OwnView | None,
+    witness: OwnView | None,
+    description: "DescribeQuorumResponse | None",
+    *,
+    is_voter: bool,
+) -> Standing:
+    """`witness`: a view with a confirmed leader. `description`: that leader's."""
+    if witness is not None and node_id == witness.leader_id:
+        return Standing.ACTIVE
+    if _no_vote(node_id, view, description) is not None:
+        return Standing.NO_VOTE if is_voter else Standing.OBSERVER
+    if view is not None and (witness is None or view.leader_id != witness.leader_id):
+        return Standing.LEADERLESS
+    if description is not None:
+        return Standing.STANDBY if node_id in heard_voters(description) else Standing.OFFLINE
+    return Standing.UNREACHABLE if view is None else Standing.STANDBY
+
+
+def _name(node_id: int, local: LocalControllers | None) -> str:
+    """`controller-ID`, as in the Compose file. In a local cluster, where `controller-1` has the id
+    101, a controller that has joined from elsewhere is `controller ID`."""
+    if local is None:
+        return f"controller-{node_id}"
+    return next(
+        (row.name for row in local.controllers if row.id == node_id), f"controller {node_id}"
+    )
+
+
+def _progress(view: OwnView) -> tuple[int, int]:
+    log_end = 0 if view.description is None else view.description.responder_log_end_offset
+    return view.epoch, log_end
+
+
+def _lacks_majority(view: OwnView) -> bool:
+    return view.no_leader is not None and view.no_leader.reason is NoLeaderReason.NO_MAJORITY
+
+
+def _has_log(view: OwnView) -> bool:
+    return view.no_leader is None or view.no_leader.has_log
+
+
+def observer_addresses(description: "DescribeQuorumResponse | None") -> dict[int, str]:
+    """The controllers that fetch from a leader without being voters, with their addresses; empty
+    where one is unknown."""
+    return {
+        row.node_id: format_address(row.endpoint.host, row.endpoint.port)
+        if row.HasField("endpoint")
+        else ""
+        for row in (() if description is None else description.observers)
+        if not row.is_reader
+    }
+
+
+def heard_voters(description: "DescribeQuorumResponse") -> "dict[int, ReplicaState]":
+    """The voters from which a leader has a recent fetch, and the leader itself, by id."""
+    oldest_ms = _now_ms(description) - FETCH_AGE_MS_MAX
+    return {
+        voter.node_id: voter
+        for voter in description.current_voters
+        if voter.last_fetch_timestamp_ms >= max(0, oldest_ms)
+    }
+
+
+def records_behind(
+    description: "DescribeQuorumResponse", replicas: "Iterable[ReplicaState]"
+) -> dict[int, int]:
+    """For each of `replicas` that has not recently caught up with the leader, the number of
+    committed records that it lacks, by node id. One that has never fetched is left out."""
+    oldest_ms = _now_ms(description) - FETCH_AGE_MS_MAX
+    return {
+        replica.node_id: description.high_watermark - replica.log_end_offset
+        for replica in replicas
+        if 0 <= replica.log_end_offset < description.high_watermark
+        and replica.last_caught_up_timestamp_ms < oldest_ms
+    }
+
+
+def _now_ms(description: "DescribeQuorumResponse") -> int:
+    """The time on the leader's clock, which its own row has."""
+    return max((row.last_fetch_timestamp_ms for row in description.current_voters), default=0)

@@ -1,0 +1,233 @@
+"""The words for the state of the quorum, in errors, `/readyz`, commands and the console.
+
+The results are clauses: `sentence` makes a sentence of one. `names` has the controllers' names by
+id. Nodes and libraries know none, so they speak of ids.
+"""
+
+from collections.abc import Mapping
+from types import MappingProxyType
+from typing import assert_never
+
+from klamm.common.errors import NO_MAJORITY
+from klamm.common.quorum.reasons import NoLeader, NoLeaderReason, NoVote, NoVoteReason
+from klamm.common.quorum.status import (
+    ControllerStatus,
+    QuorumStatus,
+    Standing,
+    Verdict,
+    majority_of,
+)
+
+Names = Mapping[int, str]
+NO_NAMES: Names = MappingProxyType({})
+
+SEE_RECOVER = "see `klamm quorum recover --help`"
+
+NOT_BEGUN = (
+    "a controller with an empty log votes only when all other voters have responded, so start "
+    "them all, and check that their host names resolve"
+)
+"""For a controller with an empty log that misses other voters, as while a new cluster starts."""
+
+LOGS_LOST = (
+    "this controller's log is empty, and it votes only if all voters began with empty logs "
+    "together. If this lasts although all of them run, disks were lost. If one of them still has "
+    f"its log, keep that disk, and {SEE_RECOVER}. If none has, restore a backup with `klamm "
+    "metadata restore`, or restart all controllers to begin a new cluster without topics"
+)
+"""For a controller with an empty log that reaches all other voters. It takes a restart to begin
+anew, because until then each remembers the first disk that it has seen of every other voter."""
+
+
+def sentence(clause: str) -> str:
+    """The clause with a full stop, and a capital letter unless it begins with a node's name."""
+    is_name = "-" in clause.partition(" ")[0]
+    return f"{clause if is_name else clause[0].upper() + clause[1:]}."
+
+
+def problem(status: QuorumStatus, names: Names = NO_NAMES) -> str:
+    """Why the quorum has no active controller; empty if it has one."""
+    explainer = status.explainer
+    match status.verdict:
+        case Verdict.LEADER:
+            return ""
+        case Verdict.NO_RESPONSE:
+            seen = failures(status)
+            return f"no controller responded: {seen}" if seen else "no controller responded"
+        case Verdict.UNCONFIRMED_LEADER:
+            return _unconfirmed(status, names)
+        case Verdict.NO_MAJORITY if not status.electable:
+            return _too_few(status)
+    if explainer is None or explainer.no_leader is None:
+        return "the quorum has no leader"
+    return no_leader(explainer.id, explainer.no_leader, names)
+
+
+def failures(status: QuorumStatus) -> str:
+    """What has happened at each address without a response."""
+    return "; ".join(f"{address}: {what}" for address, what in status.survey.failures.items())
+
+
+def _unconfirmed(status: QuorumStatus, names: Names) -> str:
+    views = status.survey.views
+    view = max((view for view in views if view.leader_id is not None), key=lambda view: view.epoch)
+    assert view.leader_id is not None
+    leader = _name(view.leader_id, names)
+    is_silent = all(other.id != view.leader_id for other in views)
+    return (
+        f"the leader of epoch {view.epoch}, {leader}, "
+        f"{'does not respond, and ' if is_silent else ''}is not confirmed by a majority"
+    )
+
+
+def _too_few(status: QuorumStatus) -> str:
+    causes = []
+    for voter in status.voters:
+        if voter.standing in (Standing.DOWN, Standing.PAUSED):
+            causes.append(f"{voter.name} is {voter.standing}")
+        elif voter.standing is Standing.NO_VOTE:
+            causes.append(f"{voter.name} has no vote")
+    voter_count = len(status.voters)
+    if status.local and status.local.cuts and voter_count - len(causes) >= majority_of(voter_count):
+        causes.append(f"the network is cut ({'; '.join(status.local.cuts)})")
+    return f"{NO_MAJORITY}: {_needed(voter_count)}, but {' and '.join(causes)}"
+
+
+def no_leader(node_id: int, why: NoLeader, names: Names = NO_NAMES) -> str:
+    """Why one controller knows no leader, and what to do."""
+    me = _name(node_id, names)
+    concerned = ", ".join(
+        f"{_name(other, names)} at {address}" for other, address in why.concerned.items()
+    )
+    match why.reason:
+        case NoLeaderReason.NOT_ACCEPTED:
+            leader = ", ".join(_name(other, names) for other in why.concerned)
+            return (
+                f"the others follow {leader} in epoch {why.earlier_epoch}, and do not accept "
+                f"{me} as a voter: if it was removed, empty its directory and restart it"
+            )
+        case NoLeaderReason.QUORUM_NOT_FOUND:
+            return (
+                f"{me} has not found the quorum that it joins: start the controllers of "
+                "controller.quorum.bootstrap.servers. The first controller of a new cluster needs "
+                "`kafka-storage format --standalone`"
+            )
+        case NoLeaderReason.OTHER_CLUSTER:
+            return (
+                f"{me} finds another cluster id at {', '.join(why.concerned.values())}: format all "
+                "controllers with the same cluster id, or correct the addresses of the voters"
+            )
+        case NoLeaderReason.NO_MAJORITY:
+            advice = f"if they are lost permanently, {SEE_RECOVER}" if why.has_log else NOT_BEGUN
+            return (
+                f"{NO_MAJORITY}: {_needed(why.voter_count)}, and {me} cannot reach {concerned}. "
+                f"Start them or repair the network; {advice}"
+            )
+        case NoLeaderReason.EMPTY_LOG:
+            advice = NOT_BEGUN if why.concerned else LOGS_LOST
+            return f"the quorum has not elected a leader yet: {advice}"
+        case NoLeaderReason.ELECTING:
+            advice = (
+                f"{_needed(why.voter_count)}. If this lasts, too many of them are paused or have "
+                "no vote, which their /readyz shows; if their disks are lost permanently, "
+                f"{SEE_RECOVER}"
+            )
+            if not why.concerned:
+                return f"the quorum has not elected a leader yet: {advice}"
+            return (
+                f"{me} knows no leader, and cannot reach {concerned}. If the leader is among them, "
+                f"repair the network or its advertised.listeners. To elect another one, {advice}"
+            )
+    assert_never(why.reason)
+
+
+def no_vote(node_id: int, why: NoVote, names: Names = NO_NAMES) -> str:
+    """Why one controller has no vote, and how it gets one."""
+    me = names.get(node_id, "this controller")
+    option = f"--id {me if me.partition('-')[2].isdigit() else node_id}"
+    match why.reason:
+        case NoVoteReason.RECOVERING:
+            detail = f": {why.detail}" if why.detail else ""
+            return f"{me} has no vote until its log is complete again{detail}"
+        case NoVoteReason.DISK_NOT_COMMITTED:
+            return f"{me} has no vote until the leader has committed its directory id"
+        case NoVoteReason.JOINING:
+            obstacle = why.detail or "it needs a leader and a copy of the log"
+            return f"{me} cannot vote until auto-join has added it to the voter set: {obstacle}"
+        case NoVoteReason.NEW_DISK:
+            return (
+                f"{me} is not a voter: its disk is new, and the voter set still has its former "
+                f"disk. If that is lost, run `klamm quorum replace {option}` before you stop "
+                "another controller"
+            )
+        case NoVoteReason.REMOVED:
+            change = "replace" if why.is_id_taken else "add"
+            return (
+                f"{me} is not a voter: it was removed. Stop it, or add it again with "
+                f"`klamm quorum {change} {option} --readmit`"
+            )
+        case NoVoteReason.OBSERVER:
+            return (
+                f"{me} is not a voter: it is an observer. Add it with `klamm quorum add {option}` "
+                "or `kafka-metadata-quorum add-controller`, or set "
+                "controller.quorum.auto.join.enable=true"
+            )
+    assert_never(why.reason)
+
+
+def notes(status: QuorumStatus) -> list[str]:
+    """What a person must know besides the `problem`: that few more voters may fail, the cuts, and
+    why a controller has no vote, or does not follow the active controller."""
+    names = status.names
+    found = []
+    voter_count = len(status.voters)
+    is_fragile = status.healthy_count < voter_count or status.can_lose < 1
+    # A leader proves a majority, even if this caller does not see enough of it to count.
+    if status.leader_description is not None and is_fragile and status.can_lose >= 0:
+        found.append(f"controllers: {tolerance(voter_count, status.healthy_count)}")
+    if status.local is not None and status.local.cuts and status.electable:
+        found.append(f"the network is cut: {'; '.join(status.local.cuts)}")
+    for row in status.controllers:
+        if row.no_vote is not None:
+            found.append(no_vote(row.id, row.no_vote, names))
+        elif status.leader is not None and row.view is not None and row.view.no_leader is not None:
+            found.append(_left_out(row.id, row.view.no_leader, names))
+    return found
+
+
+def _left_out(node_id: int, why: NoLeader, names: Names) -> str:
+    """As `no_leader`, if the others have a leader, so that the quorum needs no advice."""
+    if why.reason not in (NoLeaderReason.NO_MAJORITY, NoLeaderReason.ELECTING):
+        return no_leader(node_id, why, names)
+    unreachable = ", ".join(_name(other, names) for other in why.concerned)
+    cause = f": it cannot reach {unreachable}" if unreachable else ""
+    return f"{_name(node_id, names)} knows no leader{cause}"
+
+
+def role(controller: ControllerStatus) -> str:
+    """A controller's own role in Raft, with what the role alone would hide."""
+    if controller.view is None or controller.view.description is None:
+        return "unknown"
+    own = controller.view.description
+    if controller.standing is Standing.OBSERVER:
+        return "observer"
+    if controller.standing is Standing.NO_VOTE:
+        return f"{own.responder_role} (no vote)"
+    if own.leader_id == controller.id and controller.standing is not Standing.ACTIVE:
+        return f"{own.responder_role} (unconfirmed)"  # It has not noticed that it has no majority.
+    return own.responder_role
+
+
+def tolerance(voter_count: int, healthy_count: int) -> str:
+    """How many more voters may fail."""
+    can_lose = healthy_count - majority_of(voter_count)
+    counts = f"{voter_count} voter{'' if voter_count == 1 else 's'}, {healthy_count} healthy"
+    return f"{counts}: no majority" if can_lose < 0 else f"{counts}: {can_lose} more can fail"
+
+
+def _needed(voter_count: int) -> str:
+    return f"{majority_of(voter_count)} of {voter_count} voters are needed"
+
+
+def _name(node_id: int, names: Names) -> str:
+    return names.get(node_id, f"controller {node_id}")

@@ -1,0 +1,161 @@
+"""One status is made of what the controllers say, and of a local cluster's processes."""
+
+from itertools import permutations
+
+import pytest
+
+from klamm.common.quorum import wording
+from klamm.common.quorum.reasons import NoLeader, NoLeaderReason, NoVote, NoVoteReason
+from klamm.common.quorum.status import LocalController, LocalControllers, Process, Verdict, combine
+from klamm.common.quorum.survey import OwnView, Survey
+from klamm.v1 import quorum_pb2 as pb
+from tests.unit.klamm.common.quorum.views import follower, leader, leaderless
+
+NEW_DISK = NoVoteReason.NEW_DISK
+RECOVERING = NoVoteReason.RECOVERING
+
+
+def local(processes: str, *cut_links: str) -> LocalControllers:
+    """`processes`: those of c1, c2 and c3. A link is two names with a space between them."""
+    controllers = tuple(
+        LocalController(id=node_id, name=f"c{node_id}", address="", process=Process(process))
+        for node_id, process in enumerate(processes.split(), 1)
+    )
+    links = frozenset(frozenset(link.split()) for link in cut_links)
+    return LocalControllers(controllers, links, cut_links)
+
+
+CASES = {
+    "healthy": (
+        [leader(1), follower(2, 1), follower(3, 1)],
+        None,
+        Verdict.LEADER,
+        "active, standby, standby",
+    ),
+    "one is cut off": (
+        [leaderless(1, 2, 3), leader(2, hears=(3,)), follower(3, 2)],
+        None,
+        Verdict.LEADER,
+        "leaderless, active, standby",
+    ),
+    "a leader is cut off, and has not noticed": (
+        [leader(1, epoch=1, is_confirmed=False), leader(2, hears=(3,)), follower(3, 2)],
+        None,
+        Verdict.LEADER,
+        "leaderless, active, standby",
+    ),
+    "only the leader can be asked": (
+        [leader(1, hears=(2,))],
+        None,
+        Verdict.LEADER,
+        "active, standby, offline",
+    ),
+    "the leader knows a new disk and an observer": (
+        [leader(1, hears=(2,), observers=(3, 4))],
+        None,
+        Verdict.LEADER,
+        "active, standby, no vote, observer",
+    ),
+    "a new disk follows": (
+        [leader(1, hears=(2,), observers=(3,)), follower(3, 1, no_vote=NEW_DISK)],
+        None,
+        Verdict.LEADER,
+        "active, standby, no vote",
+    ),
+    "the old disk runs beside a new one": (
+        [leader(1, observers=(3,)), follower(3, 1), follower(3, 1, no_vote=NEW_DISK)],
+        None,
+        Verdict.LEADER,
+        "active, standby, standby",
+    ),
+    "controllers were started by hand": (
+        [leader(1), follower(2, 1)],
+        local("down down down"),
+        Verdict.LEADER,
+        "active, standby, down",
+    ),
+    "the leader was killed a moment ago": (
+        [follower(2, 1)],
+        local("down running running"),
+        Verdict.UNCONFIRMED_LEADER,
+        "down, leaderless, unreachable",
+    ),
+    "two elect while one is cut off": (
+        [leaderless(1, 2, 3), leaderless(2, 1), leaderless(3, 1)],
+        None,
+        Verdict.NO_LEADER,
+        "leaderless, leaderless, leaderless",
+    ),
+    "one is left": (
+        [leaderless(1, 2, 3)],
+        None,
+        Verdict.NO_MAJORITY,
+        "leaderless, unreachable, unreachable",
+    ),
+    "a leader has not noticed that the others have stopped": (
+        [leader(1, is_confirmed=False)],
+        local("running paused down"),
+        Verdict.NO_MAJORITY,
+        "leaderless, paused, down",
+    ),
+    "one is down, and the others are cut off from each other": (
+        [],
+        local("running running down", "c1 c2"),
+        Verdict.NO_MAJORITY,
+        "unreachable, unreachable, down",
+    ),
+    "two have lost their disks": (
+        [leaderless(1), *(leaderless(node, has_log=False, no_vote=RECOVERING) for node in (2, 3))],
+        None,
+        Verdict.NO_MAJORITY,
+        "leaderless, no vote, no vote",
+    ),
+    "a new cluster begins": (
+        [leaderless(node, has_log=False, no_vote=RECOVERING) for node in (1, 2, 3)],
+        None,
+        Verdict.NO_LEADER,
+        "no vote, no vote, no vote",
+    ),
+    "nobody responds": ([], None, Verdict.NO_RESPONSE, ""),
+}
+
+
+@pytest.mark.parametrize(("views", "known", "verdict", "standings"), CASES.values(), ids=CASES)
+def test_the_status_does_not_depend_on_who_responds_first(
+    views: list[OwnView], known: LocalControllers | None, verdict: Verdict, standings: str
+) -> None:
+    for ordered in permutations(views):
+        status = combine(Survey(ordered), known)
+        assert status.verdict is verdict
+        assert ", ".join(row.standing for row in status.controllers) == standings
+        problem = wording.problem(status, status.names)
+        assert bool(problem) == (verdict is not Verdict.LEADER)
+        assert ("no majority" in problem) == (verdict is Verdict.NO_MAJORITY)
+
+
+def test_a_controller_that_is_cut_off_gets_no_advice_about_the_quorum() -> None:
+    views = (leaderless(1, 2, 3), leader(2, hears=(3,)), follower(3, 2))
+    status = combine(Survey(views), local("running running running", "c1 c2", "c1 c3"))
+    assert wording.notes(status) == [
+        "controllers: 3 voters, 2 healthy: 0 more can fail",
+        "the network is cut: c1 c2; c1 c3",
+        "c1 knows no leader: it cannot reach c2, c3",
+    ]
+
+
+def test_a_healthy_quorum_has_no_notes() -> None:
+    assert wording.notes(combine(Survey((leader(1),)))) == []
+
+
+@pytest.mark.parametrize("reason", NoLeaderReason)
+def test_each_reason_for_no_leader_survives_the_wire(reason: NoLeaderReason) -> None:
+    why = NoLeader(reason=reason, concerned={2: "c2:1"}, voter_count=3, earlier_epoch=4)
+    assert NoLeader.from_wire(why.to_wire()) == why
+    assert NoLeader.from_wire(pb.NoLeader()) is None
+
+
+@pytest.mark.parametrize("reason", NoVoteReason)
+def test_each_reason_for_no_vote_survives_the_wire(reason: NoVoteReason) -> None:
+    why = NoVote(reason=reason, detail="a segment is missing", is_id_taken=True)
+    assert NoVote.from_wire(why.to_wire()) == why
+    assert NoVote.from_wire(pb.NoVote()) is None
