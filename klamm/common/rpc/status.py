@@ -72,8 +72,9 @@ run. For a response that is too large, CLIENT and SERVER are exchanged. Old vers
 name neither, so with them the error is indefinite."""
 
 _CLOSED_AT_ONCE = (
-    "the connection was closed before the handshake (the controller is at its limit of "
-    "connections, TLS settings differ, or no controller is behind this port)"
+    "the connection was closed before the handshake (usually the controller is down, and a relay "
+    "or a published port accepts in its place; if it runs, TLS settings differ or it has too many "
+    "connections)"
 )
 
 _PROBLEMS = (
