@@ -15,12 +15,14 @@ from controller.raft.messages import FetchedBatch
 from controller.raft.voters import REMOVED_MAX, ReplicaKey, Voter, VoterHistory, VoterSet
 from klamm.common.config.listeners import is_host
 from klamm.common.data_format import FORMAT
-from klamm.common.ids import DirectoryId, Epoch, NodeId, Offset
+from klamm.common.ids import NO_NODE, DirectoryId, Epoch, NodeId, Offset
 from klamm.common.log.record_batch import build_batch, iter_batches, read_records
 from klamm.common.log.records import ControlType, NewRecord, control_key, control_type
 from klamm.common.metadata.image import MetadataImage
 from klamm.common.metadata.records import Endpoint
 from klamm.common.metadata.snapshot_batches import image_batches
+from klamm.common.quorum.event_codec import loss_to_wire
+from klamm.common.quorum.events import ElectionCause, LossReason
 from klamm.v1 import records_pb2 as pb
 
 ENDPOINT_CHARACTERS_MAX = 255
@@ -35,16 +37,24 @@ def build_control_batch(effect: AppendControl | AppendVoters, timestamp_ms: int)
     """Build the batch that begins an epoch, or changes the voters."""
     records = []
     if isinstance(effect, AppendControl):
-        change = pb.LeaderChangeRecord(
-            leader_id=effect.leader,
-            voters=effect.voter_ids,
-            granting_voters=effect.granting_voters,
-        )
+        change = _leader_change(effect)
         records.append(_record(ControlType.LEADER_CHANGE, change.SerializeToString()))
     if effect.voters is not None:
         body = voters_to_wire(effect.voters).SerializeToString()
         records.append(_record(ControlType.VOTERS, body))
     return _control_batch(records, effect.base_offset, effect.epoch, timestamp_ms)
+
+
+def _leader_change(effect: AppendControl) -> pb.LeaderChangeRecord:
+    cause = effect.cause or ElectionCause(reason=LossReason.UNSPECIFIED)
+    return pb.LeaderChangeRecord(
+        leader_id=effect.leader,
+        voters=effect.voter_ids,
+        granting_voters=effect.granting_voters,
+        cause=loss_to_wire(cause.reason),
+        previous_leader_id=None if cause.previous_leader == NO_NODE else cause.previous_leader,
+        last_heard_ms_ago=cause.last_heard_ms_ago,
+    )
 
 
 def build_snapshot_header(

@@ -54,11 +54,12 @@ def why_no_leader(
 
 
 def advise_without_leader(state: RaftState) -> str:
-    """What to do about a quorum that has had no leader for a long time."""
+    """What to do about a controller that has known no leader for a long time. It cannot tell
+    whether the others have one, so it must not suggest that the quorum is lost."""
     if state.log.end_offset > LOG_START:
         return (
-            "a majority of the voters must run, with the disks that the log names; if those are "
-            "lost permanently, `klamm quorum recover` continues with a remaining one"
+            "either this controller is cut off from the others, or too few voters run and have a "
+            "vote. `klamm quorum describe` asks each of them, and says what to do"
         )
     responded = {disk.node_id for disk in state.disks}
     return LOGS_LOST if state.others and responded.issuperset(state.others) else NOT_BEGUN

@@ -1,7 +1,7 @@
-"""Log messages and metrics about changes of the Raft state."""
+"""Log messages and metrics about changes of the Raft state. `recent_events` logs elections."""
 
 from controller.quorum.explanations import advise_without_leader, explain_other_voters
-from controller.raft.state import Download, Follower, Leader, RaftState, SavedState
+from controller.raft.state import Download, RaftState, SavedState
 from klamm.common.clock import Clock
 from klamm.common.errors import CorruptLogError, NoSpaceError
 from klamm.common.ids import LOG_START, NO_NODE, OffsetAndEpoch
@@ -14,7 +14,7 @@ _log = logs.logger("controller.quorum")
 DISK_FULL_QUIET_MS = 10_000
 
 LEADERLESS_MS = 10_000
-"""How long a quorum may be without a leader before it probably needs an administrator."""
+"""How long a controller may know no leader before it warns."""
 
 LEADERLESS_LOG_INTERVAL_MS = 60_000
 
@@ -73,18 +73,13 @@ class StepLogger:
             metrics.RAFT_RECOVERING.set(0)
         if before.leader == after.leader == NO_NODE:
             self._warn_leaderless(after)
-        if type(after.role) is type(before.role) and after.epoch == before.epoch:
-            if after.leader != before.leader:
-                self._on_leader(before, after)
-            if after.voters is not before.voters:
-                self._on_voters(after)
-            return
         if after.voters is not before.voters:
             self._on_voters(after)
-        self._set_metrics(after)
-        if after.leader != before.leader or after.epoch != before.epoch:
+        has_other_leader = after.leader != before.leader or after.epoch != before.epoch
+        if has_other_leader or type(after.role) is not type(before.role):
+            self._set_metrics(after)
+        if has_other_leader:
             self._on_leader(before, after)
-        self._log_role(before, after)
 
     def _on_refused_truncation(self, after: RaftState, diverging: OffsetAndEpoch) -> None:
         _log.error(
@@ -96,8 +91,8 @@ class StepLogger:
             high_watermark=after.high_watermark,
         )
 
-    def log_truncation(self, before: RaftState, after: RaftState) -> None:
-        """Log a truncation, an installed snapshot, or the progress of a download."""
+    def log_snapshot(self, before: RaftState, after: RaftState) -> None:
+        """Log an installed snapshot, or the progress of a download."""
         if after.truncations == before.truncations:
             self._log_download(before.download, after.download)
         elif after.log.start != before.log.start:
@@ -106,13 +101,6 @@ class StepLogger:
                 snapshot=after.log.start.offset,
                 snapshot_epoch=after.log.start.epoch,
                 log_end_before=before.log.end_offset,
-            )
-        else:
-            _log.info(
-                "log truncated because it diverged from the new leader's",
-                log_end=after.log.end_offset,
-                records=before.log.end_offset - after.log.end_offset,
-                epoch=after.epoch,
             )
 
     def log_damaged_download(self, snapshot_id: OffsetAndEpoch) -> None:
@@ -170,20 +158,6 @@ class StepLogger:
         metrics.RAFT_LOG_DAMAGE.inc()
         _log.error("a snapshot is damaged; a new one will replace it", reason=str(error))
 
-    def _log_role(self, before: RaftState, after: RaftState) -> None:
-        # While a quorum has no majority, elections repeat for ever: log only the first ones.
-        quiet = after.attempts > 3 and not isinstance(after.role, Leader | Follower)
-        log = _log.debug if quiet else _log.info
-        match after.role:
-            case Leader(epoch_start=start):
-                log("became leader", epoch=after.epoch, epoch_start=start)
-            case Follower(leader=leader, lost=False):
-                log("became follower", epoch=after.epoch, leader=leader)
-            case _:
-                log(f"became {after.role_name}", epoch=after.epoch, attempts=after.attempts)
-        if isinstance(before.role, Leader) and not isinstance(after.role, Leader):
-            _log.info("stopped leading", epoch=before.epoch)
-
     def _warn_leaderless(self, after: RaftState) -> None:
         now_ms = self._clock.monotonic_ms()
         if now_ms < self._next_leaderless_log_ms:
@@ -202,7 +176,6 @@ class StepLogger:
             if before.leader != NO_NODE:
                 self._leaderless_since_ms = now_ms
                 self._next_leaderless_log_ms = now_ms + LEADERLESS_MS
-                _log.info("leader lost", leader=before.leader, epoch=before.epoch)
             return
         metrics.CONTROLLER_NEW_ACTIVE.inc()
         if self._leaderless_since_ms is not None:

@@ -23,6 +23,7 @@ from controller.raft.events import Moment
 from controller.raft.state import NEVER_MS, Follower, Leader, RaftState, Step
 from klamm.common.frozen import replace
 from klamm.common.ids import Offset
+from klamm.common.quorum.events import LossReason
 
 DISK_FULL_MS = 3_000
 """How long a voter does not become a candidate after its disk was full."""
@@ -46,7 +47,9 @@ def on_disk_full(state: RaftState, moment: Moment) -> Step:
     role = state.role
     match role:
         case Leader():
-            return resign.give_up(state, role, moment) if state.others else (state, ())
+            if not state.others:
+                return state, ()
+            return resign.give_up(state, role, LossReason.DISK_FULL, moment)
         case Follower():
             deadline_ms = max(role.deadline_ms, moment.now_ms + state.config.fetch_timeout_ms)
             retry_ms = moment.within(*DISK_FULL_RETRY_MS)

@@ -10,6 +10,7 @@ from enum import Enum
 from controller.raft.messages import FetchResponse, FetchSnapshotResponse, Request, Response
 from controller.raft.voters import ReplicaKey, VoterSet
 from klamm.common.ids import Epoch, NodeId, Offset, OffsetAndEpoch
+from klamm.common.quorum.events import ElectionCause
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -41,6 +42,8 @@ class AppendControl:
     voter_ids: tuple[NodeId, ...]
     granting_voters: tuple[NodeId, ...]
     voters: VoterSet | None
+    cause: ElectionCause | None = None
+    """Why the leader stood. `step` does not know that: its caller adds `narration.cause`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

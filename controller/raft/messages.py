@@ -9,12 +9,13 @@
 The caller of `step` checks that a request comes from the same cluster, and is meant for this node.
 """
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import IntEnum
 from typing import assert_never
 
 from controller.raft.voters import VoterSet
 from klamm.common.ids import DirectoryId, Epoch, NodeId, Offset, OffsetAndEpoch
+from klamm.common.quorum.events import LossReason
 
 
 class Refusal(IntEnum):
@@ -79,6 +80,8 @@ class EndQuorumEpochRequest:
     successors: tuple[NodeId, ...]
     """The other voters, in the order in which they should start elections: most complete log
     first."""
+    reason: LossReason = field(default=LossReason.RESIGNED, compare=False)
+    """Why the leader has resigned. Only `narration` reads it."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -130,6 +133,8 @@ class FetchResponse:
     own."""
     successors: tuple[NodeId, ...] = ()
     """The successors that a resigned leader names, as in EndQuorumEpoch."""
+    resign_reason: LossReason = field(default=LossReason.RESIGNED, compare=False)
+    """With `successors`: why it has resigned."""
     read_round: int = 0
     batches: tuple[FetchedBatch, ...] = ()
     data: object = None

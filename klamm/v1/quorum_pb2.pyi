@@ -80,6 +80,106 @@ QUORUM_ERROR_DUPLICATE_VOTER: QuorumError.ValueType  # 20
 """The caller has the same node.id as the responder (Kafka 126)."""
 Global___QuorumError: _TypeAlias = QuorumError  # noqa: Y015
 
+class _RaftEventKind:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _RaftEventKindEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_RaftEventKind.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    RAFT_EVENT_KIND_UNSPECIFIED: _RaftEventKind.ValueType  # 0
+    """Never sent."""
+    RAFT_EVENT_KIND_LOST_LEADER: _RaftEventKind.ValueType  # 1
+    """It lost its leader: peer_id, loss."""
+    RAFT_EVENT_KIND_ASKED_FOR_VOTES: _RaftEventKind.ValueType  # 2
+    """It asked for votes or pre-votes: pre_vote. For votes, granting_voters has those that granted
+    pre-votes, or else peer_id is the leader that named it as its successor.
+    """
+    RAFT_EVENT_KIND_TOO_FEW_VOTES: _RaftEventKind.ValueType  # 3
+    """No majority said yes: pre_vote, granting_voters."""
+    RAFT_EVENT_KIND_GRANTED_VOTE: _RaftEventKind.ValueType  # 4
+    """It said yes to a candidate: peer_id, pre_vote."""
+    RAFT_EVENT_KIND_REFUSED_VOTE: _RaftEventKind.ValueType  # 5
+    """It said no to a candidate: peer_id, pre_vote, refusal."""
+    RAFT_EVENT_KIND_BECAME_LEADER: _RaftEventKind.ValueType  # 6
+    """It won an election: granting_voters."""
+    RAFT_EVENT_KIND_BECAME_FOLLOWER: _RaftEventKind.ValueType  # 7
+    """It found the leader: peer_id."""
+    RAFT_EVENT_KIND_STOPPED_LEADING: _RaftEventKind.ValueType  # 8
+    """It resigned or was deposed: loss, and as peer_id the successor that it named, if any."""
+    RAFT_EVENT_KIND_TRUNCATED: _RaftEventKind.ValueType  # 9
+    """It removed uncommitted records that its leader does not have: peer_id, offset, record_count."""
+
+class RaftEventKind(_RaftEventKind, metaclass=_RaftEventKindEnumTypeWrapper):
+    """The kinds of RaftEvent. The comments name the fields that each kind has besides its epoch."""
+
+RAFT_EVENT_KIND_UNSPECIFIED: RaftEventKind.ValueType  # 0
+"""Never sent."""
+RAFT_EVENT_KIND_LOST_LEADER: RaftEventKind.ValueType  # 1
+"""It lost its leader: peer_id, loss."""
+RAFT_EVENT_KIND_ASKED_FOR_VOTES: RaftEventKind.ValueType  # 2
+"""It asked for votes or pre-votes: pre_vote. For votes, granting_voters has those that granted
+pre-votes, or else peer_id is the leader that named it as its successor.
+"""
+RAFT_EVENT_KIND_TOO_FEW_VOTES: RaftEventKind.ValueType  # 3
+"""No majority said yes: pre_vote, granting_voters."""
+RAFT_EVENT_KIND_GRANTED_VOTE: RaftEventKind.ValueType  # 4
+"""It said yes to a candidate: peer_id, pre_vote."""
+RAFT_EVENT_KIND_REFUSED_VOTE: RaftEventKind.ValueType  # 5
+"""It said no to a candidate: peer_id, pre_vote, refusal."""
+RAFT_EVENT_KIND_BECAME_LEADER: RaftEventKind.ValueType  # 6
+"""It won an election: granting_voters."""
+RAFT_EVENT_KIND_BECAME_FOLLOWER: RaftEventKind.ValueType  # 7
+"""It found the leader: peer_id."""
+RAFT_EVENT_KIND_STOPPED_LEADING: RaftEventKind.ValueType  # 8
+"""It resigned or was deposed: loss, and as peer_id the successor that it named, if any."""
+RAFT_EVENT_KIND_TRUNCATED: RaftEventKind.ValueType  # 9
+"""It removed uncommitted records that its leader does not have: peer_id, offset, record_count."""
+Global___RaftEventKind: _TypeAlias = RaftEventKind  # noqa: Y015
+
+class _VoteRefusal:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _VoteRefusalEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_VoteRefusal.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    VOTE_REFUSAL_UNSPECIFIED: _VoteRefusal.ValueType  # 0
+    """No reason is given."""
+    VOTE_REFUSAL_OLD_EPOCH: _VoteRefusal.ValueType  # 1
+    """The candidate's epoch is older than the voter's."""
+    VOTE_REFUSAL_LOG_BEHIND: _VoteRefusal.ValueType  # 2
+    """The candidate's log is behind the voter's."""
+    VOTE_REFUSAL_HAS_LEADER: _VoteRefusal.ValueType  # 3
+    """The voter leads or hears a leader; for a vote, it knows who has won this epoch."""
+    VOTE_REFUSAL_ALREADY_VOTED: _VoteRefusal.ValueType  # 4
+    """The voter has voted for another candidate in this epoch, which may be itself."""
+    VOTE_REFUSAL_OWN_CANDIDACY: _VoteRefusal.ValueType  # 5
+    """The voter stands for election itself, and has precedence."""
+    VOTE_REFUSAL_RECOVERING: _VoteRefusal.ValueType  # 6
+    """The voter's log may lack records that it has acknowledged."""
+    VOTE_REFUSAL_NOT_A_VOTER: _VoteRefusal.ValueType  # 7
+    """The candidate is not a voter, and a leader is heard."""
+
+class VoteRefusal(_VoteRefusal, metaclass=_VoteRefusalEnumTypeWrapper):
+    """Why a voter refused a vote or a pre-vote."""
+
+VOTE_REFUSAL_UNSPECIFIED: VoteRefusal.ValueType  # 0
+"""No reason is given."""
+VOTE_REFUSAL_OLD_EPOCH: VoteRefusal.ValueType  # 1
+"""The candidate's epoch is older than the voter's."""
+VOTE_REFUSAL_LOG_BEHIND: VoteRefusal.ValueType  # 2
+"""The candidate's log is behind the voter's."""
+VOTE_REFUSAL_HAS_LEADER: VoteRefusal.ValueType  # 3
+"""The voter leads or hears a leader; for a vote, it knows who has won this epoch."""
+VOTE_REFUSAL_ALREADY_VOTED: VoteRefusal.ValueType  # 4
+"""The voter has voted for another candidate in this epoch, which may be itself."""
+VOTE_REFUSAL_OWN_CANDIDACY: VoteRefusal.ValueType  # 5
+"""The voter stands for election itself, and has precedence."""
+VOTE_REFUSAL_RECOVERING: VoteRefusal.ValueType  # 6
+"""The voter's log may lack records that it has acknowledged."""
+VOTE_REFUSAL_NOT_A_VOTER: VoteRefusal.ValueType  # 7
+"""The candidate is not a voter, and a leader is heard."""
+Global___VoteRefusal: _TypeAlias = VoteRefusal  # noqa: Y015
+
 class _NoLeaderReason:
     ValueType = _typing.NewType("ValueType", _builtins.int)
     V: _TypeAlias = ValueType  # noqa: Y015
@@ -393,8 +493,11 @@ class EndQuorumEpochRequest(_message.Message):
     CALLER_FIELD_NUMBER: _builtins.int
     EPOCH_FIELD_NUMBER: _builtins.int
     PREFERRED_SUCCESSORS_FIELD_NUMBER: _builtins.int
+    REASON_FIELD_NUMBER: _builtins.int
     epoch: _builtins.int
     """The epoch that ends."""
+    reason: _records_pb2.LossReason.ValueType
+    """Why the leader has resigned. It is only recorded, and changes nothing."""
     @_builtins.property
     def caller(self) -> Global___Caller:
         """The former leader, and the node that it wants to reach."""
@@ -409,10 +512,11 @@ class EndQuorumEpochRequest(_message.Message):
         caller: Global___Caller | None = ...,
         epoch: _builtins.int = ...,
         preferred_successors: _abc.Iterable[_builtins.int] | None = ...,
+        reason: _records_pb2.LossReason.ValueType = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["caller", b"caller"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["caller", b"caller", "epoch", b"epoch", "preferred_successors", b"preferred_successors"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["caller", b"caller", "epoch", b"epoch", "preferred_successors", b"preferred_successors", "reason", b"reason"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -534,6 +638,7 @@ class FetchResponse(_message.Message):
     LOG_END_OFFSET_FIELD_NUMBER: _builtins.int
     PREFERRED_SUCCESSORS_FIELD_NUMBER: _builtins.int
     LEADER_ENDPOINT_FIELD_NUMBER: _builtins.int
+    RESIGN_REASON_FIELD_NUMBER: _builtins.int
     error: Global___QuorumError.ValueType
     """Set if the request was refused."""
     epoch: _builtins.int
@@ -552,6 +657,8 @@ class FetchResponse(_message.Message):
     """The end of the leader's log at the time of the response; absent for observers. A fetcher that
     has lost records is complete again when it has everything before this offset.
     """
+    resign_reason: _records_pb2.LossReason.ValueType
+    """With preferred_successors: why the leader has resigned, as in EndQuorumEpoch."""
     @_builtins.property
     def diverging(self) -> Global___OffsetAndEpoch:
         """Set if the fetcher's log is not a prefix of the responder's: the position to truncate to."""
@@ -585,10 +692,11 @@ class FetchResponse(_message.Message):
         log_end_offset: _builtins.int | None = ...,
         preferred_successors: _abc.Iterable[_builtins.int] | None = ...,
         leader_endpoint: _records_pb2.Endpoint | None = ...,
+        resign_reason: _records_pb2.LossReason.ValueType = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_log_end_offset", b"_log_end_offset", "diverging", b"diverging", "leader_endpoint", b"leader_endpoint", "log_end_offset", b"log_end_offset", "snapshot_id", b"snapshot_id"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_log_end_offset", b"_log_end_offset", "batches", b"batches", "diverging", b"diverging", "epoch", b"epoch", "error", b"error", "high_watermark", b"high_watermark", "leader_endpoint", b"leader_endpoint", "leader_id", b"leader_id", "log_end_offset", b"log_end_offset", "log_start_offset", b"log_start_offset", "preferred_successors", b"preferred_successors", "read_round", b"read_round", "snapshot_id", b"snapshot_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_log_end_offset", b"_log_end_offset", "batches", b"batches", "diverging", b"diverging", "epoch", b"epoch", "error", b"error", "high_watermark", b"high_watermark", "leader_endpoint", b"leader_endpoint", "leader_id", b"leader_id", "log_end_offset", b"log_end_offset", "log_start_offset", b"log_start_offset", "preferred_successors", b"preferred_successors", "read_round", b"read_round", "resign_reason", b"resign_reason", "snapshot_id", b"snapshot_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__log_end_offset: _TypeAlias = _typing.Literal["log_end_offset"]  # noqa: Y015
     _WhichOneofArgType__log_end_offset: _TypeAlias = _typing.Literal["_log_end_offset", b"_log_end_offset"]  # noqa: Y015
@@ -754,16 +862,89 @@ class DescribeQuorumRequest(_message.Message):
 
     DESCRIPTOR: _descriptor.Descriptor
 
+    INCLUDE_EVENTS_FIELD_NUMBER: _builtins.int
+    include_events: _builtins.bool
+    """True: also return the responder's recent Raft events."""
     def __init__(
         self,
+        *,
+        include_events: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["include_events", b"include_events"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___DescribeQuorumRequest: _TypeAlias = DescribeQuorumRequest  # noqa: Y015
+
+@_typing.final
+class RaftEvent(_message.Message):
+    """Something that a controller has seen or done in Raft, once or repeatedly."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    KIND_FIELD_NUMBER: _builtins.int
+    EPOCH_FIELD_NUMBER: _builtins.int
+    PEER_ID_FIELD_NUMBER: _builtins.int
+    PRE_VOTE_FIELD_NUMBER: _builtins.int
+    LOSS_FIELD_NUMBER: _builtins.int
+    REFUSAL_FIELD_NUMBER: _builtins.int
+    GRANTING_VOTERS_FIELD_NUMBER: _builtins.int
+    OFFSET_FIELD_NUMBER: _builtins.int
+    RECORD_COUNT_FIELD_NUMBER: _builtins.int
+    COUNT_FIELD_NUMBER: _builtins.int
+    FIRST_TIMESTAMP_MS_FIELD_NUMBER: _builtins.int
+    LAST_TIMESTAMP_MS_FIELD_NUMBER: _builtins.int
+    kind: Global___RaftEventKind.ValueType
+    """What happened."""
+    epoch: _builtins.int
+    """The epoch in which it happened."""
+    peer_id: _builtins.int
+    """The other controller, or -1 if there is none."""
+    pre_vote: _builtins.bool
+    """True: it is about pre-votes, and not about votes."""
+    loss: _records_pb2.LossReason.ValueType
+    """Why the leadership ended."""
+    refusal: Global___VoteRefusal.ValueType
+    """Why the vote was refused."""
+    offset: _builtins.int
+    """The first offset that was removed."""
+    record_count: _builtins.int
+    """The number of records that were removed."""
+    count: _builtins.int
+    """How often it happened."""
+    first_timestamp_ms: _builtins.int
+    """When it first happened, in ms since the Unix epoch, on the responder's clock."""
+    last_timestamp_ms: _builtins.int
+    """When it last happened, on the same clock."""
+    @_builtins.property
+    def granting_voters(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """The voters that said yes, including the responder."""
+
+    def __init__(
+        self,
+        *,
+        kind: Global___RaftEventKind.ValueType = ...,
+        epoch: _builtins.int = ...,
+        peer_id: _builtins.int = ...,
+        pre_vote: _builtins.bool = ...,
+        loss: _records_pb2.LossReason.ValueType = ...,
+        refusal: Global___VoteRefusal.ValueType = ...,
+        granting_voters: _abc.Iterable[_builtins.int] | None = ...,
+        offset: _builtins.int = ...,
+        record_count: _builtins.int = ...,
+        count: _builtins.int = ...,
+        first_timestamp_ms: _builtins.int = ...,
+        last_timestamp_ms: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["count", b"count", "epoch", b"epoch", "first_timestamp_ms", b"first_timestamp_ms", "granting_voters", b"granting_voters", "kind", b"kind", "last_timestamp_ms", b"last_timestamp_ms", "loss", b"loss", "offset", b"offset", "peer_id", b"peer_id", "pre_vote", b"pre_vote", "record_count", b"record_count", "refusal", b"refusal"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RaftEvent: _TypeAlias = RaftEvent  # noqa: Y015
 
 @_typing.final
 class ReplicaState(_message.Message):
@@ -929,6 +1110,7 @@ class DescribeQuorumResponse(_message.Message):
     RESPONDER_FEATURES_FIELD_NUMBER: _builtins.int
     RESPONDER_VOTED_ID_FIELD_NUMBER: _builtins.int
     RESPONDER_NO_VOTE_FIELD_NUMBER: _builtins.int
+    RESPONDER_EVENTS_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.str
     """Cluster id."""
     leader_id: _builtins.int
@@ -967,6 +1149,12 @@ class DescribeQuorumResponse(_message.Message):
     def responder_no_vote(self) -> Global___NoVote:
         """Why the responder has no vote; absent if it has one."""
 
+    @_builtins.property
+    def responder_events(self) -> _containers.RepeatedCompositeFieldContainer[Global___RaftEvent]:
+        """With include_events: the responder's last 100 Raft events since it started, in the order in
+        which they last happened.
+        """
+
     def __init__(
         self,
         *,
@@ -984,10 +1172,11 @@ class DescribeQuorumResponse(_message.Message):
         responder_features: _abc.Iterable[_records_pb2.SupportedFeature] | None = ...,
         responder_voted_id: _builtins.int = ...,
         responder_no_vote: Global___NoVote | None = ...,
+        responder_events: _abc.Iterable[Global___RaftEvent] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["responder_no_vote", b"responder_no_vote"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "current_voters", b"current_voters", "high_watermark", b"high_watermark", "leader_epoch", b"leader_epoch", "leader_id", b"leader_id", "observers", b"observers", "responder_features", b"responder_features", "responder_id", b"responder_id", "responder_log_end_offset", b"responder_log_end_offset", "responder_no_vote", b"responder_no_vote", "responder_recovering", b"responder_recovering", "responder_role", b"responder_role", "responder_voted_id", b"responder_voted_id", "voters", b"voters"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "current_voters", b"current_voters", "high_watermark", b"high_watermark", "leader_epoch", b"leader_epoch", "leader_id", b"leader_id", "observers", b"observers", "responder_events", b"responder_events", "responder_features", b"responder_features", "responder_id", b"responder_id", "responder_log_end_offset", b"responder_log_end_offset", "responder_no_vote", b"responder_no_vote", "responder_recovering", b"responder_recovering", "responder_role", b"responder_role", "responder_voted_id", b"responder_voted_id", "voters", b"voters"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

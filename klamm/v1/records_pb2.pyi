@@ -51,6 +51,80 @@ CONFIG_RESOURCE_TYPE_GROUP: ConfigResourceType.ValueType  # 32
 """A consumer group; its id is the resource name. The group need not exist yet."""
 Global___ConfigResourceType: _TypeAlias = ConfigResourceType  # noqa: Y015
 
+class _LossReason:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _LossReasonEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_LossReason.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    LOSS_REASON_UNSPECIFIED: _LossReason.ValueType  # 0
+    """No reason is given."""
+    LOSS_REASON_NO_EARLIER_LEADER: _LossReason.ValueType  # 1
+    """The controller has known no leader since it started."""
+    LOSS_REASON_CONNECTION_CLOSED: _LossReason.ValueType  # 2
+    """The connection to the leader was closed or refused, as when its process ends."""
+    LOSS_REASON_PINGS_ENDED: _LossReason.ValueType  # 3
+    """The leader fell silent, and its pings ended, as when it is paused or cut off."""
+    LOSS_REASON_FETCH_TIMEOUT: _LossReason.ValueType  # 4
+    """The leader fell silent until a fetch timed out."""
+    LOSS_REASON_FETCH_FAILED: _LossReason.ValueType  # 5
+    """The response to a fetch was invalid, or came from another node."""
+    LOSS_REASON_NOT_LEADER: _LossReason.ValueType  # 6
+    """The leader refused a fetch because it no longer leads."""
+    LOSS_REASON_LATER_EPOCH: _LossReason.ValueType  # 7
+    """Another controller began a later epoch."""
+    LOSS_REASON_TRANSFER: _LossReason.ValueType  # 8
+    """The leader resigned because it was asked to transfer its leadership."""
+    LOSS_REASON_SHUTDOWN: _LossReason.ValueType  # 9
+    """The leader resigned to shut down."""
+    LOSS_REASON_NO_MAJORITY: _LossReason.ValueType  # 10
+    """The leader resigned because no majority fetched from it."""
+    LOSS_REASON_DISK_FULL: _LossReason.ValueType  # 11
+    """The leader resigned because its disk was full, or it had too many open files."""
+    LOSS_REASON_SLOW_DISK: _LossReason.ValueType  # 12
+    """The leader resigned because a slow disk, its own or a follower's, kept it from committing."""
+    LOSS_REASON_REMOVED: _LossReason.ValueType  # 13
+    """The leader resigned because it was removed from the voters."""
+    LOSS_REASON_RESIGNED: _LossReason.ValueType  # 14
+    """The leader resigned, and gave no reason that the controller knows."""
+
+class LossReason(_LossReason, metaclass=_LossReasonEnumTypeWrapper):
+    """What a controller observed when it lost its leader. It never says what happened to the leader's
+    process, because no other node can know that.
+    """
+
+LOSS_REASON_UNSPECIFIED: LossReason.ValueType  # 0
+"""No reason is given."""
+LOSS_REASON_NO_EARLIER_LEADER: LossReason.ValueType  # 1
+"""The controller has known no leader since it started."""
+LOSS_REASON_CONNECTION_CLOSED: LossReason.ValueType  # 2
+"""The connection to the leader was closed or refused, as when its process ends."""
+LOSS_REASON_PINGS_ENDED: LossReason.ValueType  # 3
+"""The leader fell silent, and its pings ended, as when it is paused or cut off."""
+LOSS_REASON_FETCH_TIMEOUT: LossReason.ValueType  # 4
+"""The leader fell silent until a fetch timed out."""
+LOSS_REASON_FETCH_FAILED: LossReason.ValueType  # 5
+"""The response to a fetch was invalid, or came from another node."""
+LOSS_REASON_NOT_LEADER: LossReason.ValueType  # 6
+"""The leader refused a fetch because it no longer leads."""
+LOSS_REASON_LATER_EPOCH: LossReason.ValueType  # 7
+"""Another controller began a later epoch."""
+LOSS_REASON_TRANSFER: LossReason.ValueType  # 8
+"""The leader resigned because it was asked to transfer its leadership."""
+LOSS_REASON_SHUTDOWN: LossReason.ValueType  # 9
+"""The leader resigned to shut down."""
+LOSS_REASON_NO_MAJORITY: LossReason.ValueType  # 10
+"""The leader resigned because no majority fetched from it."""
+LOSS_REASON_DISK_FULL: LossReason.ValueType  # 11
+"""The leader resigned because its disk was full, or it had too many open files."""
+LOSS_REASON_SLOW_DISK: LossReason.ValueType  # 12
+"""The leader resigned because a slow disk, its own or a follower's, kept it from committing."""
+LOSS_REASON_REMOVED: LossReason.ValueType  # 13
+"""The leader resigned because it was removed from the voters."""
+LOSS_REASON_RESIGNED: LossReason.ValueType  # 14
+"""The leader resigned, and gave no reason that the controller knows."""
+Global___LossReason: _TypeAlias = LossReason  # noqa: Y015
+
 @_typing.final
 class MetadataRecord(_message.Message):
     """A record of the metadata log."""
@@ -1181,8 +1255,20 @@ class LeaderChangeRecord(_message.Message):
     LEADER_ID_FIELD_NUMBER: _builtins.int
     VOTERS_FIELD_NUMBER: _builtins.int
     GRANTING_VOTERS_FIELD_NUMBER: _builtins.int
+    CAUSE_FIELD_NUMBER: _builtins.int
+    PREVIOUS_LEADER_ID_FIELD_NUMBER: _builtins.int
+    LAST_HEARD_MS_AGO_FIELD_NUMBER: _builtins.int
     leader_id: _builtins.int
     """The leader in the batch's epoch."""
+    cause: Global___LossReason.ValueType
+    """Why the leader stood for election: how it lost the previous leader."""
+    previous_leader_id: _builtins.int
+    """The last leader that it knew, which may be itself; absent if it has known none since it started."""
+    last_heard_ms_ago: _builtins.int
+    """The time from the previous leader's last message to this election, on the new leader's
+    monotonic clock; absent if it has had no such message. That leader may have worked for up to
+    one fetch wait after its last message.
+    """
     @_builtins.property
     def voters(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """The voters that the leader knows."""
@@ -1197,12 +1283,22 @@ class LeaderChangeRecord(_message.Message):
         leader_id: _builtins.int = ...,
         voters: _abc.Iterable[_builtins.int] | None = ...,
         granting_voters: _abc.Iterable[_builtins.int] | None = ...,
+        cause: Global___LossReason.ValueType = ...,
+        previous_leader_id: _builtins.int | None = ...,
+        last_heard_ms_ago: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_last_heard_ms_ago", b"_last_heard_ms_ago", "_previous_leader_id", b"_previous_leader_id", "last_heard_ms_ago", b"last_heard_ms_ago", "previous_leader_id", b"previous_leader_id"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["granting_voters", b"granting_voters", "leader_id", b"leader_id", "voters", b"voters"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_last_heard_ms_ago", b"_last_heard_ms_ago", "_previous_leader_id", b"_previous_leader_id", "cause", b"cause", "granting_voters", b"granting_voters", "last_heard_ms_ago", b"last_heard_ms_ago", "leader_id", b"leader_id", "previous_leader_id", b"previous_leader_id", "voters", b"voters"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__last_heard_ms_ago: _TypeAlias = _typing.Literal["last_heard_ms_ago"]  # noqa: Y015
+    _WhichOneofArgType__last_heard_ms_ago: _TypeAlias = _typing.Literal["_last_heard_ms_ago", b"_last_heard_ms_ago"]  # noqa: Y015
+    _WhichOneofReturnType__previous_leader_id: _TypeAlias = _typing.Literal["previous_leader_id"]  # noqa: Y015
+    _WhichOneofArgType__previous_leader_id: _TypeAlias = _typing.Literal["_previous_leader_id", b"_previous_leader_id"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__last_heard_ms_ago) -> _WhichOneofReturnType__last_heard_ms_ago | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__previous_leader_id) -> _WhichOneofReturnType__previous_leader_id | None: ...
 
 Global___LeaderChangeRecord: _TypeAlias = LeaderChangeRecord  # noqa: Y015
 

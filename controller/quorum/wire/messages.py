@@ -37,6 +37,8 @@ from klamm.common.ids import (
 )
 from klamm.common.log.record_batch import is_epoch_intact, iter_batches, verify_checksum
 from klamm.common.log.records import CorruptBatchError
+from klamm.common.quorum.event_codec import loss_to_wire
+from klamm.common.quorum.events import RESIGNATIONS, LossReason
 from klamm.v1 import quorum_pb2 as pb
 
 SUCCESSORS_MAX = 64
@@ -95,7 +97,10 @@ def request_to_wire(request: Request, caller: pb.Caller) -> WireRequest:
             return pb.BeginQuorumEpochRequest(caller=caller, epoch=request.epoch)
         case EndQuorumEpochRequest():
             return pb.EndQuorumEpochRequest(
-                caller=caller, epoch=request.epoch, preferred_successors=request.successors
+                caller=caller,
+                epoch=request.epoch,
+                preferred_successors=request.successors,
+                reason=loss_to_wire(request.reason),
             )
     assert_never(request)
 
@@ -131,7 +136,9 @@ def request_from_wire(wire: WireRequest) -> Request:
         case pb.BeginQuorumEpochRequest():
             return BeginQuorumEpochRequest(epoch=epoch)
         case pb.EndQuorumEpochRequest():
-            return EndQuorumEpochRequest(epoch=epoch, successors=_successors(wire))
+            return EndQuorumEpochRequest(
+                epoch=epoch, successors=_successors(wire), reason=_resign_reason(wire.reason)
+            )
     assert_never(wire)
 
 
@@ -151,6 +158,8 @@ def response_to_wire(response: Response) -> WireResponse:
                 batches=data if isinstance(data, bytes) else b"",
                 preferred_successors=response.successors,
             )
+            if response.successors:
+                wire.resign_reason = loss_to_wire(response.resign_reason)
             if response.diverging is not None:
                 wire.diverging.CopyFrom(end_to_wire(response.diverging))
             if response.snapshot_id is not None:
@@ -253,6 +262,7 @@ def _fetch_response(
         diverging=log_end(wire.diverging) if wire.HasField("diverging") else None,
         snapshot_id=_snapshot_id(wire.snapshot_id) if wire.HasField("snapshot_id") else None,
         successors=_successors(wire),
+        resign_reason=_resign_reason(wire.resign_reason),
         read_round=wire.read_round,
         batches=batches,
         data=data,
@@ -265,6 +275,10 @@ def _successors(wire: pb.EndQuorumEpochRequest | pb.FetchResponse) -> tuple[Node
     for preferred_successor in wire.preferred_successors:
         _check(preferred_successor >= 0, "preferred_successors", preferred_successor)
     return tuple(NodeId(preferred_successor) for preferred_successor in wire.preferred_successors)
+
+
+def _resign_reason(number: int) -> LossReason:
+    return LossReason(number) if number in RESIGNATIONS else LossReason.RESIGNED
 
 
 def _log_end_offset(wire: pb.FetchResponse) -> Offset:

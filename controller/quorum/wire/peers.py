@@ -49,6 +49,7 @@ from klamm.common.config.listeners import format_address, parse_address
 from klamm.common.ids import NO_NODE, Epoch, NodeId
 from klamm.common.metadata.records import Endpoint
 from klamm.common.net import names
+from klamm.common.quorum.events import LossReason
 from klamm.common.rpc import status
 from klamm.common.rpc.liveness import LEADER_SILENCE_MS, PINGS_RETURN_MS
 from klamm.common.rpc.transport import Transport
@@ -381,7 +382,7 @@ class GrpcPeers:
         if self._peers.get(peer.node_id) is not peer:
             return False
         del self._peers[peer.node_id]
-        peer.lose_stream()
+        peer.lose_stream(LossReason.CONNECTION_CLOSED)
         self._spawn(peer.close())
         return True
 
@@ -636,7 +637,7 @@ class _Peer:
             async with asyncio.timeout(PINGS_RETURN_MS / 1_000):
                 while True:
                     self._asked_s = None
-                    self.lose_stream()
+                    self.lose_stream(LossReason.PINGS_ENDED)
                     await self._wait_silent()
 
     async def _wait_silent(self) -> None:
@@ -649,10 +650,10 @@ class _Peer:
             if asked_s is not None and asked_s == self._asked_s:
                 return
 
-    def lose_stream(self) -> None:
+    def lose_stream(self, reason: LossReason) -> None:
         """End the stream, and post StreamLost."""
         if self._stream is not None:
-            self._stream.end()
+            self._stream.end(reason)
 
     async def close(self) -> None:
         for task in self.tasks:
@@ -687,7 +688,7 @@ class _FetchStream:
     def send(self, request: FetchRequest, wire: pb.FetchRequest, timeout_s: float) -> None:
         assert not self.busy, "one fetch at a time"
         self._asked = request
-        self._timer = self._loop.call_later(timeout_s, self.end)
+        self._timer = self._loop.call_later(timeout_s, self.end, LossReason.FETCH_TIMEOUT)
         self._writing = self._loop.create_task(self._write(wire, self._writing))
 
     async def _write(self, wire: pb.FetchRequest, before: "asyncio.Task[None] | None") -> None:
@@ -703,7 +704,7 @@ class _FetchStream:
         with suppress(grpc.aio.AioRpcError, asyncio.InvalidStateError, asyncio.CancelledError):
             while isinstance(answer := await self._call.read(), pb.FetchResponse):
                 self._on_answer(answer)
-        self.end()
+        self.end(LossReason.CONNECTION_CLOSED)
 
     def _on_answer(self, answer: pb.FetchResponse) -> None:
         request = self._asked
@@ -711,7 +712,7 @@ class _FetchStream:
         if self._timer is not None:
             self._timer.cancel()
         if self.over or request is None:
-            self.end()  # A response without a request.
+            self.end(LossReason.FETCH_FAILED)  # A response without a request.
             return
         try:
             response = _count_and_decode(answer)
@@ -719,7 +720,7 @@ class _FetchStream:
             endpoint = endpoint_from_wire(answer.leader_endpoint) if has_endpoint else None
         except ValueError as error:
             _log.warning("invalid response from a leader", peer=self._peer, error=error)
-            self.end()
+            self.end(LossReason.FETCH_FAILED)
             return
         if endpoint is not None and response.leader != NO_NODE:
             self._on_endpoint(response.leader, endpoint)
@@ -730,13 +731,13 @@ class _FetchStream:
         self.over = True
         self._give_up()
 
-    def end(self) -> None:
+    def end(self, reason: LossReason) -> None:
         """Close the stream and post StreamLost, once."""
         if self.over:
             return
         self.over = True
         self._give_up()
-        self._post(StreamLost(self._peer))
+        self._post(StreamLost(self._peer, reason))
 
     def _give_up(self) -> None:
         if self._timer is not None:

@@ -21,7 +21,7 @@ pytestmark = [pytest.mark.process, pytest.mark.kills]
 
 NOBODY_LEADS = "no active controller is known"
 NEW = "the disk is new"
-SAYS = "no leader for a long time: a majority of the voters must run"
+SAYS = "no leader for a long time: either this controller is cut off from the others, or too few"
 KEEP = "If one of them still has its log, keep that disk"
 RESTART = "restart all controllers to begin a new cluster"
 OTHER_DISK = "a node has a voter's id but a different disk"

@@ -6,6 +6,7 @@ import asyncio
 from contextlib import suppress
 
 from controller.quorum.wire.peers import _Peer
+from klamm.common.quorum.events import LossReason
 from klamm.common.rpc import liveness
 from tests.sim.driver.world import DriverWorld, Node
 from tests.sim.planting import Mutant
@@ -59,14 +60,14 @@ async def _lose(world: DriverWorld, leader: Node) -> None:
 
 
 async def _at_once(self: _Peer) -> None:
-    self.lose_stream()
+    self.lose_stream(LossReason.PINGS_ENDED)
 
 
 async def _only_if_silent_at_once(self: _Peer) -> None:
     with suppress(TimeoutError):
         async with asyncio.timeout(liveness.LEADER_SILENCE_MS / 1_000):
             await self._wait_silent()
-            self.lose_stream()
+            self.lose_stream(LossReason.PINGS_ENDED)
 
 
 MUTANTS = (

@@ -27,6 +27,7 @@ from klamm.common.log.log import Log
 from klamm.common.log.record_batch import iter_batches
 from klamm.common.metadata.delta import MetadataDelta
 from klamm.common.metadata.records import ConfigRecord
+from klamm.common.quorum.events import LossReason
 from klamm.v1 import quorum_pb2 as pb
 from tests.sim.driver import (
     failovers,
@@ -163,7 +164,7 @@ def _claims_ahead_of_the_commits() -> list[Patch]:
 
 
 def _breaks_are_not_told() -> list[Patch]:
-    def end(self: _FetchStream) -> None:
+    def end(self: _FetchStream, reason: LossReason) -> None:
         self.over = True
         self._call.cancel()
 

@@ -20,8 +20,11 @@ from klamm.common.errors import (
 )
 from klamm.common.ids import NO_NODE, Epoch, NodeId, Offset
 from klamm.common.log.files import SystemFiles
-from klamm.common.log.record_batch import iter_batches
-from klamm.common.log.records import NewRecord
+from klamm.common.log.record_batch import iter_batches, read_records
+from klamm.common.log.records import ControlType, NewRecord, control_type
+from klamm.common.quorum.event_codec import cause_of
+from klamm.common.quorum.events import ElectionCause, LossReason
+from klamm.v1 import records_pb2
 from tests.deadline import DEADLINE_MS, DEADLINE_S, wait_until
 from tests.unit.controller.quorum.nodes import SILENCE_MS, Member, VoterChanges, members
 
@@ -29,6 +32,17 @@ pytestmark = pytest.mark.slow  # Each test waits for elections between real node
 
 LAST_OFFSET_DELTA_AT = 23
 """Position in the header of a batch."""
+
+
+def last_cause(member: Member) -> ElectionCause:
+    """The cause in the last committed LeaderChange record."""
+    changes = [
+        records_pb2.LeaderChangeRecord.FromString(record.value or b"")
+        for header, batch in iter_batches(member.node.read_committed(Offset(0), 1 << 20))
+        for record in read_records(batch)
+        if header.is_control and control_type(record.key) == ControlType.LEADER_CHANGE
+    ]
+    return cause_of(changes[-1])
 
 
 async def test_a_killed_leader_is_replaced_and_can_follow_again(tmp_path: Path) -> None:
@@ -42,6 +56,9 @@ async def test_a_killed_leader_is_replaced_and_can_follow_again(tmp_path: Path) 
         await first.machine.until(lambda: first.machine.end >= end)
         assert first.machine.values == [b"before", b"after"]
         assert second.machine.epoch is not None, "a restarted voter has caused an election"
+        cause = last_cause(second)
+        assert cause.reason is LossReason.CONNECTION_CLOSED
+        assert cause.previous_leader == first.node_id
 
 
 async def test_committed_records_survive_a_restart_of_all_voters(tmp_path: Path) -> None:
@@ -153,6 +170,7 @@ async def test_a_transfer_reaches_its_target_and_loses_no_acknowledged_write(
         await group.write(target, b"after")
         kept = [value for value, outcome in outcomes.items() if outcome == "kept"]
         assert target.machine.values == [b"before", *kept, b"after"]
+        assert last_cause(target).reason is LossReason.TRANSFER
         # A repeated transfer succeeds, and a former leader names the new one.
         again = await target.node.transfer(target.node_id, DEADLINE_MS)
         assert (again.former, again.epoch) == (target.node_id, done.epoch)

@@ -220,6 +220,10 @@ async def test_describe_quorum(tmp_path: Path) -> None:
                 answer = await stub.DescribeQuorum(pb.DescribeQuorumRequest())
                 while min(voter.log_end_offset for voter in answer.current_voters) < end:
                     answer = await stub.DescribeQuorum(pb.DescribeQuorumRequest())
+            with_events = await stub.DescribeQuorum(pb.DescribeQuorumRequest(include_events=True))
+        assert not answer.responder_events
+        kinds = [event.kind for event in with_events.responder_events]
+        assert pb.RAFT_EVENT_KIND_BECAME_LEADER in kinds
         assert (answer.leader_id, answer.high_watermark) == (active.node_id, end)
         assert answer.responder_role == "leader"
         assert [voter.node_id for voter in answer.current_voters] == [1, 2, 3]

@@ -1,0 +1,65 @@
+"""The recent Raft events of this controller, in memory, for its log and for DescribeQuorum."""
+
+from klamm.common.clock import Clock
+from klamm.common.quorum.event_wording import describe_event
+from klamm.common.quorum.events import EventEntry, EventKind, RaftEvent
+from klamm.common.telemetry import logs
+
+_log = logs.logger("controller.quorum")
+
+ENTRIES_MAX = 100
+"""The oldest entries beyond this number are dropped. An election takes about five."""
+
+REPEAT_MS = 5_000
+"""An event that comes again within this time is a repetition, whatever has happened in between, as
+when a link works in only one direction."""
+
+_ATTEMPTS = frozenset(
+    {
+        EventKind.ASKED_FOR_VOTES,
+        EventKind.TOO_FEW_VOTES,
+        EventKind.GRANTED_VOTE,
+        EventKind.REFUSED_VOTE,
+    }
+)
+"""These events repeat for as long as some voter finds no leader."""
+
+
+class RecentEvents:
+    """The latest entries, in the order in which their events have last happened."""
+
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
+        self._entries: list[EventEntry] = []
+
+    @property
+    def entries(self) -> tuple[EventEntry, ...]:
+        return tuple(self._entries)
+
+    def add(self, event: RaftEvent) -> None:
+        """Keep and log an event. A repetition is counted in its entry, which becomes the last one.
+        A repeated attempt is logged only at DEBUG."""
+        now_ms = self._clock.wall_ms()
+        earlier = self._take_repeated(event, now_ms)
+        entry = EventEntry(
+            event=event,
+            count=1 if earlier is None else earlier.count + 1,
+            first_ms=now_ms if earlier is None else earlier.first_ms,
+            last_ms=now_ms,
+        )
+        self._entries.append(entry)
+        del self._entries[:-ENTRIES_MAX]
+        log = _log.debug if earlier is not None and event.kind in _ATTEMPTS else _log.info
+        log(describe_event(event), kind=event.kind.name.lower(), epoch=event.epoch)
+
+    def _take_repeated(self, event: RaftEvent, now_ms: int) -> EventEntry | None:
+        """Remove and return the entry that this event repeats, if there is one."""
+        has_only_attempts = True
+        for entry in reversed(self._entries):
+            has_only_attempts = has_only_attempts and entry.event.kind in _ATTEMPTS
+            if not has_only_attempts and now_ms - entry.last_ms > REPEAT_MS:
+                return None
+            if entry.event == event:
+                self._entries.remove(entry)
+                return entry
+        return None

@@ -1,0 +1,260 @@
+"""Says what a step has meant: the Raft events for people, and the cause of an election.
+
+    narrate(last leader, step) ──▶ (last leader, events)
+    cause(last leader)         ──▶ for the LeaderChange record
+
+It only looks at steps. What it remembers is not in the Raft state, so no rule can depend on it.
+"""
+
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from controller.raft import vote
+from controller.raft.effects import Effects, SendResponse, Truncate
+from controller.raft.events import (
+    Event,
+    RequestReceived,
+    ResponseReceived,
+    StreamLost,
+    TimePassed,
+)
+from controller.raft.messages import (
+    BeginQuorumEpochRequest,
+    EndQuorumEpochRequest,
+    FetchResponse,
+    Refusal,
+    VoteRequest,
+    VoteResponse,
+)
+from controller.raft.state import Candidate, Leader, Prospective, RaftState, Resigned
+from klamm.common.ids import NO_EPOCH, NO_NODE, Epoch, NodeId
+from klamm.common.quorum.events import (
+    ElectionCause,
+    EventKind,
+    LossReason,
+    RaftEvent,
+    VoteRefusal,
+)
+
+
+class LastLeader(NamedTuple):
+    """The last leader that this process has heard or lost, which may be this node."""
+
+    node_id: NodeId = NO_NODE
+    epoch: Epoch = NO_EPOCH
+    heard_ms: int | None = None
+    """When its last message as the leader arrived; None if none has."""
+    loss: LossReason = LossReason.NO_EARLIER_LEADER
+    """Why it was lost; UNSPECIFIED while it leads."""
+
+
+def narrate(
+    last: LastLeader,
+    before: RaftState,
+    event: Event,
+    after: RaftState,
+    effects: Effects,
+    now_ms: int,
+) -> tuple[LastLeader, tuple[RaftEvent, ...]]:
+    """Describe one step.
+
+    Args:
+        last: The result of the previous call; `LastLeader()` after a start.
+        before, event, after, effects: The input and output of `step`.
+        now_ms: The monotonic time of the step.
+
+    Returns:
+        The last leader, and what has happened, in order. A step of replication has no events.
+    """
+    leader = after.leader
+    is_same_leader = leader == before.leader and after.epoch == before.epoch
+    events: list[RaftEvent] = []
+    if leader == NO_NODE or not is_same_leader:
+        if before.leader != NO_NODE:
+            heard_ms = last.heard_ms if last.epoch == before.epoch else None
+            last = LastLeader(before.leader, before.epoch, heard_ms, _loss(before, event, after))
+            events.append(_lost(before, after, last.loss))
+        last, resigned = _on_resignation(last, before, event, now_ms)
+        events += resigned
+        events += _campaign(before, event, after)
+        if leader not in (NO_NODE, after.config.me):
+            events.append(
+                RaftEvent(kind=EventKind.BECAME_FOLLOWER, epoch=after.epoch, peer_id=leader)
+            )
+    if isinstance(event, RequestReceived) and isinstance(event.request, VoteRequest):
+        events += _ballot(before, event, after, effects)
+    if after.truncations != before.truncations:
+        events += _truncation(before, after, effects)
+    if leader not in (NO_NODE, after.config.me) and _is_from_leader(event, leader):
+        last = LastLeader(leader, after.epoch, now_ms, LossReason.UNSPECIFIED)
+    return last, tuple(events)
+
+
+def cause(last: LastLeader, now_ms: int) -> ElectionCause:
+    """Why this node has stood for the election that it has just won, with the result of `narrate`
+    for that step."""
+    return ElectionCause(
+        reason=last.loss,
+        previous_leader=last.node_id,
+        last_heard_ms_ago=None if last.heard_ms is None else now_ms - last.heard_ms,
+    )
+
+
+def _is_from_leader(event: Event, leader: NodeId) -> bool:
+    """Whether the event is a message in which this node says that it leads."""
+    if isinstance(event, ResponseReceived):
+        return event.sender == leader == event.response.leader
+    return (
+        isinstance(event, RequestReceived)
+        and isinstance(event.request, BeginQuorumEpochRequest)
+        and event.sender.node_id == leader
+    )
+
+
+def _resignation(event: Event) -> LastLeader | None:
+    """The leader that resigns with this message, if one does."""
+    match event:
+        case RequestReceived(sender=sender, request=EndQuorumEpochRequest() as request):
+            return LastLeader(sender.node_id, request.epoch, loss=request.reason)
+        case ResponseReceived(response=FetchResponse(successors=(_, *_)) as response):
+            return LastLeader(event.sender, response.epoch, loss=response.resign_reason)
+    return None
+
+
+def _on_resignation(
+    last: LastLeader, before: RaftState, event: Event, now_ms: int
+) -> tuple[LastLeader, tuple[RaftEvent, ...]]:
+    """A leader's own reason replaces what was observed before it arrived, such as a refused
+    fetch."""
+    resigned = _resignation(event)
+    if resigned is None or resigned.epoch < before.epoch:
+        return last, ()
+    resigned = resigned._replace(heard_ms=now_ms)
+    if (last.epoch, last.loss) == (resigned.epoch, resigned.loss):  # It is sent in two ways.
+        return resigned, ()
+    news = RaftEvent(
+        kind=EventKind.LOST_LEADER,
+        epoch=resigned.epoch,
+        peer_id=resigned.node_id,
+        loss=resigned.loss,
+    )
+    return resigned, (news,)
+
+
+def _loss(before: RaftState, event: Event, after: RaftState) -> LossReason:
+    """Why the leader of `before` is not the leader of `after`."""
+    if isinstance(after.role, Resigned) and after.role.end_request is not None:
+        return after.role.end_request.reason
+    resigned = _resignation(event)
+    if resigned is not None and resigned.epoch == before.epoch:
+        return resigned.loss
+    match event:
+        case StreamLost(reason=reason):
+            return reason
+        case TimePassed():
+            return LossReason.FETCH_TIMEOUT
+        case _ if after.epoch > before.epoch:
+            return LossReason.LATER_EPOCH
+        case ResponseReceived() if event.response.refusal is Refusal.NOT_LEADER_OR_FOLLOWER:
+            return LossReason.NOT_LEADER
+    return LossReason.FETCH_FAILED
+
+
+def _lost(before: RaftState, after: RaftState, loss: LossReason) -> RaftEvent:
+    if not isinstance(before.role, Leader):
+        return RaftEvent(
+            kind=EventKind.LOST_LEADER, epoch=before.epoch, peer_id=before.leader, loss=loss
+        )
+    successors = after.role.unacked if isinstance(after.role, Resigned) else ()
+    return RaftEvent(
+        kind=EventKind.STOPPED_LEADING,
+        epoch=before.epoch,
+        peer_id=successors[0] if successors else NO_NODE,
+        loss=loss,
+    )
+
+
+def _campaign(before: RaftState, event: Event, after: RaftState) -> Iterator[RaftEvent]:
+    """The steps of this node's own election."""
+    granted = _granted(before, event)
+    if _has_failed(before, event, after):
+        yield RaftEvent(
+            kind=EventKind.TOO_FEW_VOTES,
+            epoch=before.epoch,
+            pre_vote=isinstance(before.role, Prospective),
+            granting_voters=granted,
+        )
+    match after.role:
+        case Prospective() if not isinstance(before.role, Prospective):
+            yield RaftEvent(kind=EventKind.ASKED_FOR_VOTES, epoch=after.epoch, pre_vote=True)
+        case Candidate() if after.epoch > before.epoch:
+            resigned = _resignation(event)
+            yield RaftEvent(
+                kind=EventKind.ASKED_FOR_VOTES,
+                epoch=after.epoch,
+                peer_id=NO_NODE if resigned is None else resigned.node_id,
+                granting_voters=granted if resigned is None else (),
+            )
+        case Leader():
+            # A single voter enters its epoch and wins in one step.
+            voters = granted if after.epoch == before.epoch else tuple(after.own_vote)
+            yield RaftEvent(kind=EventKind.BECAME_LEADER, epoch=after.epoch, granting_voters=voters)
+
+
+def _granted(before: RaftState, event: Event) -> tuple[NodeId, ...]:
+    """Who has said yes to this node's election or pre-vote, with the response in this event."""
+    if not isinstance(before.role, Prospective | Candidate):
+        return ()
+    match event:
+        case ResponseReceived(sender=sender, response=VoteResponse(vote_granted=True)):
+            return tuple(sorted(before.role.granted | {sender}))
+    return tuple(sorted(before.role.granted))
+
+
+def _has_failed(before: RaftState, event: Event, after: RaftState) -> bool:
+    """Whether an election or pre-vote has ended because no majority has said yes."""
+    if after.epoch != before.epoch or after.leader != NO_NODE or isinstance(event, RequestReceived):
+        return False
+    match before.role:
+        case Prospective():
+            return not isinstance(after.role, Prospective)
+        case Candidate(over=False):
+            return not isinstance(after.role, Candidate) or after.role.over
+    return False
+
+
+def _ballot(
+    before: RaftState, event: RequestReceived, after: RaftState, effects: Effects
+) -> Iterator[RaftEvent]:
+    """This voter's response to a request for a vote or a pre-vote."""
+    request = event.request
+    assert isinstance(request, VoteRequest)
+    responses = (effect.response for effect in effects if isinstance(effect, SendResponse))
+    response = next((found for found in responses if isinstance(found, VoteResponse)), None)
+    if response is None or response.refusal is Refusal.DUPLICATE_VOTER:
+        return
+    refusal = VoteRefusal.UNSPECIFIED
+    if not response.vote_granted:
+        # The voter has decided in the candidate's epoch, but a recovery may have ended since.
+        found = vote.why_refused(after, event.sender, request)
+        refusal = found or vote.why_refused(before, event.sender, request) or refusal
+    yield RaftEvent(
+        kind=EventKind.GRANTED_VOTE if response.vote_granted else EventKind.REFUSED_VOTE,
+        epoch=after.epoch,
+        peer_id=event.sender.node_id,
+        pre_vote=request.pre_vote,
+        refusal=refusal,
+    )
+
+
+def _truncation(before: RaftState, after: RaftState, effects: Effects) -> Iterator[RaftEvent]:
+    """The state counts an installed snapshot as a truncation too, so the effects decide."""
+    for effect in effects:
+        if isinstance(effect, Truncate):
+            yield RaftEvent(
+                kind=EventKind.TRUNCATED,
+                epoch=after.epoch,
+                peer_id=after.leader,
+                offset=effect.to,
+                record_count=before.log.end_offset - effect.to,
+            )
