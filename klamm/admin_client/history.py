@@ -24,9 +24,13 @@ from klamm.admin_client.outages import Notice, Outages
 from klamm.admin_client.reasons import Reason, reason
 from klamm.common.errors import ApiError, ErrorCode, HandshakeError, UnreachableError
 from klamm.common.ids import NO_NODE, Offset
+from klamm.common.quorum.event_codec import cause_of
+from klamm.common.quorum.event_wording import describe_cause
+from klamm.common.quorum.events import LossReason
 
 if TYPE_CHECKING:  # Generated code takes a tenth of a second to import.
     from klamm.v1 import metadata_pb2 as pb
+    from klamm.v1.records_pb2 import LeaderChangeRecord
 
 READ_INTERVAL_MS = 100
 FOLLOW_INTERVAL_MS = 1_000
@@ -63,6 +67,19 @@ class Earlier(NamedTuple):
     what: str
 
 
+class Election(NamedTuple):
+    """What a new leader has recorded about its election; see `ElectionCause`. Controllers are given
+    by their names."""
+
+    cause: LossReason
+    previous_leader: str | None
+    last_heard_ms_ago: int | None
+    granting_voters: tuple[str, ...]
+
+    def to_json(self) -> dict[str, Any]:
+        return self._asdict() | {"cause": self.cause.name.lower() if self.cause else None}
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HistoryEntry:
     """A change of the metadata, an event of a node, or a step of an outage."""
@@ -83,6 +100,7 @@ class HistoryEntry:
     link: str = ""
     """The page that explains it: a path in the repository."""
     outage: Notice | None = None
+    election: Election | None = None
 
     @property
     def is_internal(self) -> bool:
@@ -119,6 +137,7 @@ class HistoryEntry:
             "request": self.request,
             "after": None if self.after is None else self.after._asdict(),
             "link": self.link,
+            "election": None if self.election is None else self.election.to_json(),
         }
 
 
@@ -178,7 +197,7 @@ class History:
                     self._keep(part, None)
 
     def has_topic(self, topic: str) -> bool:
-        return Key(topic) in self._facts
+        return self._find(Key(topic), changes.PARTITIONS) is not None
 
     def explain(self, topic: str, partition: int | None = None) -> list[Fact]:
         """The leader, ISR, replicas and reported log ends of a partition, or of all; the number of
@@ -188,13 +207,18 @@ class History:
             ApiError: UNKNOWN_TOPIC_OR_PARTITION.
         """
         of_topic = self._facts.get(Key(topic), {})
-        count = int(of_topic[changes.PARTITIONS].value) if of_topic else 0
+        count = int(of_topic[changes.PARTITIONS].value) if self.has_topic(topic) else 0
         numbers = range(count) if partition is None else [partition]
         if not count or not 0 <= numbers[-1] < count:
             name = Key(topic, partition)
             raise ApiError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"{name} does not exist")
         rows = [self._facts[Key(topic, number)] for number in numbers]
         return [fact for row in (*rows, of_topic) for fact in row.values()]
+
+    def explain_quorum(self) -> list[Fact]:
+        """The active controller and the voters, unless they were set before the log begins."""
+        found = (self._find(QUORUM, field) for field in (changes.LEADER, "voters"))
+        return [fact for fact in found if fact is not None]
 
     def set_voters(self, ids: Iterable[int]) -> None:
         self.outages.voters = [self._controller(voter_id) for voter_id in ids]
@@ -242,8 +266,12 @@ class History:
         if not changed:
             return
         first = events[0]
+        election = None
         if first.HasField("leader_change"):
             what = f"{changed[0].after} became the active controller"
+            if cause := describe_cause(cause_of(first.leader_change), self._controller):
+                what += f": {cause}"
+            election = self._election(first.leader_change)
             who = ""
             why = Reason(what, reasons.ELECTION)
         elif first.HasField("voters"):
@@ -263,10 +291,21 @@ class History:
             request=self._cause[1] if who else "",
             after=self._earlier(why),
             link=why.link,
+            election=election,
         )
         for key, field, _, after in changed:
             self._keep(Value(key, field, after), decision)
         yield decision
+
+    def _election(self, record: "LeaderChangeRecord") -> Election:
+        cause = cause_of(record)
+        previous = cause.previous_leader
+        return Election(
+            cause=cause.reason,
+            previous_leader=None if previous == NO_NODE else self._controller(previous),
+            last_heard_ms_ago=cause.last_heard_ms_ago,
+            granting_voters=tuple(map(self._controller, record.granting_voters)),
+        )
 
     def _changes(self, event: "pb.WatchEvent") -> Iterator[Change]:
         record = event.record

@@ -4,6 +4,7 @@ import time
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from klamm.admin_client.controllers import ControllerApi
 from klamm.cli.network import Network
@@ -20,19 +21,27 @@ from klamm.common.quorum.status import (
 from klamm.common.quorum.survey import SURVEY_TIMEOUT_MS
 from klamm.local_cluster.processes import cluster_file
 
+if TYPE_CHECKING:
+    from klamm.v1.quorum_pb2 import DescribeQuorumRequest
+
 ELECTION_S = 2.0
 """How long `check_majority` waits for a leader before it asks why there is none."""
 
 _LOST = f"If too many controllers are permanently lost, {wording.SEE_RECOVER}."
 
 
-async def quorum_status(controllers: ControllerApi, directory: Path | None) -> QuorumStatus:
-    """Ask each controller about itself. `directory`: of a local cluster; else None.
+async def quorum_status(
+    controllers: ControllerApi,
+    directory: Path | None,
+    request: "DescribeQuorumRequest | None" = None,
+) -> QuorumStatus:
+    """Ask each controller about itself. `directory`: of a local cluster; else None. `request`: what
+    the descriptions are to include.
 
     Raises:
         WrongClusterError: The addresses lead to another cluster, or to different ones.
     """
-    survey = await controllers.describe_controllers(SURVEY_TIMEOUT_MS)
+    survey = await controllers.describe_controllers(SURVEY_TIMEOUT_MS, request)
     if directory is None and survey.views and survey.failures:
         with suppress(UnreachableError):
             await controllers.identify(SURVEY_TIMEOUT_MS)  # It compares the addresses.

@@ -89,7 +89,9 @@ def events(
 @pass_connection
 def why(
     connection: Connection,
-    topic: Annotated[str, typer.Argument(metavar="TOPIC")],
+    topic: Annotated[
+        str | None, typer.Argument(metavar="[TOPIC]", help="The topic. [default: the quorum]")
+    ] = None,
     partition: Annotated[
         int | None,
         typer.Argument(metavar="[PARTITION]", min=0, help="The partition. [default: all]"),
@@ -98,9 +100,11 @@ def why(
 ) -> None:
     """Show when a topic got its current leaders, replicas and configs, and who or what caused each
     change. If a partition has been without a leader, it also shows where its replicas' logs ended.
-    If it has no leader now, a note says what the election waits for.
+    If it has no leader now, a note says what the election waits for. Without a topic, it shows the
+    same for the active controller and the voters.
 
     \b
+    klamm why
     klamm why orders
     klamm why orders 0
     """
@@ -110,18 +114,18 @@ def why(
         of_nodes = partial(cluster_file.node_events, connection.target.directory)
         decisions = history.read(controllers, past, connection.timeout_ms, node_events=of_nodes)
         notices = [decision.outage async for decision in decisions if decision.outage]
-        if not past.is_current and not past.has_topic(topic):
+        if not past.is_current and topic is not None and not past.has_topic(topic):
             raise UnreachableError(notices[-1].what)  # The topic may exist nevertheless.
         if notices:
-            at = _clock(notices[-1].at_ms, datetime.now().astimezone())
+            at = output.clock(notices[-1].at_ms, datetime.now().astimezone())
             warning = "" if past.is_current else " These are the last known values."
             output.note(f"{at}: {notices[-1].what}.{warning}")
-        if past.is_current:
+        if past.is_current and topic is not None:
             facts = past.explain(topic, partition)
             await _note_offline_reasons(controllers, topic, facts, connection.timeout_ms)
 
     connection.ask(question, at_most_s=target.FOREVER_S, needs_majority=False)
-    facts = past.explain(topic, partition)
+    facts = past.explain_quorum() if topic is None else past.explain(topic, partition)
     if format_ is Output.JSON:
         output.write_json([fact.to_json() for fact in facts])
         return
@@ -160,7 +164,7 @@ def event_text(
     request = f" ({decision.request})" if decision.request else ""
     if decision.who and decision.who not in decision.what:
         request = f" ({decision.request} by {decision.who})"
-    first = f"{_clock(decision.at_ms, now)}  {after:>10}  {decision.what}{request}"
+    first = f"{output.clock(decision.at_ms, now)}  {after:>10}  {decision.what}{request}"
     return "\n".join((first, *(INDENT + line for line in decision.lines(internal=internal))))
 
 
@@ -178,9 +182,20 @@ def fact_row(fact: Fact, now: datetime) -> tuple[object, ...]:
             None,
         )
     ago = output.duration(max(0, round(now.timestamp() * 1_000) - made.at_ms))
-    after = None if made.after is None else f"{made.after.what} ({_clock(made.after.at_ms, now)})"
+    after = (
+        None if made.after is None else f"{made.after.what} ({output.clock(made.after.at_ms, now)})"
+    )
     by = f"{made.request} by {made.who}" if made.who else None
-    return str(fact.key), fact.field, fact.value, _clock(made.at_ms, now), ago, made.what, by, after
+    return (
+        str(fact.key),
+        fact.field,
+        fact.value,
+        output.clock(made.at_ms, now),
+        ago,
+        made.what,
+        by,
+        after,
+    )
 
 
 def _new_history(connection: Connection) -> History:
@@ -188,12 +203,6 @@ def _new_history(connection: Connection) -> History:
     return History(
         cluster_file.controller_labels(directory), cluster_file.controller_names(directory)
     )
-
-
-def _clock(at_ms: int, now: datetime) -> str:
-    """The time, with the date if it was not today."""
-    at = datetime.fromtimestamp(at_ms / 1_000).astimezone()
-    return at.strftime("%H:%M:%S.%f" if at.date() == now.date() else "%Y-%m-%d %H:%M:%S.%f")[:-3]
 
 
 def _step(ms: int) -> str:

@@ -2,6 +2,7 @@
 
 import json
 from collections.abc import MutableSequence, Sequence
+from datetime import datetime
 from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
@@ -53,6 +54,12 @@ def note(sentence: str) -> None:
 def count(number: int, noun: str) -> str:
     """For example `1 topic` or `2 topics`."""
     return f"{number} {noun}" if number == 1 else f"{number} {noun}s"
+
+
+def clock(at_ms: int, now: datetime) -> str:
+    """The time, with the date if it was not today."""
+    at = datetime.fromtimestamp(at_ms / 1_000).astimezone()
+    return at.strftime("%H:%M:%S.%f" if at.date() == now.date() else "%Y-%m-%d %H:%M:%S.%f")[:-3]
 
 
 def duration(ms: int) -> str:

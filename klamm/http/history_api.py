@@ -27,6 +27,13 @@ class Earlier(Model):
     what: str
 
 
+class Election(Model):
+    cause: str | None
+    previous_leader: str | None
+    last_heard_ms_ago: int | None
+    granting_voters: list[str]
+
+
 class Event(Model):
     """A decision of the controllers, something that happened to a node, or a step of an outage."""
 
@@ -46,6 +53,10 @@ class Event(Model):
     """The earlier event that led to this event; null if none is known."""
     link: str
     """The page of the documentation that explains the event."""
+    election: Election | None
+    """For the election of an active controller: its `cause`, such as `connection_closed`,
+    `pings_ended` or `transfer`, the `previous_leader`, the time from that leader's last message to
+    the election in `last_heard_ms_ago`, and the `granting_voters`. Null for other events."""
 
 
 class Fact(Model):

@@ -1,8 +1,9 @@
 """`klamm quorum` with all its commands."""
 
-from klamm.cli.quorum import recover, voters
+from klamm.cli.quorum import events, recover, voters
 from klamm.cli.quorum.describe import app
 
+app.command("events")(events.events)
 voters.add_to(app)
 app.command("recover")(recover.recover)
 

@@ -34,7 +34,7 @@ _LOSSES = {
 
 _REFUSALS = {
     VoteRefusal.UNSPECIFIED: "the reason is unknown",
-    VoteRefusal.OLD_EPOCH: "the candidate's epoch is over",
+    VoteRefusal.OLD_EPOCH: "the candidate is in an earlier epoch",
     VoteRefusal.LOG_BEHIND: "the candidate's log is behind",
     VoteRefusal.HAS_LEADER: "this epoch has a leader",
     VoteRefusal.ALREADY_VOTED: "this voter has already voted in this epoch",

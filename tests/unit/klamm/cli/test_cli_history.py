@@ -24,11 +24,21 @@ TOPIC = pb.Topic(
 )
 FENCED = records.BrokerRegistrationChangeRecord(broker_id=2, fenced=True)
 MOVED = records.PartitionChange(partition=0, leader=1, isr=records.BrokerList(broker_ids=[1]))
+ELECTED = (
+    "controller-3 became the active controller: the connection to controller-1 closed (last heard "
+    "142 ms before the election)"
+)
 EVENTS = [
     pb.WatchEvent(
         offset=HEADER.offset,
         timestamp_ms=1_000,
-        leader_change=records.LeaderChangeRecord(leader_id=3),
+        leader_change=records.LeaderChangeRecord(
+            leader_id=3,
+            granting_voters=[2, 3],
+            cause=records.LOSS_REASON_CONNECTION_CLOSED,
+            previous_leader_id=1,
+            last_heard_ms_ago=142,
+        ),
     ),
     pb.WatchEvent(
         offset=HEADER.offset + 1,
@@ -60,7 +70,7 @@ def test_events_have_the_time_since_the_one_before(
     out, notes = capsys.readouterr()
     lines = [line.partition("  ")[2].strip() for line in out.splitlines()]
     assert lines == [
-        "controller-3 became the active controller",
+        ELECTED,
         "quorum: leader controller-3",
         "+52 ms  broker 2 disconnected (FenceBroker by controller-3)",
         "broker 2: state fenced",
@@ -86,6 +96,7 @@ def test_only_events_since_a_time_are_shown(
         "request": "FenceBroker",
         "after": None,
         "link": "docs/explanation/failover.md#a-broker-dies",
+        "election": None,
     }
 
 
@@ -110,6 +121,23 @@ def test_why_has_the_decision_behind_each_value(
     assert "starts at offset 41" in notes
     assert run(["why", "orders", "1", "--controller", "c:1"], controllers.network()) == 1
     assert "orders-1 does not exist (UNKNOWN_TOPIC_OR_PARTITION)" in capsys.readouterr().err
+
+
+def test_why_without_a_topic_explains_the_active_controller(
+    controllers: FakeControllers, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert run(["why", "--controller", "c:1"], controllers.network()) == 0
+    assert ELECTED in capsys.readouterr().out
+    assert run(["why", "--controller", "c:1", "-o", "json"], controllers.network()) == 0
+    (fact,) = json.loads(capsys.readouterr().out)
+    assert fact["decision"]["election"] == {
+        "cause": "connection_closed",
+        "previous_leader": "controller-1",
+        "last_heard_ms_ago": 142,
+        "granting_voters": ["controller-2", "controller-3"],
+    }
+    assert run(["why", "quorum", "--controller", "c:1"], controllers.network()) == 1
+    assert "quorum does not exist" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import re
 from collections.abc import Sequence
 from dataclasses import replace
 
@@ -11,6 +12,7 @@ from klamm.cli.app import run
 from klamm.common.quorum.reasons import NoVoteReason
 from klamm.common.quorum.survey import OwnView, Survey
 from klamm.v1 import metadata_pb2 as metadata
+from klamm.v1 import quorum_pb2 as quorum
 from tests.unit.klamm.cli.fake_controllers import FakeControllers
 from tests.unit.klamm.common.quorum.views import follower, leader, leaderless
 
@@ -43,6 +45,31 @@ def test_both_sides_of_a_cut_are_shown(capsys: pytest.CaptureFixture[str]) -> No
     ]
     assert tolerance == "Controllers: 3 voters, 2 healthy: 0 more can fail."
     assert "`klamm quorum add --id controller-4`" in advice
+
+
+def test_raft_events_are_shown_by_controller_without_a_majority(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    survivor = leaderless(1, 2, 3)
+    assert survivor.description is not None
+    events = survivor.description.responder_events
+    events.add(kind=quorum.RAFT_EVENT_KIND_GRANTED_VOTE, epoch=2, peer_id=3, count=1)
+    events.add(kind=quorum.RAFT_EVENT_KIND_ASKED_FOR_VOTES, epoch=2, pre_vote=True, count=40)
+    network = responding(survivor).network()
+    assert run(["quorum", "events", *HERE], network) == 0
+    assert re.sub(r"\S+ \d\d:\d\d:[\d.]+", "TIME", capsys.readouterr().out).splitlines()[:5] == [
+        "controller-1",
+        "  TIME  voted for controller-3 in epoch 2",
+        "  TIME  asked for pre-votes in epoch 2 (40 times since TIME)",
+        "",
+        "controller-2 (unreachable): its events are unknown",
+    ]
+    assert run(["quorum", "events", *HERE, "-o", "json"], network) == 0
+    first, *others = json.loads(capsys.readouterr().out)
+    counts = [(event["kind"], event["count"]) for event in first["events"]]
+    assert counts == [("granted_vote", 1), ("asked_for_votes", 40)]
+    assert [other["events"] for other in others] == [None, None]
+    assert run(["quorum", "events", *HERE], responding().network()) == 3
 
 
 def test_a_leader_needs_a_majority_of_the_voters(capsys: pytest.CaptureFixture[str]) -> None:
