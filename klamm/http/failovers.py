@@ -4,9 +4,9 @@
                          ├─▶ marks ─▶ broker-1   paused ─── fenced
     the metadata log ────┘            broker-2   ────────── leads orders-0
 
-Only a local cluster has events of processes. The metadata log does not say when a node failed, so
-the failovers of other clusters begin with the election or the fencing. Outages have a lane of their
-own, `quorum`; no controller is active during one.
+Only a local cluster has events of processes. In other clusters, the failover of a controller begins
+when its successor last heard it, and that of a broker with its fencing. Outages have a lane of
+their own, `quorum`; no controller is active during one.
 """
 
 from collections import Counter
@@ -17,8 +17,10 @@ from itertools import groupby
 from typing import NamedTuple
 
 from klamm.admin_client.changes import EVERYBODY, LEADER, STATE, Key, NodeEvent
-from klamm.admin_client.history import QUORUM, HistoryEntry
+from klamm.admin_client.history import QUORUM, Election, HistoryEntry
 from klamm.admin_client.outages import Phase
+from klamm.common.quorum.event_wording import describe_loss
+from klamm.common.quorum.events import LossReason
 
 GAP_MS = 3_000
 """A mark that comes later than this after the previous mark begins a new failover."""
@@ -40,6 +42,8 @@ class Kind(StrEnum):
     """The process has ended, or was paused."""
     START = "start"
     """The process has started or was resumed, or the broker has registered."""
+    LAST_HEARD = "last-heard"
+    """The active controller's successor has had no message from it since."""
     FIRST_ELECTION = "first-election"
     ELECTION = "election"
     FENCING = "fencing"
@@ -68,6 +72,8 @@ class Lane(StrEnum):
     FAILED = "failed"
     """Has failed, but is still the active controller, or an unfenced broker; or the quorum
     during an outage."""
+    UNHEARD = "unheard"
+    """A former active controller that was lost. The log does not say whether it is back."""
     OUT = "out"
     """Down, paused, isolated or fenced."""
 
@@ -83,6 +89,8 @@ class Mark(NamedTuple):
     text: str
     length: str = ""
     """For the end of an outage: its length in words."""
+    voters: tuple[str, ...] = ()
+    """For an election: the controllers that have voted for the node, and so were running."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -122,7 +130,14 @@ OUTAGE_PHASES = {
 }
 
 OUTAGE_BEGINNINGS = {Kind.MAJORITY_LOST, Kind.OUTAGE, Kind.UNKNOWN}
-TROUBLES = {Kind.FAILURE, Kind.CUT, Kind.FENCING, Kind.ELECTION, *OUTAGE_BEGINNINGS}
+TROUBLES = {
+    Kind.FAILURE,
+    Kind.LAST_HEARD,
+    Kind.CUT,
+    Kind.FENCING,
+    Kind.ELECTION,
+    *OUTAGE_BEGINNINGS,
+}
 
 
 BROKER_STATES = {
@@ -132,6 +147,14 @@ BROKER_STATES = {
     "fenced": (Kind.FENCING, "fenced"),
     "unregistered": (Kind.FENCING, "unregistered"),
 }
+
+LEADER_IS_GONE = {
+    LossReason.CONNECTION_CLOSED,
+    LossReason.PINGS_ENDED,
+    LossReason.FETCH_TIMEOUT,
+    LossReason.SHUTDOWN,
+}
+"""After the other causes of an election, the previous leader usually goes on as a follower."""
 
 FENCING_CAUSES = {"FenceBroker": "connection lost", "FenceSilentBroker": "no heartbeats"}
 """By the name of the request, if a controller has made it."""
@@ -154,12 +177,9 @@ def of_decision(decision: HistoryEntry) -> Iterator[Mark]:
         yield Mark(at_ms, QUORUM.name, kind, text, decision.outage.length)
     partitions: dict[tuple[str, Kind], list[Key]] = {}
     for key, name, before, after in decision.changes:
-        if key == QUORUM and name == LEADER and after is not None:
+        if key == QUORUM and name == LEADER and after is not None and decision.election:
             kind = Kind.ELECTION if decision.offset else Kind.FIRST_ELECTION
-            text = "elected"
-            if before is not None and before != after:
-                text += f" in place of {_node(before)}"
-            yield Mark(at_ms, _node(after), kind, text)
+            yield from _of_election(at_ms, kind, before, after, decision.election)
         elif name == STATE and after in BROKER_STATES:
             kind, text = BROKER_STATES[after]
             if decision.who != key.name and decision.request in FENCING_CAUSES:
@@ -174,6 +194,22 @@ def of_decision(decision: HistoryEntry) -> Iterator[Mark]:
         yield Mark(at_ms, node, kind, text)
 
 
+def _of_election(
+    at_ms: int, kind: Kind, before: str | None, after: str, election: Election
+) -> Iterator[Mark]:
+    """`before` is the previous leader in the log, if that has one; `after` is the new leader."""
+    previous = before or election.previous_leader
+    text = "elected"
+    if previous is not None and previous != after:
+        text += f" in place of {_node(previous)}"
+        if previous == election.previous_leader:  # Otherwise, the cause is about another leader.
+            text += f": {describe_loss(election.cause, 'it')}"
+            if election.cause in LEADER_IS_GONE and election.last_heard_ms_ago is not None:
+                heard_ms = at_ms - election.last_heard_ms_ago  # Both are the new leader's times.
+                yield Mark(heard_ms, _node(previous), Kind.LAST_HEARD, "last heard")
+    yield Mark(at_ms, _node(after), kind, text, voters=tuple(map(_node, election.granting_voters)))
+
+
 def group(marks: Iterable[Mark]) -> list[Failover]:
     """Group marks, in any order, into failovers with the latest `STEPS_MAX` steps, oldest first.
 
@@ -183,7 +219,7 @@ def group(marks: Iterable[Mark]) -> list[Failover]:
     found = list[Failover]()
     nodes = _Nodes()
     previous_ms = 0
-    ordered = sorted(marks, key=lambda mark: mark.at_ms)
+    ordered = sorted(_without_explained_losses(list(marks)), key=lambda mark: mark.at_ms)
     for at_ms, same_time in groupby(ordered, key=lambda mark: mark.at_ms):
         now = list(same_time)
         is_trouble = any(mark.kind in TROUBLES for mark in now)
@@ -218,6 +254,17 @@ def group(marks: Iterable[Mark]) -> list[Failover]:
     return [failover for failover in found if failover.steps]
 
 
+def _without_explained_losses(marks: list[Mark]) -> list[Mark]:
+    """Leave out when a leader was last heard, if a local cluster knows when it has failed."""
+    failures = [mark for mark in marks if mark.kind in (Kind.FAILURE, Kind.CUT)]
+
+    def is_explained(loss: Mark) -> bool:
+        near = (failure for failure in failures if abs(failure.at_ms - loss.at_ms) <= GAP_MS)
+        return any(failure.node == loss.node or failure.kind is Kind.CUT for failure in near)
+
+    return [mark for mark in marks if mark.kind is not Kind.LAST_HEARD or not is_explained(mark)]
+
+
 def _node(name: str) -> str:
     """The page's name of a node: `broker-1` for the history's `broker 1`."""
     return name.replace(" ", "-")
@@ -240,6 +287,7 @@ class _Nodes:
         self._active: str | None = None
         self._down = set[str]()
         self._fenced = set[str]()
+        self._unheard = set[str]()
 
     def is_new_failure(self, mark: Mark) -> bool:
         """Whether the mark is the failure of a node that was working until then."""
@@ -264,11 +312,17 @@ class _Nodes:
                     self._isolations -= Counter([node])
                     if node not in self._out():
                         self.failed_ms.pop(node, None)
+                case Kind.LAST_HEARD:
+                    self._active = node  # The log may be compacted, and not have its election.
+                    self._unheard.add(node)
+                    self.failed_ms[node] = mark.at_ms
                 case Kind.START:
                     self._down.discard(node)
+                    self._unheard.discard(node)
                     self.failed_ms.pop(node, None)
                 case Kind.ELECTION | Kind.FIRST_ELECTION:
                     replaced = self._active
+                    self._unheard -= {node, *mark.voters}
                     self._active = node
                 case Kind.FENCING:
                     replaced = node
@@ -284,6 +338,7 @@ class _Nodes:
         lanes = {} if self._active is None else {self._active: Lane.ACTIVE}
         if self.is_outage:
             lanes = {QUORUM.name: Lane.FAILED}
+        lanes |= dict.fromkeys(sorted(self._unheard), Lane.UNHEARD)
         lanes |= dict.fromkeys(sorted(self._out()), Lane.OUT)
         return lanes | dict.fromkeys(self.failed_ms, Lane.FAILED)
 

@@ -162,7 +162,9 @@ def test_failovers_are_shown(page: webdriver.Chrome) -> None:
     elected = leader(page, other_than=active)
     assert max(lane(page, active)) < max(lane(page, elected))
     assert [*lane(page, active).values()][-1] == "killed"
-    assert [*lane(page, elected).values()][-1] == f"elected in place of {active}"
+    assert [*lane(page, elected).values()][
+        -1
+    ] == f"elected in place of {active}: the connection to it closed"
 
     press(page, "pause broker-1")
     until(lambda: "broker-1 fenced after" in text(page, "lanes"), "the fencing")

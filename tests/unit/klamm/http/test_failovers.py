@@ -4,6 +4,8 @@ import pytest
 
 from klamm.admin_client.changes import NodeEvent
 from klamm.admin_client.history import History
+from klamm.common.quorum.event_codec import loss_to_wire
+from klamm.common.quorum.events import LossReason
 from klamm.http import failovers
 from klamm.http.failovers import GAP_MS, STEPS_MAX, WAITING_GAP_MS, Kind, Lane, Mark
 from klamm.v1 import metadata_pb2 as pb
@@ -80,6 +82,66 @@ def test_the_mark_of_an_election(leader_by_offset: dict[int, int], kind: Kind, t
         for offset, leader in leader_by_offset.items()
     )
     assert list(failovers.of_decision(decision)) == [Mark(0, "controller-3", kind, text)]
+
+
+def elections(*changes: records.LeaderChangeRecord) -> list[Mark]:
+    """The marks of a log in which controller-1 is the first leader, and these follow every 10 s."""
+    decisions = History().decisions(
+        pb.WatchEvent(offset=at, timestamp_ms=10_000 * at, leader_change=change)
+        for at, change in enumerate([records.LeaderChangeRecord(leader_id=1), *changes])
+    )
+    return [mark for decision in decisions for mark in failovers.of_decision(decision)]
+
+
+def succession(
+    previous: int, leader: int, cause: LossReason, voter: int = 3
+) -> records.LeaderChangeRecord:
+    return records.LeaderChangeRecord(
+        leader_id=leader,
+        granting_voters=[leader, voter],
+        cause=loss_to_wire(cause),
+        previous_leader_id=previous,
+        last_heard_ms_ago=142,
+    )
+
+
+@pytest.mark.parametrize(
+    ("cause", "words", "is_gone"),
+    [
+        (LossReason.CONNECTION_CLOSED, "the connection to it closed", True),
+        (LossReason.PINGS_ENDED, "it fell silent, and its pings ended", True),
+        (LossReason.TRANSFER, "it transferred its leadership", False),
+    ],
+)
+def test_the_log_alone_tells_failovers_apart(cause: LossReason, words: str, is_gone: bool) -> None:
+    (failover,) = failovers.group(elections(succession(1, 2, cause)))
+    election = failover.steps[-1]
+    text = f"elected in place of controller-1: {words}"
+    assert election.marks == {"controller-2": [(Kind.ELECTION, text)]}
+    assert failover.replaced_ms == ({"controller-1": 142} if is_gone else {})
+    assert election.lanes.get("controller-1") == (Lane.UNHEARD if is_gone else None)
+
+
+def test_a_lost_leader_is_back_when_it_votes() -> None:
+    marks = elections(
+        succession(1, 2, LossReason.CONNECTION_CLOSED),
+        succession(2, 3, LossReason.TRANSFER, voter=2),
+        succession(3, 2, LossReason.TRANSFER, voter=1),
+    )
+    lanes = [failover.steps[-1].lanes.get("controller-1") for failover in failovers.group(marks)]
+    assert lanes == [Lane.UNHEARD, Lane.UNHEARD, None]
+
+
+def test_the_time_of_a_known_failure_is_preferred() -> None:
+    killed = Mark(9_950, "controller-1", Kind.FAILURE, "killed")
+    marks = [killed, *elections(succession(1, 2, LossReason.CONNECTION_CLOSED))]
+    (failover,) = failovers.group(marks)
+    assert (failover.at_ms, failover.replaced_ms) == (9_950, {"controller-1": 50})
+
+
+def test_a_cause_is_not_given_to_another_leader() -> None:
+    *_, mark = elections(succession(3, 2, LossReason.CONNECTION_CLOSED))
+    assert mark.text == "elected in place of controller-1"
 
 
 @pytest.mark.parametrize(
