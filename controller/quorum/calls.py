@@ -104,10 +104,10 @@ class Calls:
             self._post(RequestDropped(call))
             raise
 
-    async def change_voters(self, change: VoterChange) -> Offset:
+    async def change_voters(self, change: VoterChange, roll_call: int) -> Offset:
         """Ask the consensus code to change the voters; see `Quorum.change_voters`."""
         call = next(self._numbers)
-        return await self._call(self._changes, call, VoterChangeRequested(call, change))
+        return await self._call(self._changes, call, VoterChangeRequested(call, change, roll_call))
 
     async def read_index(self) -> Offset:
         """The read index, if this voter is the leader.

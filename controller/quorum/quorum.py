@@ -34,7 +34,13 @@ from controller.quorum.wire.peers import GrpcPeers
 from controller.quorum.wire.service import QuorumService
 from controller.raft import membership
 from controller.raft.effects import TransferRefusal
-from controller.raft.events import Moment, ResignRequested, SnapshotWritten, TrimRequested
+from controller.raft.events import (
+    Moment,
+    ResignRequested,
+    RollCallRequested,
+    SnapshotWritten,
+    TrimRequested,
+)
 from controller.raft.snapshots import Creation, may_create
 from controller.raft.state import HeldSnapshot, restore
 from controller.raft.voters import ReplicaKey, VoterChange, VoterSet, voters_at
@@ -411,17 +417,39 @@ class Quorum:
             self._peers.connect, cluster_id=self.cluster_id, peer=voter, timeout_ms=timeout_ms
         )
 
-    async def change_voters(self, change: VoterChange) -> Offset:
+    async def call_roll(self, change: VoterChange, timeout_ms: int) -> int:
+        """Find out which voters of the set after `change` follow this leader now.
+
+        Waits until more answers would make no difference, the epoch ends, or the timeout has
+        passed. It never waits for a voter that the change removes.
+
+        Returns:
+            The round of the roll call, for `preview_voters` and `change_voters`.
+        """
+        epoch = self.epoch
+        roll_call = membership.next_round(self._driver.state)
+        self._driver.post(RollCallRequested())
+
+        def is_over() -> bool:
+            if self.leader != self.node_id or self.epoch != epoch:
+                return True
+            return not self.preview_voters(change, roll_call).awaits_answers
+
+        await self._driver.wait_until(is_over, timeout_ms)
+        return roll_call
+
+    async def change_voters(self, change: VoterChange, roll_call: int) -> Offset:
         """Append the changed set of voters, and return the end offset of that record.
 
         The change is in force at once, but not committed yet. A change without effect is accepted.
+        A majority of the new set must have answered `roll_call`, the result of `call_roll`.
 
         Raises:
             NotControllerError: This controller does not lead.
             VotersUnchangedError: The change was refused.
             OverloadedError: Too many events wait.
         """
-        return await self._driver.calls.change_voters(change)
+        return await self._driver.calls.change_voters(change, roll_call)
 
     @property
     def voters(self) -> VoterSet:
@@ -431,17 +459,11 @@ class Quorum:
     @property
     def lost_voters(self) -> tuple[NodeId, ...]:
         """The voters that are not healthy; see `membership.Tolerance`. Only the leader knows."""
-        state = self._driver.state
-        moment = self._moment()
-        return tuple(
-            voter.node_id
-            for voter in self.voters.voters
-            if not membership.tolerance(state, VoterSet((voter,)), moment).healthy
-        )
+        return membership.unhealthy(self._driver.state, self.voters, self._moment())
 
-    def preview_voters(self, change: VoterChange) -> membership.Preview:
+    def preview_voters(self, change: VoterChange, roll_call: int = 0) -> membership.Preview:
         """What a change of the voters would do, as this controller sees it."""
-        return membership.preview(self._driver.state, change, self._moment())
+        return membership.preview(self._driver.state, change, self._moment(), roll_call)
 
     def not_ready(self, key: ReplicaKey) -> membership.Refused | None:
         """Why this replica cannot become a voter now; None if it can."""

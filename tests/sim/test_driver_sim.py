@@ -16,6 +16,7 @@ from tests.sim.driver.lost_leaders import LOST_LEADERS
 from tests.sim.driver.mutants import MUTANTS, SLOW
 from tests.sim.driver.registers import REGISTERS
 from tests.sim.driver.replay import _parser
+from tests.sim.driver.roll_calls import ROLL_CALLS
 from tests.sim.driver.scenario import Run, fail, run_seed, shrink
 from tests.sim.driver.states import STATES
 from tests.sim.driver.world import DriverWorld, run
@@ -101,6 +102,13 @@ def test_changes_commit_and_reach_brokers_while_faults_last(seed: int) -> None:
 @pytest.mark.parametrize("seed", FEW)
 def test_a_leader_is_replaced_early_only_if_it_has_no_pings_and_is_silent(seed: int) -> None:
     run_seed(seed, LOST_LEADERS)
+
+
+@pytest.mark.parametrize(
+    "seed", [0, 3, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(8, 40))]
+)
+def test_a_voter_is_removed_only_if_a_majority_of_the_new_set_is_left(seed: int) -> None:
+    run_seed(seed, ROLL_CALLS)
 
 
 def test_a_failing_run_is_reduced_to_a_smaller_one() -> None:

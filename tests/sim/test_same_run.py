@@ -24,6 +24,7 @@ from tests.sim.driver.fault_schedule import PROFILES as DRIVER_PROFILES
 from tests.sim.driver.lasting import LASTING
 from tests.sim.driver.lost_leaders import LOST_LEADERS
 from tests.sim.driver.registers import REGISTERS
+from tests.sim.driver.roll_calls import ROLL_CALLS
 from tests.sim.driver.states import STATES
 from tests.sim.isolation import NotSimulatedError
 from tests.sim.loop import SimulatedLoop, run
@@ -172,7 +173,15 @@ def _histories(python: str, runs: list[str], **environment: str) -> list[str]:
     return sorted(output.splitlines())
 
 
-ALL_DRIVER_PROFILES = *DRIVER_PROFILES, STATES, FAILOVERS, REGISTERS, LASTING, LOST_LEADERS
+ALL_DRIVER_PROFILES = (
+    *DRIVER_PROFILES,
+    STATES,
+    FAILOVERS,
+    REGISTERS,
+    LASTING,
+    LOST_LEADERS,
+    ROLL_CALLS,
+)
 
 
 @pytest.mark.slow

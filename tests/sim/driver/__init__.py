@@ -19,6 +19,7 @@ states         controllers whose metadata images must agree
 failovers      brokers that come and go, with failovers in many parts
 registers      conditional changes of topics, compared with a register for each
 lost_leaders   leaders whose pings are late, and leaders whose machine is lost
+roll_calls     removals of voters just after others have failed
 subscribers    brokers that follow the log with the real subscription
 lasting        faults that never end, and the progress that there must be meanwhile
 fault_schedule causes the faults that come and go

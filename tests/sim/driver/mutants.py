@@ -36,6 +36,7 @@ from tests.sim.driver import (
     lost_leaders,
     lost_sector_mutants,
     registers,
+    roll_calls,
     snapshot_mutants,
 )
 from tests.sim.driver.states import STATES
@@ -370,6 +371,7 @@ MUTANTS = (
     *lost_sector_mutants.MUTANTS,
     *snapshot_mutants.MUTANTS,
     *registers.MUTANTS,
+    *roll_calls.MUTANTS,
 )
 
 SLOW = Mutant(

@@ -15,6 +15,7 @@ from tests.sim.driver.fault_schedule import KINDS, PROFILES
 from tests.sim.driver.lasting import LASTING
 from tests.sim.driver.lost_leaders import LOST_LEADERS
 from tests.sim.driver.registers import REGISTERS
+from tests.sim.driver.roll_calls import ROLL_CALLS
 from tests.sim.driver.scenario import TROUBLE_S, Run, run_seed, shrink
 from tests.sim.driver.states import STATES
 from tests.sim.driver.world import DriverWorld
@@ -49,7 +50,9 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument(
         "--profile",
         default="",
-        choices=sorted((*PROFILES, STATES, FAILOVERS, REGISTERS, LASTING, LOST_LEADERS)),
+        choices=sorted(
+            (*PROFILES, STATES, FAILOVERS, REGISTERS, LASTING, LOST_LEADERS, ROLL_CALLS)
+        ),
         help="kind of trouble",
     )
     parser.add_argument("--seconds", type=float, default=600.0, help="how long (default 600)")

@@ -12,6 +12,7 @@ from tests.sim.driver.fault_schedule import KINDS, WIPED, FaultSchedule
 from tests.sim.driver.lasting import LASTING, progress_while_faults_last, seeded_module_random
 from tests.sim.driver.lost_leaders import LOST_LEADERS, late_pings_and_lost_leaders
 from tests.sim.driver.registers import REGISTERS
+from tests.sim.driver.roll_calls import ROLL_CALLS, removals_after_failures
 from tests.sim.driver.snapshots import Snapshots, small
 from tests.sim.driver.states import STATES, trouble_and_states
 from tests.sim.driver.world import DriverWorld, run
@@ -128,7 +129,8 @@ class Run:
     trouble_s: float = TROUBLE_S
     profile: str = ""
     """One of `fault_schedule.PROFILES`, or STATES, FAILOVERS or REGISTERS to check metadata images
-    as well; or LASTING or LOST_LEADERS. If empty, the seed draws a mixture of faults."""
+    as well; or LASTING, LOST_LEADERS or ROLL_CALLS. If empty, the seed draws a mixture of
+    faults."""
 
     @property
     def voters(self) -> int:
@@ -150,6 +152,8 @@ class Run:
                     await progress_while_faults_last(world)
             elif self.profile == LOST_LEADERS:
                 await late_pings_and_lost_leaders(world)
+            elif self.profile == ROLL_CALLS:
+                await removals_after_failures(world)
             else:
                 await trouble_and_peace(world, self.trouble_s, self.without, self.profile)
 

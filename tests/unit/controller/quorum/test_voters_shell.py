@@ -109,38 +109,24 @@ async def test_a_change_takes_effect_at_once_and_returns_after_its_commit(
         assert (await change).end_offset <= active.node.high_watermark
 
 
-async def test_a_new_leader_waits_for_fetches_before_it_refuses_a_change(
+async def test_a_voter_that_has_just_died_does_not_count_for_the_new_set(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Otherwise, a change would be refused that is allowed a moment later."""
     async with members(tmp_path) as group:
         active = await group.active()
         await wait_all_healthy(active)
-        really = active.node.change_voters
-        asked = list[VoterChange]()
-
-        async def later(change: VoterChange) -> Offset:
-            asked.append(change)
-            if len(asked) <= 2:
-                raise VotersUnchangedError(ChangeRefusal.UNHEALTHY, "1 is heard")
-            return await really(change)
-
-        monkeypatch.setattr(active.node, "change_voters", later)
-        gone = next(member.node_id for member in group.all if member is not active)
-        change = RemoveVoter(key=ReplicaKey(node_id=gone))
-        assert gone not in (await changes(active).change(change, LONG_MS)).voters.ids
-        assert len(asked) == 3
-
-        async def never(change: VoterChange) -> Offset:
-            raise VotersUnchangedError(ChangeRefusal.UNHEALTHY, "1 is heard")
-
-        monkeypatch.setattr(active.node, "change_voters", never)
-        monkeypatch.setattr("controller.active.voter_changes.UNHEALTHY_MS", NOT_LONG_MS)
-        other = RemoveVoter(key=ReplicaKey(node_id=active.node_id))
-        async with asyncio.timeout(DEADLINE_S):
-            with pytest.raises(ApiError, match="1 is heard") as caught:
-                await changes(active).change(other, LONG_MS)
+        dead, healthy = (member for member in group.all if member is not active)
+        await dead.kill()
+        removal = RemoveVoter(key=ReplicaKey(node_id=healthy.node_id))
+        reason = f"controller {dead.node_id} has not been heard since the request"
+        with monkeypatch.context() as patch:
+            patch.setattr("controller.active.voter_changes.ROLL_CALL_MS", NOT_LONG_MS)
+            assert reason in (await changes(active).dry_run(removal)).refusal
+            with pytest.raises(ApiError, match=reason) as caught:
+                await changes(active).change(removal, LONG_MS)
         assert caught.value.code is ErrorCode.POLICY_VIOLATION
+        removal = RemoveVoter(key=ReplicaKey(node_id=dead.node_id))
+        assert (await changes(active).change(removal, LONG_MS)).after.healthy == 2
 
 
 async def test_the_leader_can_remove_itself(tmp_path: Path) -> None:
@@ -253,10 +239,10 @@ async def test_an_incomplete_replacement_is_reported(
         asked = ReplaceVoter(voter=await on_new_disk(group, victim))
         really = active.node.change_voters
 
-        async def only_removed(change: VoterChange) -> Offset:
+        async def only_removed(change: VoterChange, roll_call: int) -> Offset:
             if isinstance(change, AddVoter):
                 raise VotersUnchangedError(ChangeRefusal.NOT_FOLLOWING, "it is not following")
-            return await really(change)
+            return await really(change, roll_call)
 
         monkeypatch.setattr(active.node, "change_voters", only_removed)
         with pytest.raises(CommitUnknownError, match="The old disk was removed") as caught:
