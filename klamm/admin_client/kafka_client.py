@@ -40,6 +40,7 @@ from klamm.common.errors import (
 from klamm.common.identity import ANY_CLUSTER, Identity
 from klamm.common.ids import format_uuid
 from klamm.common.metadata.topic_names import METADATA_TOPIC
+from klamm.common.net import lookups
 from klamm.common.net.kafka_link import KafkaLink
 from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.api_versions import ApiVersionsRequest, ApiVersionsResponse
@@ -152,7 +153,7 @@ class KafkaClient:
         identity: Identity | None = None,
     ) -> Answer:
         """As `call`, without a running event loop."""
-        return asyncio.run(
+        return lookups.run(
             cls.call(servers, timeout_s, security, work, on_refusal=on_refusal, identity=identity)
         )
 

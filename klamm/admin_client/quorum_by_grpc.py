@@ -1,7 +1,6 @@
 """Sends the requests of --bootstrap-controller to controllers, which speak gRPC instead of Kafka's
 protocol."""
 
-import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any, Self, TypeVar
 
@@ -12,6 +11,7 @@ from klamm.common.config.listeners import format_address
 from klamm.common.config.security import LinkSecurity
 from klamm.common.controller_client import kafka_quorum
 from klamm.common.controller_client.client import ControllerClient
+from klamm.common.net import lookups
 from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.add_raft_voter import AddRaftVoterRequest, AddRaftVoterResponse
 from klamm.common.protocol.messages.api_versions import (
@@ -81,7 +81,7 @@ class GrpcQuorumClient:
             finally:
                 await controllers.close()
 
-        return asyncio.run(connected())
+        return lookups.run(connected())
 
     def __init__(self, controllers: ControllerClient, timeout_ms: int) -> None:
         self._controllers = controllers

@@ -24,6 +24,7 @@ from klamm.common.errors import (
     timeout_causes,
 )
 from klamm.common.identity import ANY_CLUSTER, Identity
+from klamm.common.net import lookups
 from klamm.common.net.kafka_link import KafkaLink
 from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.describe_quorum import (
@@ -53,8 +54,13 @@ _SETTINGS = b"\4"
 
 def connection_error(address: str) -> str | None:
     """Why clients cannot connect to this address; None if they can."""
-    try:
+
+    def connect() -> None:
+        # This timeout does not limit the lookup of the host.
         socket.create_connection(parse_address(address), TIMEOUT_S).close()
+
+    try:
+        lookups.in_thread(connect).result(2 * TIMEOUT_S)
     except socket.gaierror:
         return "unknown host"
     except TimeoutError:
@@ -87,7 +93,7 @@ def controllers_of(
         )
     except UnreachableError:
         first = format_address(*bootstrap_addresses(bootstrap_servers)[0])
-        asyncio.run(_check_not_controller(security, first))
+        lookups.run(_check_not_controller(security, first))
         raise
     listeners = [node.listeners[0] for node in answer.nodes if node.listeners]
     addresses = tuple(format_address(listener.host, listener.port) for listener in listeners)
@@ -133,7 +139,7 @@ async def check_listening(addresses: Sequence[str]) -> None:
     """
     deadline_s = time.monotonic() + LISTEN_S
     while True:
-        refusals = [await _refusal(address) for address in addresses]
+        refusals = await asyncio.gather(*map(_refusal, addresses))
         if not all(refusals):
             return
         if time.monotonic() >= deadline_s:

@@ -1,6 +1,5 @@
 """The options that select a cluster, and the requests of a command to it."""
 
-import asyncio
 import inspect
 import time
 from collections.abc import Awaitable, Callable
@@ -23,6 +22,7 @@ from klamm.cli.options import (
 )
 from klamm.cli.target import FOREVER_S, WithoutMajority
 from klamm.common.config.security import LinkSecurity
+from klamm.common.net import lookups
 from klamm.common.quorum.status import QuorumStatus, Verdict
 
 if TYPE_CHECKING:
@@ -133,7 +133,7 @@ class Connection:
         """The bootstrap servers and the security settings for a producer or consumer.
         Raises the errors of `target.brokers` and `Brokers.for_librdkafka`."""
         brokers = target.brokers(self.network, self.target, self.timeout_s)
-        return asyncio.run(brokers.for_librdkafka()), brokers.security
+        return lookups.run(brokers.for_librdkafka()), brokers.security
 
 
 def pass_connection(command: Callable[..., None]) -> Callable[..., None]:

@@ -14,6 +14,7 @@ import typer
 
 from klamm.admin_client.controllers import ControllerApi
 from klamm.common.identity import ANY_CLUSTER, Identity
+from klamm.common.net import lookups
 
 if TYPE_CHECKING:  # Generated code and gRPC take a tenth of a second to import.
     from klamm.common.config.security import LinkSecurity
@@ -45,7 +46,7 @@ class Network:
 
     def run(self, work: Coroutine[Any, Any, Result]) -> Result:
         """Run a coroutine that uses gRPC, and return its result."""
-        return asyncio.run(work) if self.runner is None else self.runner.run(work)
+        return lookups.run(work) if self.runner is None else self.runner.run(work)
 
     def to(self, security: "LinkSecurity", expected: Identity = ANY_CLUSTER) -> "Network":
         """The same interface with these security settings, for only the `expected` cluster."""
@@ -60,7 +61,7 @@ def network_of(context: typer.Context) -> Network:
 
     network = context.obj if isinstance(context.obj, Network) else _real(PLAIN_TEXT)
     if network.runner is None:
-        runner = asyncio.Runner()
+        runner = lookups.runner()
         context.call_on_close(runner.close)
         network = replace(network, runner=runner)
         context.obj = network

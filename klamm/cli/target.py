@@ -32,6 +32,7 @@ from klamm.common.errors import (
     UnreachableError,
 )
 from klamm.common.identity import Identity
+from klamm.common.net import lookups
 from klamm.local_cluster.processes import cluster_file, credentials, state
 
 if TYPE_CHECKING:  # Kafka's messages take a moment to import.
@@ -266,7 +267,7 @@ def check_majority(
                 _check_controllers(network, target, target.controllers, without_majority, timeout_s)
             )
     elif without_majority is WithoutMajority.FAIL and network.check_quorum is not None:
-        asyncio.run(network.check_quorum(target.bootstrap_servers))
+        lookups.run(network.check_quorum(target.bootstrap_servers))
 
 
 async def _check_controllers(
@@ -312,7 +313,7 @@ def brokers(
     from klamm.admin_client import same_cluster
 
     if target.bootstrap_servers:
-        asyncio.run(_check_brokers(network.to(target.security), target))
+        lookups.run(_check_brokers(network.to(target.security), target))
         return same_cluster.Brokers(
             target.bootstrap_servers, target.security, target.identity(), timeout_s=timeout_s
         )

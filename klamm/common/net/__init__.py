@@ -3,6 +3,7 @@
 listening    opens the sockets that `listeners` configures
 kafka_link   a client connection to a broker
 names        notices that another node's host name has a new IP address
+lookups      looks up host names in threads that do not delay the exit
 health       the HTTP server for metrics and health checks
 strangers    limits connections whose clients have not logged in
 descriptors  keeps file descriptors free for the log

@@ -11,11 +11,12 @@ import ipaddress
 import socket
 import time
 from collections.abc import Awaitable, Callable
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Future
 from dataclasses import dataclass
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import TypeVar
 
+from klamm.common.net import lookups
 from klamm.common.telemetry import logs
 
 _log = logs.logger(__name__)
@@ -30,9 +31,6 @@ FAILURES_BEFORE_WARNING = 5
 
 NAMES_MAX = 1_024
 """The most names whose latest lookup is remembered."""
-
-_threads = ThreadPoolExecutor(8, "names")
-"""Not those of asyncio, which a name server that does not respond would keep from other work."""
 
 
 @dataclass(slots=True)
@@ -109,7 +107,7 @@ async def _look_up(host: str) -> frozenset[str]:
     name = _name(host)
     now_s = time.monotonic()
     if name.lookup is None or (name.lookup.done() and now_s - name.began_s > INTERVAL_S / 2):
-        name.lookup = _threads.submit(_resolve, host)
+        name.lookup = lookups.in_thread(partial(_resolve, host))
         name.began_s = now_s
     return await asyncio.shield(asyncio.wrap_future(name.lookup))
 
