@@ -9,8 +9,3 @@ def directory() -> Path:
     """`docs`: in the package if that was installed, or else beside it."""
     installed = PACKAGE / "_docs"
     return (installed if installed.exists() else PACKAGE.parent / "docs").resolve()
-
-
-def file_of(link: str) -> Path:
-    """The file of a link such as docs/explanation/failover.md#a-broker-dies."""
-    return directory() / link.partition("#")[0].removeprefix("docs/")

@@ -7,11 +7,9 @@ from typing import Annotated
 
 import typer
 
-from klamm import documentation
 from klamm.admin_client import changes, history
 from klamm.admin_client.controllers import ControllerApi
 from klamm.admin_client.history import Fact, History, HistoryEntry
-from klamm.admin_client.reasons import FAILOVER
 from klamm.cli import output, target
 from klamm.cli.connection import Connection, pass_connection
 from klamm.cli.options import Output, OutputOption
@@ -66,7 +64,6 @@ def events(
 
     async def question(controllers: ControllerApi) -> None:
         before = None
-        is_explained = False
         of_nodes = partial(cluster_file.node_events, connection.target.directory)
         async for decision in history.read(
             controllers, past, connection.timeout_ms, node_events=of_nodes, follow=follow
@@ -76,9 +73,6 @@ def events(
             if format_ is Output.JSON:
                 output.write_json_line(decision.to_json(internal=all_))
                 continue
-            if decision.link.startswith(FAILOVER) and not is_explained:
-                is_explained = True
-                output.note(f"What happens in a failover: {documentation.file_of(FAILOVER)}")
             typer.echo(event_text(decision, before, datetime.now().astimezone(), internal=all_))
             before = decision
 

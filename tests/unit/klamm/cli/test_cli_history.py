@@ -2,7 +2,6 @@
 
 import json
 from datetime import datetime, timedelta
-from pathlib import Path
 
 import pytest
 import typer
@@ -76,8 +75,6 @@ def test_events_have_the_time_since_the_one_before(
         "broker 2: state fenced",
         "orders-0: leader 2 -> 1, ISR 2,1 -> 1",
     ]
-    (page,) = (line for line in notes.splitlines() if line.startswith("What happens"))
-    assert Path(page.partition(": ")[2]).is_file()
     assert "starts at offset 41" in notes
 
 
