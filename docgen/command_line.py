@@ -121,7 +121,7 @@ def _paragraphs(text: str) -> Iterator[str]:
 
 def _row(option: Any) -> str:
     value = f" {option.metavar}" if option.metavar else ""
-    names = ", ".join(f"`{flag}{value}`" for flag in option.opts)
+    names = ", ".join(f"`{flag}{value}`" for flag in (*option.opts, *option.secondary_opts))
     if option.required:
         default = "required"
     elif option.is_flag or option.default in (None, ""):

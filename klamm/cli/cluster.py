@@ -8,6 +8,7 @@ import typer
 
 from klamm.cli import target
 from klamm.cli.options import DirOption, key_values
+from klamm.common.errors import StartError
 from klamm.local_cluster.processes import state
 from klamm.local_cluster.processes.layout import BROKERS_MAX, CONTROLLERS_MAX
 
@@ -70,8 +71,14 @@ AdvertisedHostOption = Annotated[
     ),
 ]
 HttpOption = Annotated[
-    bool,
-    typer.Option("--http", help="Serve the web console and the HTTP API for fault injection."),
+    bool | None,
+    typer.Option(
+        "--http/--no-http",
+        help=(
+            "Serve the web console and the HTTP API for fault injection. [default: as at the "
+            "cluster's last start, or else --no-http]"
+        ),
+    ),
 ]
 HttpListenOption = Annotated[
     str | None,
@@ -79,6 +86,13 @@ HttpListenOption = Annotated[
         "--http-listen",
         metavar="HOST:PORT",
         help="Like --http, but listen on this address. [default: 127.0.0.1:9099 if it is free]",
+    ),
+]
+AnnounceBrokersOption = Annotated[
+    bool,
+    typer.Option(
+        "--announce-brokers",
+        help="Print `Kafka Server started` for each broker, for tools that wait for this text.",
     ),
 ]
 
@@ -105,8 +119,9 @@ def up(
     topics: TopicsOption = "",
     advertised_host: AdvertisedHostOption = None,
     secure: SecureOption = False,
-    http: HttpOption = False,
+    http: HttpOption = None,
     http_listen: HttpListenOption = None,
+    announce_brokers: AnnounceBrokersOption = False,
     detach: Annotated[
         bool, typer.Option("--detach", "-d", help="Run the cluster in the background.")
     ] = False,
@@ -124,6 +139,8 @@ def up(
     from klamm.local_cluster import lifecycle
 
     where = (directory or state.default_directory(secure=secure)).absolute()
+    is_remembered = http is None and http_listen is None
+    address = state.http_address(where) if is_remembered else _http_address(http, http_listen)
     request = lifecycle.Request(
         directory=where,
         controllers=controllers,
@@ -133,25 +150,43 @@ def up(
         topics=topics,
         secure=secure,
         advertised_host=advertised_host,
+        http_address=address,
+        announces_brokers=announce_brokers,
     )
-    opens_port = (http or http_listen) and (lifecycle.FORKS_ARE_SAFE or not detach)
-    serve_http = _http(http_listen) if opens_port else None
+    serve_http = None
+    if address is not None and (lifecycle.FORKS_ARE_SAFE or not detach):
+        serve_http = _http(address, is_remembered=is_remembered)
     if detach:
         lifecycle.start_detached(request, typer.echo, serve_http)
     else:
         lifecycle.run(request, typer.echo, serve_http)
 
 
-def _http(address: str | None) -> "ServeHttp":
+def _http_address(http: bool | None, http_listen: str | None) -> str | None:
+    """The address that these options ask for, as in `state.http_address`."""
+    if http is False and http_listen is not None:
+        raise typer.BadParameter("--no-http and --http-listen are mutually exclusive")
+    return None if http is False else http_listen or state.DEFAULT_HTTP_ADDRESS
+
+
+def _http(address: str, *, is_remembered: bool) -> "ServeHttp":
     """Open the port, and return what serves it once the cluster is up."""
     from klamm.common.config.listeners import parse_address
     from klamm.http.listening import listen
     from klamm.http.thread import serving
 
     try:
-        return partial(serving, listen(*parse_address(address)) if address else listen())
+        is_default = address == state.DEFAULT_HTTP_ADDRESS
+        return partial(serving, listen() if is_default else listen(*parse_address(address)))
     except ValueError as error:
         raise typer.BadParameter(f"--http-listen {error}") from error
+    except StartError as error:
+        if not is_remembered:
+            raise
+        raise StartError(
+            f"{error} This address is from the cluster's last start; to change it, use --http, "
+            "--http-listen or --no-http."
+        ) from error
 
 
 def down(directory: DirOption = None) -> None:

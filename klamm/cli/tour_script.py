@@ -8,7 +8,6 @@ from collections import Counter
 from collections.abc import Callable
 from pathlib import Path
 
-import typer
 from confluent_kafka import KafkaException
 from confluent_kafka.admin import (
     AdminClient,
@@ -83,7 +82,7 @@ class Tour:
                 self._show_commands(cluster)
 
         self._console.print("[bold]Klamm[/bold]: starting three controllers and three brokers …")
-        await supervisor.run(lambda node: lifecycle.say_ready(node, typer.echo), on_up)
+        await supervisor.run(lambda _: None, on_up)
         self._console.print("The cluster is down.")
 
     async def _show(self, harness: Harness) -> None:

@@ -204,10 +204,9 @@ def _local_cluster(environment: Mapping[str, str]) -> RunKlammUp:
         options[option] = environment.get(name) or "3"
         if not options[option].isdecimal():
             raise StartError(f"{name} must be a number, such as 3, got {options[option]!r}.")
-    if environment.get("KLAMM_HTTP_TOKEN"):
-        options["http-listen"] = "0.0.0.0:9099"
-    command = ("klamm", "up", *(f"--{name}={text}" for name, text in options.items()))
-    return RunKlammUp(command, options["dir"])
+    http = "--http-listen=0.0.0.0:9099" if environment.get("KLAMM_HTTP_TOKEN") else "--no-http"
+    words = (f"--{name}={text}" for name, text in options.items())
+    return RunKlammUp(("klamm", "up", *words, http, "--announce-brokers"), options["dir"])
 
 
 def _read(

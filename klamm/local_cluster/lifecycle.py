@@ -58,6 +58,11 @@ class Request:
     topics: str = ""
     secure: bool = False
     advertised_host: str | None = None
+    http_address: str | None = None
+    """It is remembered for the next start; see `state.http_address`."""
+    announces_brokers: bool = False
+    """Whether to print Kafka's message for each broker that is ready. Testcontainers waits for
+    it."""
 
 
 ServeHttp = Callable[[Harness], AbstractContextManager[str]]
@@ -90,6 +95,7 @@ async def _run(request: Request, say: Say, serve_http: ServeHttp | None) -> None
 
     async def on_up() -> None:
         state.remember(request.directory)
+        state.remember_http_address(request.directory, request.http_address)
         for line in describe(cluster):
             say(line)
         if serve_http is not None:
@@ -97,15 +103,14 @@ async def _run(request: Request, say: Say, serve_http: ServeHttp | None) -> None
         if sys.stdout.isatty():
             say("Press Ctrl-C to stop it.")
 
+    def on_ready(node: NodeProcess) -> None:
+        layout = node.layout
+        if request.announces_brokers and layout.kind is NodeKind.BROKER:
+            say(f"[KafkaServer id={layout.node_id}] Kafka Server started: {layout.address}")
+
     with ends:
-        await supervisor.run(lambda node: say_ready(node, say), on_up)
+        await supervisor.run(on_ready, on_up)
     say("The cluster is down.")
-
-
-def say_ready(node: NodeProcess, say: Say) -> None:
-    """Print Kafka's message for a broker that is ready, because some tools wait for this text."""
-    if node.layout.kind is NodeKind.BROKER:
-        say(f"[KafkaServer id={node.layout.node_id}] Kafka Server started: {node.layout.address}")
 
 
 def describe(cluster: LocalCluster) -> Iterator[str]:

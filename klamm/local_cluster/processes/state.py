@@ -20,6 +20,10 @@ SOCKET_PATH_BYTES_MAX = 100
 """The path of a Unix socket may have 107 bytes on Linux and 103 on macOS."""
 SHORT_DIRECTORIES = ("/tmp", "/var/tmp", "/dev/shm")  # noqa: S108 - it gets a private directory
 """Where a socket goes if TMPDIR is too long, as it is under Bazel or in a CI job's workspace."""
+DEFAULT_HTTP_ADDRESS = "default"
+"""Stands for the address of `klamm up --http`, whose port depends on what is free."""
+_HTTP_ADDRESS = "http-address"
+"""A file in the cluster's directory, if the cluster was last started with HTTP."""
 _STARTED = "last-cluster"
 """A file with one directory in each line. The cluster that was started last comes first."""
 
@@ -48,6 +52,24 @@ def remember(directory: Path) -> None:
             others = [path for path in _started() if path != first]
             lines = "".join(f"{other}\n" for other in (first, *others))
             replace_file(state_directory() / _STARTED, lines)
+
+
+def http_address(directory: Path) -> str | None:
+    """Where the cluster served HTTP after its last start: host:port, DEFAULT_HTTP_ADDRESS, or None
+    if it did not."""
+    try:
+        return (directory / _HTTP_ADDRESS).read_text().strip()
+    except (OSError, ValueError):
+        return None
+
+
+def remember_http_address(directory: Path, address: str | None) -> None:
+    """Set the result of `http_address`. Errors are ignored: the cluster runs without this."""
+    with contextlib.suppress(OSError):
+        if address is None:
+            (directory / _HTTP_ADDRESS).unlink()
+        else:
+            replace_file(directory / _HTTP_ADDRESS, f"{address}\n")
 
 
 def last_directory() -> Path | None:

@@ -15,6 +15,7 @@ from unittest.mock import patch
 
 import pytest
 
+from klamm.local_cluster.processes import state
 from tests.deadline import PROCESSES_S, until
 from tests.process import doc_pages
 from tests.process.commands import klamm
@@ -72,7 +73,7 @@ def terminal(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Terminal]:
     terminal = Terminal(tmp_path_factory.mktemp("cluster") / "dir")
     said = terminal.type("up", "--detach", "--base-port", "0").stdout
     try:
-        assert said.count("Kafka Server started") == 3
+        assert "Kafka Server started" not in said
         yield terminal
     finally:
         terminal.type("down")
@@ -321,6 +322,23 @@ def test_a_followed_log_goes_on_after_its_rotation(terminal: Terminal, tmp_path:
 
 def test_a_cluster_that_cannot_be_cut_says_how_to_start_one(terminal: Terminal) -> None:
     assert "`klamm up --http`" in terminal.type("cut", "broker-1", status=1).stderr
+
+
+def test_a_cluster_remembers_its_http_address_until_it_is_turned_off(tmp_path: Path) -> None:
+    terminal = Terminal(tmp_path / "dir")
+    address = free_address()
+
+    def up(*options: str) -> str:
+        said = terminal.type("up", "--detach", *options).stdout
+        terminal.type("down")
+        return said
+
+    up("--base-port=0", "--controllers=1", "--brokers=1", "--http-listen", address)
+    assert f"http://{address}/" in up()
+    said = up("--no-http", "--announce-brokers")
+    assert "console" not in said
+    assert said.count("Kafka Server started") == 1
+    assert state.http_address(tmp_path / "dir") is None
 
 
 def test_two_sides_are_separated_and_healed(tmp_path: Path) -> None:

@@ -273,6 +273,9 @@ def test_several_nodes_in_one_container() -> None:
     chosen = planned("KLAMM_BROKERS=2 KLAMM_HTTP_TOKEN=x")
     assert isinstance(chosen, RunKlammUp)
     assert {"--brokers=2", "--controllers=3", "--http-listen=0.0.0.0:9099"} <= {*chosen.command}
+    chosen = planned("KLAMM_BROKERS=2")
+    assert isinstance(chosen, RunKlammUp)
+    assert {"--no-http", "--announce-brokers"} <= {*chosen.command}
 
 
 @pytest.mark.parametrize(
