@@ -1,5 +1,5 @@
 # Three controllers and three brokers. Each service is named as its node: the node with id 4 is
-# broker-4, in the container klamm-broker-4.
+# broker-4, in the container klamm-broker-4, with its data in the volume klamm-broker-4.
 #
 #   docker-compose -f deploy/docker-compose.yml up --build      (or: docker compose -f … up --build)
 #
@@ -7,6 +7,7 @@
 # clients in the network use    broker-4:19092,broker-5:19092,broker-6:19092
 # gRPC on this machine          localhost:19193,localhost:19293,localhost:19393
 # the web console               localhost:19099, with --profile console
+# two more controllers          localhost:19793,localhost:19893, with --profile five
 # metrics on this machine       localhost:19194/metrics, 19294 and so on, up to 19694
 #
 # The third digit of a node's ports is its id. All ports are below 20000, so that neither an outgoing
@@ -22,8 +23,8 @@
 #   docker pause klamm-broker-4                       docker unpause klamm-broker-4
 #   docker network disconnect klamm klamm-broker-4    docker network connect --alias broker-4 klamm klamm-broker-4
 #
-# Listeners are those of Apache Kafka's isolated example. The file has no `version`, so that
-# docker-compose 1.29 and compose v2 both accept it.
+# Listeners are those of Apache Kafka's isolated example. The file has neither `version` nor `name`,
+# so that docker-compose 1.29 and compose v2 both accept it.
 
 x-node: &node
   image: klamm
@@ -51,6 +52,12 @@ x-controller: &controller
   <<: *environment
   KAFKA_PROCESS_ROLES: controller
   KAFKA_LISTENERS: CONTROLLER://:9093
+
+x-joining-controller: &joining-controller
+  <<: *controller
+  KAFKA_CONTROLLER_QUORUM_VOTERS: ""
+  KAFKA_CONTROLLER_QUORUM_BOOTSTRAP_SERVERS: controller-1:9093,controller-2:9093,controller-3:9093
+  KAFKA_CONTROLLER_QUORUM_AUTO_JOIN_ENABLE: "true"
 
 x-broker: &broker
   <<: *environment
@@ -132,6 +139,27 @@ services:
       KAFKA_BROKER_RACK: rack-3
       KAFKA_ADVERTISED_LISTENERS: PLAINTEXT://broker-6:19092,PLAINTEXT_HOST://localhost:1${KLAMM_COPY:-9}692
 
+  # Two more controllers, which make themselves voters: docker-compose --profile five up
+  controller-7:
+    <<: *node
+    profiles: [five]
+    container_name: klamm${KLAMM_COPY:-}-controller-7
+    ports: ["1${KLAMM_COPY:-9}793:9093", "1${KLAMM_COPY:-9}794:9464"]
+    volumes: ["controller-7:/var/lib/klamm"]
+    environment:
+      <<: *joining-controller
+      KAFKA_NODE_ID: 7
+
+  controller-8:
+    <<: *node
+    profiles: [five]
+    container_name: klamm${KLAMM_COPY:-}-controller-8
+    ports: ["1${KLAMM_COPY:-9}893:9093", "1${KLAMM_COPY:-9}894:9464"]
+    volumes: ["controller-8:/var/lib/klamm"]
+    environment:
+      <<: *joining-controller
+      KAFKA_NODE_ID: 8
+
   # The web console: docker-compose --profile console up
   console:
     image: klamm
@@ -153,9 +181,11 @@ networks:
     name: klamm${KLAMM_COPY:-}
 
 volumes:
-  controller-1:
-  controller-2:
-  controller-3:
-  broker-4:
-  broker-5:
-  broker-6:
+  controller-1: {name: "klamm${KLAMM_COPY:-}-controller-1"}
+  controller-2: {name: "klamm${KLAMM_COPY:-}-controller-2"}
+  controller-3: {name: "klamm${KLAMM_COPY:-}-controller-3"}
+  broker-4: {name: "klamm${KLAMM_COPY:-}-broker-4"}
+  broker-5: {name: "klamm${KLAMM_COPY:-}-broker-5"}
+  broker-6: {name: "klamm${KLAMM_COPY:-}-broker-6"}
+  controller-7: {name: "klamm${KLAMM_COPY:-}-controller-7"}
+  controller-8: {name: "klamm${KLAMM_COPY:-}-controller-8"}
