@@ -22,7 +22,13 @@ from klamm.admin_client.changes import INTERNAL, Change, Key, NodeEvent, Value
 from klamm.admin_client.controllers import ControllerApi, all_pages
 from klamm.admin_client.outages import Notice, Outages
 from klamm.admin_client.reasons import Reason, reason
-from klamm.common.errors import ApiError, ErrorCode, HandshakeError, UnreachableError
+from klamm.common.errors import (
+    ApiError,
+    ErrorCode,
+    HandshakeError,
+    NoMetadataError,
+    UnreachableError,
+)
 from klamm.common.ids import NO_NODE, Offset
 from klamm.common.quorum.event_codec import cause_of
 from klamm.common.quorum.event_wording import describe_cause
@@ -466,9 +472,11 @@ async def _parts(
             continue
         except HandshakeError:
             raise
-        except UnreachableError:
+        except UnreachableError as error:
             if not history.is_current:
                 yield _Part((), is_at_end=True)
+            if not follow and isinstance(error, NoMetadataError):
+                return  # The controllers respond, but have no records to show.
             if not follow:
                 raise
         is_hopeless = False
@@ -496,6 +504,7 @@ async def _find_end(
     """The end of the committed log, or else of its longest copy. Sets `history.is_current`.
 
     Raises:
+        NoMetadataError: The controllers that respond have applied nothing.
         UnreachableError: No controller responds in time.
     """
     from klamm.v1 import metadata_pb2 as pb

@@ -1,15 +1,22 @@
 """Finds the cluster of a container, for `docker exec CONTAINER klamm status`."""
 
+import json
 import os
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from klamm.common.config.listeners import parse_voters
 from klamm.common.config.node import bootstrap_servers
+from klamm.common.config.security import LinkSecurity
 from klamm.common.config.settings import Problems, resolve
 from klamm.common.config.sources import from_environment
-from klamm.container.machine import controllers_file
+from klamm.common.identity import Identity
+from klamm.container.machine import broker_file, controllers_file
+
+if TYPE_CHECKING:  # Kafka's messages take a moment to import.
+    from klamm.admin_client.same_cluster import Brokers
 
 
 def controllers(environment: Mapping[str, str]) -> tuple[str, ...]:
@@ -24,6 +31,25 @@ def controllers(environment: Mapping[str, str]) -> tuple[str, ...]:
     except ValueError:
         return ()
     return bootstrap_servers(settings, voters, Problems())
+
+
+def own_broker(security: LinkSecurity, timeout_s: float) -> "Brokers | None":
+    """The container's broker as the bootstrap server, so that no controller is needed. None if it
+    has no listener with this security protocol that accepts connections here."""
+    from klamm.admin_client.reachable import connection_error
+    from klamm.admin_client.same_cluster import Brokers
+
+    try:
+        if not _is_trusted(broker_file().lstat().st_uid):
+            return None
+        broker = json.loads(broker_file().read_text())
+    except (OSError, ValueError):
+        return None
+    for listener in broker["listeners"]:
+        address = listener["address"]
+        if listener["security_protocol"] == security.protocol and not connection_error(address):
+            return Brokers(address, security, Identity(broker["cluster_id"]), timeout_s)
+    return None
 
 
 def _is_trusted(owner: int) -> bool:

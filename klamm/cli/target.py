@@ -29,6 +29,7 @@ from klamm.common.config.security import PLAIN_TEXT, LinkSecurity
 from klamm.common.errors import (
     CommandError,
     HandshakeError,
+    NoMetadataError,
     UnreachableError,
 )
 from klamm.common.identity import Identity
@@ -67,6 +68,8 @@ class Target:
     """The directory of a local cluster of `klamm up`; else None."""
     security: LinkSecurity = PLAIN_TEXT
     """How to connect."""
+    is_of_container: bool = False
+    """Whether it is the cluster of the container in which the command runs."""
 
     def identity(self) -> Identity:
         """What the directory says now about a local cluster. While that is down, another cluster
@@ -144,7 +147,7 @@ def _find(directory: Path | None, controller: str | None, bootstrap_server: str 
         from klamm.cli import container
 
         if controllers := container.controllers(os.environ):
-            return Target(controllers=controllers)
+            return Target(controllers=controllers, is_of_container=True)
     return in_directory(find_directory(directory))
 
 
@@ -303,8 +306,8 @@ async def _check_brokers(network: Network, target: Target) -> None:
 def brokers(
     network: Network, target: Target, timeout_s: float, *, may_be_empty: bool = False
 ) -> "Brokers":
-    """The cluster's brokers. If necessary, any controller is asked. With `may_be_empty`,
-    it is no error if that controller knows no brokers.
+    """The cluster's brokers. If necessary, any controller is asked, but not in a container whose
+    own broker runs. With `may_be_empty`, it is no error if that controller knows no brokers.
 
     Raises:
         UnreachableError: The cluster is down, or the security protocol is wrong.
@@ -318,14 +321,23 @@ def brokers(
             target.bootstrap_servers, target.security, target.identity(), timeout_s=timeout_s
         )
 
+    if target.is_of_container:
+        from klamm.cli import container
+
+        if (own := container.own_broker(target.security, timeout_s)) is not None:
+            return own
+
     from klamm.v1 import metadata_pb2 as pb
 
     timeout_ms = round(timeout_s * 1_000)
 
     async def question(consistency: pb.Consistency, controllers: ControllerApi) -> "Brokers":
-        listed = await controllers.list_brokers(
-            pb.ListBrokersRequest(consistency=consistency), timeout_ms=timeout_ms
-        )
+        request = pb.ListBrokersRequest(consistency=consistency)
+        try:
+            listed = await controllers.list_brokers(request, timeout_ms=timeout_ms)
+        except NoMetadataError:
+            identity = await controllers.identify(timeout_ms)
+            return same_cluster.Brokers("", target.security, identity, timeout_s=timeout_s)
         return same_cluster.Brokers(
             bootstrap_servers_of(listed.brokers, target.security.protocol),
             target.security,

@@ -272,6 +272,11 @@ class NoMajorityError(UnreachableError):
     """Too few controllers run, or reach each other, to elect a leader; nothing was sent."""
 
 
+class NoMetadataError(UnreachableError):
+    """The controllers that have responded to a query have applied no metadata since their start.
+    They do not know whether the cluster is empty."""
+
+
 class HandshakeError(UnreachableError):
     """The controllers are reachable, but TLS fails, because a certificate is missing or invalid. A
     retry would not help."""

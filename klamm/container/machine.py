@@ -17,6 +17,12 @@ def controllers_file() -> Path:
     return Path(os.environ.get("TMPDIR") or "/tmp", "klamm-controllers")  # noqa: S108
 
 
+def broker_file() -> Path:
+    """While a container runs a broker, this file has a JSON object with its `cluster_id`, and with
+    its advertised `listeners`: each has an `address` and a `security_protocol`."""
+    return controllers_file().with_name("klamm-broker")
+
+
 class RealMachine:
     """See `configuration.Machine`."""
 

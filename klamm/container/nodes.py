@@ -5,18 +5,19 @@ it has no handler, and a node sets its own only after a second.
 """
 
 import asyncio
+import json
 import re
 import secrets
 import subprocess
 import sys
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import AsyncExitStack, contextmanager, suppress
+from contextlib import AsyncExitStack, ExitStack, contextmanager, suppress
 from functools import partial
 from pathlib import Path
 
 from klamm import server
 from klamm.common.config.broker import BrokerConfig
-from klamm.common.config.listeners import parse_voters
+from klamm.common.config.listeners import format_address, parse_voters
 from klamm.common.config.node import bootstrap_servers
 from klamm.common.config.settings import Problems, resolve
 from klamm.common.config.sources import Given
@@ -24,7 +25,7 @@ from klamm.common.errors import CommitUnknownError, KlammError, StartError
 from klamm.common.node import end, while_running
 from klamm.container import zookeeper_client
 from klamm.container.credentials import ScramUser
-from klamm.container.machine import controllers_file
+from klamm.container.machine import broker_file, controllers_file
 from klamm.container.membership import Response
 from klamm.container.plan import Node, Undecided, ZooKeeper, joined, node_environment
 from klamm.container.zookeeper_server import ZooKeeperServer
@@ -61,7 +62,8 @@ async def run(plan: Node | ZooKeeper | Undecided, environment: Mapping[str, str]
                 return code
         else:
             await stack.enter_async_context(member.listening())
-        stack.enter_context(_announced([each.controller for each in zookeeper.ensemble.members]))
+        controllers = ",".join(each.controller for each in zookeeper.ensemble.members)
+        stack.enter_context(_announced(controllers_file(), controllers))
         return await member.run(stop, environment)
 
 
@@ -115,20 +117,37 @@ async def _run_node(
     resolved = resolve(settings, Problems())
     voters = parse_voters(resolved.members("controller.quorum.voters"))
     add_users = partial(_add_users, node.scram_users, settings) if node.scram_users else None
-    with _announced(bootstrap_servers(resolved, voters, Problems())):
+    controllers = ",".join(bootstrap_servers(resolved, voters, Problems()))
+    with ExitStack() as files:
+        files.enter_context(_announced(controllers_file(), controllers))
+        if "broker" in commands:
+            broker = describe_broker(BrokerConfig.from_sources(settings))
+            files.enter_context(_announced(broker_file(), broker))
         return await server.run(commands, stop, node_environment(environment, settings), add_users)
 
 
+def describe_broker(config: BrokerConfig) -> str:
+    """The content of `broker_file`."""
+    listeners = [
+        {
+            "address": format_address(listener.host or "localhost", listener.port),
+            "security_protocol": listener.security_protocol,
+        }
+        for listener in config.advertised_listeners
+    ]
+    return json.dumps({"cluster_id": config.cluster_id, "listeners": listeners})
+
+
 @contextmanager
-def _announced(controllers: Sequence[str]) -> Iterator[None]:
-    """Tell `docker exec CONTAINER klamm …` where the controllers are, if /tmp can be written."""
+def _announced(file: Path, text: str) -> Iterator[None]:
+    """Tell `docker exec CONTAINER klamm …` where the nodes are, if /tmp can be written."""
     with suppress(OSError):
-        controllers_file().write_text(",".join(controllers))
+        file.write_text(text)
     try:
         yield
     finally:
         with suppress(OSError):
-            controllers_file().unlink()
+            file.unlink()
 
 
 def _format(node: Node) -> None:

@@ -36,7 +36,9 @@ class _ConsistencyLevelEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Cons
     CONSISTENCY_LEVEL_BOUNDED: _ConsistencyLevel.ValueType  # 2
     """Includes everything before min_offset. The controller waits until it has reached that offset."""
     CONSISTENCY_LEVEL_LOCAL: _ConsistencyLevel.ValueType  # 3
-    """The present state of this controller."""
+    """The present state of this controller.
+    A controller that has applied nothing since its start fails with UNAVAILABLE.
+    """
     CONSISTENCY_LEVEL_EXACT: _ConsistencyLevel.ValueType  # 4
     """The state at `offset`, which may be long ago. If the log begins later, the call fails with
     OUT_OF_RANGE, reason COMPACTED, and names the first available offset.
@@ -54,7 +56,9 @@ for the offset (read index).
 CONSISTENCY_LEVEL_BOUNDED: ConsistencyLevel.ValueType  # 2
 """Includes everything before min_offset. The controller waits until it has reached that offset."""
 CONSISTENCY_LEVEL_LOCAL: ConsistencyLevel.ValueType  # 3
-"""The present state of this controller."""
+"""The present state of this controller.
+A controller that has applied nothing since its start fails with UNAVAILABLE.
+"""
 CONSISTENCY_LEVEL_EXACT: ConsistencyLevel.ValueType  # 4
 """The state at `offset`, which may be long ago. If the log begins later, the call fails with
 OUT_OF_RANGE, reason COMPACTED, and names the first available offset.

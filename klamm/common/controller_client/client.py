@@ -25,7 +25,7 @@ from typing import TYPE_CHECKING, Any, Self, TypeVar, cast
 
 import grpc.aio
 from google.protobuf.message import Message
-from tenacity import AsyncRetrying, RetryCallState, retry_if_exception, wait_random
+from tenacity import AsyncRetrying, RetryCallState, retry_if_exception, stop_never, wait_random
 
 from klamm.common.clock import Clock, SystemClock
 from klamm.common.controller_client.controllers import RECONNECT_PAUSE_S, Controllers, Leader
@@ -39,6 +39,7 @@ from klamm.common.errors import (
     IndefiniteError,
     KlammError,
     NoMajorityError,
+    NoMetadataError,
     NotControllerError,
     OverloadedError,
     RolledBackError,
@@ -803,8 +804,19 @@ class ControllerClient:
 
         Args:
             wait_ms: How long the request allows a controller to wait before it responds.
+
+        Raises:
+            NoMetadataError: A controller has applied nothing, and all others have failed, too.
+            UnreachableError: The time is over.
         """
         deadline_ms = self._clock.monotonic_ms() + timeout_ms
+        failures: dict[str, KlammError] = {}  # The last one of each address.
+
+        def lacks_metadata() -> bool:
+            return any(isinstance(failure, NoMetadataError) for failure in failures.values())
+
+        def is_hopeless(_: RetryCallState) -> bool:
+            return lacks_metadata() and failures.keys() >= set(self.controllers.addresses)
 
         async def attempt() -> Response:
             node = self.controllers.any()
@@ -826,18 +838,22 @@ class ControllerClient:
             timeout = min(self._left(deadline_ms), wait_ms + READ_ATTEMPT_MS_MAX) / 1_000
             try:
                 return await self._checked(node, call(node, timeout))
-            except KlammError:
+            except KlammError as error:
+                failures[node.address] = error
                 self.controllers.avoid(node)
                 raise
 
         try:
-            return await self._retrying(deadline_ms, after_unknown=True)(attempt)
+            return await self._retrying(deadline_ms, after_unknown=True, stop=is_hopeless)(attempt)
         except HandshakeError:
             raise
         except (ConnectionLostError, CommitUnknownError, UnreachableError) as error:
+            if lacks_metadata():
+                why = self.controllers.describe()
+                raise NoMetadataError(f"no controller could answer the query: {why}") from error
             why = await self._explain()
             raise UnreachableError(
-                f"no controller answered the query within {timeout_ms} ms: {why}"
+                f"no controller could answer the query within {timeout_ms} ms: {why}"
             ) from error
 
     async def _checked(self, node: Node, pending: Awaitable[Response]) -> Response:
@@ -876,18 +892,25 @@ class ControllerClient:
         self.controllers.check_not_replaced()
         return failures
 
-    def _retrying(self, deadline_ms: int, *, after_unknown: bool) -> AsyncRetrying:
-        """`after_unknown`: whether to retry also after an attempt with an unknown outcome."""
+    def _retrying(
+        self,
+        deadline_ms: int,
+        *,
+        after_unknown: bool,
+        stop: Callable[[RetryCallState], bool] = stop_never,
+    ) -> AsyncRetrying:
+        """`after_unknown`: whether to retry also after an attempt with an unknown outcome. `stop`:
+        whether to give up before the deadline."""
 
-        def out_of_time(_: RetryCallState) -> bool:
-            return self._clock.monotonic_ms() + RETRY_PAUSE_MS[1] >= deadline_ms
+        def is_over(attempts: RetryCallState) -> bool:
+            return stop(attempts) or self._clock.monotonic_ms() + RETRY_PAUSE_MS[1] >= deadline_ms
 
         def may_retry(error: BaseException) -> bool:
             return _is_retriable(error) and (after_unknown or isinstance(error, DefiniteError))
 
         return AsyncRetrying(
             retry=retry_if_exception(may_retry),
-            stop=out_of_time,
+            stop=is_over,
             wait=_pause_s,
             reraise=True,
         )

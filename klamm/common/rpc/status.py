@@ -28,6 +28,7 @@ from klamm.common.errors import (
     ErrorCode,
     IndefiniteError,
     KlammError,
+    NoMetadataError,
     NotControllerError,
     OverloadedError,
     StorageError,
@@ -176,6 +177,8 @@ def to_status(error: KlammError, leader_address: str = "") -> Any:
         case IdentityMismatchError():
             actual = error.actual._asdict()
             return _status(grpc.StatusCode.FAILED_PRECONDITION, error, "WRONG_CLUSTER", **actual)
+        case NoMetadataError():
+            return _status(grpc.StatusCode.UNAVAILABLE, error, "NO_METADATA")
         case UnreachableError():
             return _status(grpc.StatusCode.UNAVAILABLE, error, "UNREACHABLE")
         case IndefiniteError() | StorageError():
@@ -242,6 +245,8 @@ def _of_reason(
         case "WRONG_CLUSTER":
             actual = Identity(metadata.get("cluster_id", ""), metadata.get("cluster_uid", ""))
             return IdentityMismatchError(actual)
+        case "NO_METADATA":
+            return NoMetadataError(message)
         case "UNREACHABLE":
             return UnreachableError(message)
         case "COMMIT_UNKNOWN":

@@ -73,6 +73,21 @@ def check_former_leader(node: NodeLayout) -> None:
     assert asyncio.run(has_lost_leader(node))
 
 
+def check_restarted_alone(kafka: Cluster, controller: str) -> None:
+    """It has no metadata, but commands know that it responds."""
+    local = ("--dir", str(kafka.layout.directory))
+    kafka.start_node(controller)
+    (address,) = (node.address for node in kafka.layout.controllers if node.name == controller)
+    for where in (local, ("--controller", address)):
+        status, events, _ = klamm("events", *where)
+        assert status == 0
+        assert "no active controller can be reached" in events.splitlines()[-1]
+    status, table, problem = klamm("status", *local)
+    assert status == 3
+    assert "broker-1" in table
+    assert "no majority" in problem
+
+
 @contextmanager
 def following(kafka: Cluster, path: Path) -> Iterator[None]:
     """Run `klamm events --follow --controller`, with its output in a file."""
@@ -125,3 +140,5 @@ def test_an_outage_is_shown_while_it_lasts_and_afterwards(tmp_path: Path) -> Non
         kafka.kill(second)
         status, events, _ = klamm("events", *local)
         assert (status, events.count("lost its majority")) == (3, 2)
+
+        check_restarted_alone(kafka, first)

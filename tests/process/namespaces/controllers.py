@@ -204,11 +204,11 @@ class NamespacedControllers:
         return self._nodes[node].log_file.read_text()
 
     async def header(self, node: int) -> metadata.ResponseHeader | None:
-        """The header of a local read; None if the controller does not answer."""
-        own = metadata.Consistency(level=metadata.CONSISTENCY_LEVEL_LOCAL)
-        request = metadata.ListTopicsRequest(consistency=own)
+        """The header of a response; None if the controller does not answer."""
+        request = metadata.FindControllerRequest(after_epoch=-1)
+        stub = self._asked[node].metadata
         try:
-            answer = await self._asked[node].metadata.ListTopics(request, timeout=ASK_DEADLINE_S)
+            answer = await stub.FindController(request, timeout=ASK_DEADLINE_S)
         except grpc.aio.AioRpcError:
             return None
         return answer.header

@@ -14,7 +14,7 @@ from controller.server.metadata_service import NAME, MetadataService
 from klamm.common.clock import SystemClock
 from klamm.common.config.topic import TopicConfig
 from klamm.common.config.topic_keys import TOPIC_KEYS
-from klamm.common.errors import UnreachableError
+from klamm.common.errors import NoMetadataError, UnreachableError
 from klamm.common.ids import Offset
 from klamm.common.metadata.records import ResourceType
 from klamm.common.persistent_map import Map
@@ -94,6 +94,27 @@ async def test_linearizable_reads_are_the_default_and_wait_for_the_leaders_offse
 async def test_linearizable_reads_fail_without_a_leader(world: ServedMetadata) -> None:
     request = pb.DescribeClusterRequest()
     assert isinstance(await refused(world.stub.DescribeCluster(request)), UnreachableError)
+
+
+@pytest.mark.parametrize(
+    "level", [pb.CONSISTENCY_LEVEL_LOCAL, pb.CONSISTENCY_LEVEL_BOUNDED], ids=["local", "bounded"]
+)
+async def test_a_controller_that_has_applied_nothing_refuses_all_queries_and_says_why(
+    world: ServedMetadata, level: pb.ConsistencyLevel.ValueType
+) -> None:
+    world.quorum.unreachable = world.quorum.peers[1:]
+    calls = [world.stub.Watch(pb.WatchRequest(allow_stale=True)).read()]
+    for method in pb.DESCRIPTOR.services_by_name["MetadataService"].methods:
+        if "consistency" in method.input_type.fields_by_name:
+            request = getattr(pb, method.input_type.name)(consistency={"level": level})
+            call = getattr(world.stub, method.name)(request)
+            calls.append(call.read() if method.name == "Backup" else call)
+    assert len(calls) > 10
+    for call in calls:
+        error = await refused(call)
+        assert isinstance(error, NoMetadataError)
+        assert world.quorum.no_leader_reason in str(error)
+    assert (await world.stub.FindController(pb.FindControllerRequest())).header.offset == 0
 
 
 async def test_bounded_reads_wait_for_their_offset_until_the_timeout(world: ServedMetadata) -> None:
@@ -444,6 +465,7 @@ async def test_effective_configs_have_the_source_of_each_value(world: ServedMeta
 
 async def test_watches_are_limited(world: ServedMetadata, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("controller.server.metadata_service.WATCHES_MAX", 1)
+    world.quorum.commit(a_batch(0, "a"))
     request = pb.WatchRequest(progress_interval_ms=10, allow_stale=True)
     first = world.stub.Watch(request)
     await first.read()

@@ -233,6 +233,7 @@ async def test_watches_share_all_checks_but_their_first(monkeypatch: pytest.Monk
     """The shared check outlives the watch that has begun it, and its error ends all others."""
     monkeypatch.setattr(watch, "CONFIRM_INTERVAL_MS", 0)
     controller = Controller(0)
+    controller.commit(1)
     read_index = AsyncMock(return_value=0)
     monkeypatch.setattr(controller.quorum, "read_index", read_index)
     watches = [controller.watches.run(EVERYTHING, NEW) for _ in range(10)]

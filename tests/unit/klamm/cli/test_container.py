@@ -1,14 +1,18 @@
 """`docker exec CONTAINER klamm …` uses the cluster of the container."""
 
 import os
+import socket
 from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 
-from klamm.cli import container
+from klamm.cli import container, target
 from klamm.cli.app import run
-from klamm.container.machine import controllers_file
+from klamm.common.config.broker import BrokerConfig
+from klamm.common.errors import UnreachableError
+from klamm.container.machine import broker_file, controllers_file
+from klamm.container.nodes import describe_broker
 from tests.unit.klamm.cli.fake_controllers import FakeControllers
 
 
@@ -41,6 +45,23 @@ def test_the_running_node_says_where_its_controllers_are(
     controllers_file().write_text("zoo-1:2888,zoo-2:2888")
     assert run(["brokers", "list"], controllers.network()) == 0
     assert controllers.addresses == ["zoo-1:2888", "zoo-2:2888"]
+
+
+def test_the_brokers_are_found_without_controllers_while_the_own_one_listens(
+    controllers: FakeControllers,
+) -> None:
+    controllers.down = True
+    controllers_file().write_text("c-1:9093")
+    with socket.create_server(("127.0.0.1", 0)) as broker:
+        address = f"127.0.0.1:{broker.getsockname()[1]}"
+        config = BrokerConfig.for_tests(listeners=f"PLAINTEXT://{address}")
+        broker_file().write_text(describe_broker(config))
+        found = target.brokers(controllers.network(), target.find(None, None, None), 1)
+        assert (found.servers, found.identity.cluster_id) == (address, config.cluster_id)
+        with pytest.raises(UnreachableError):
+            target.brokers(controllers.network(), target.find(None, "other:9093", None), 1)
+    with pytest.raises(UnreachableError):
+        target.brokers(controllers.network(), target.find(None, None, None), 1)
 
 
 @pytest.mark.slow

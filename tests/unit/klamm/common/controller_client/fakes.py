@@ -14,7 +14,7 @@ from typing import Any
 import grpc.aio
 
 from controller.server.grpc_server import GrpcServer
-from klamm.common.errors import ApiError, ErrorCode, KlammError, NotControllerError
+from klamm.common.errors import ApiError, ErrorCode, KlammError, NoMetadataError, NotControllerError
 from klamm.common.identity import HEADER, Identity, IdentityMismatchError
 from klamm.common.ids import NO_NODE, Epoch, NodeId
 from klamm.common.rpc import status
@@ -78,6 +78,7 @@ class FakeController(MetadataServiceServicer, AdminServiceServicer, ControllerSe
         """While this is cleared, changes get no response."""
         self.hang.set()
         self.is_frozen = False
+        self.has_metadata = True
         """Queries get no response."""
         for call in calls_of("AdminService"):
             if call.name not in vars(FakeController):
@@ -132,6 +133,8 @@ class FakeController(MetadataServiceServicer, AdminServiceServicer, ControllerSe
         self.calls.append("DescribeCluster")
         if self.is_frozen:
             await asyncio.get_running_loop().create_future()
+        if not self.has_metadata:
+            await status.abort(context, NoMetadataError("it has applied no metadata"))
         return metadata_pb2.DescribeClusterResponse(header=self._header())
 
     async def Session(self, requests: Any, context: Any) -> Any:

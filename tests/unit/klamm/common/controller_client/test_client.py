@@ -17,6 +17,7 @@ from klamm.common.errors import (
     CommitUnknownError,
     ErrorCode,
     KlammError,
+    NoMetadataError,
     NotControllerError,
     OverloadedError,
     UnreachableError,
@@ -291,6 +292,21 @@ async def test_queries_are_repeated_at_another_controller(world: World) -> None:
     await served.server.stop(grace_ms=0)
     response = await client.describe_cluster(DescribeClusterRequest(), DEADLINE_MS)
     assert response.header.responder_id != served.node_id
+
+
+async def test_a_query_fails_before_its_timeout_only_if_no_controller_has_metadata(
+    world: World,
+) -> None:
+    _, controllers, client = world
+    for answering in controllers:
+        for node_id, controller in controllers.items():
+            controller.has_metadata = node_id == answering
+        response = await client.describe_cluster(DescribeClusterRequest(), DEADLINE_MS)
+        assert response.header.responder_id == answering
+    await controllers[answering].server.stop(grace_ms=0)
+    async with asyncio.timeout(DEADLINE_S):
+        with pytest.raises(NoMetadataError, match="it has applied no metadata"):
+            await client.describe_cluster(DescribeClusterRequest(), 2 * DEADLINE_MS)
 
 
 async def test_concurrent_queries_do_not_return_to_a_frozen_controller(world: World) -> None:
