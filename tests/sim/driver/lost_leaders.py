@@ -6,7 +6,7 @@ import asyncio
 from contextlib import suppress
 
 from controller.quorum.wire.peers import _Peer
-from klamm.common.quorum.events import LossReason
+from klamm.common.quorum.events import EventKind, LossReason
 from klamm.common.rpc import liveness
 from tests.sim.driver.world import DriverWorld, Node
 from tests.sim.planting import Mutant
@@ -55,8 +55,17 @@ async def _lose(world: DriverWorld, leader: Node) -> None:
             world.network.cut(leader.id, other.id)
         world.network.cut(other.id, leader.id)
     await world.until(lambda: any(node.claims for node in others), REPLACED_S, "new leader")
+    assert LossReason.PINGS_ENDED in map(_last_loss, others), "no follower says that pings ended"
     world.network.heal_all()
     await world.watch([], 10)
+
+
+def _last_loss(node: Node) -> LossReason | None:
+    """Why a node has last lost a leader, according to its Raft events."""
+    assert node.quorum is not None
+    events = [entry.event for entry in node.quorum._driver.recent_events.entries]
+    losses = [event.loss for event in events if event.kind is EventKind.LOST_LEADER]
+    return losses[-1] if losses else None
 
 
 async def _at_once(self: _Peer) -> None:
