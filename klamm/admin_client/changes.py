@@ -4,6 +4,7 @@ PartitionChangeRecord ──▶ orders-0: leader 2 -> 1, ISR 2,1,3 -> 1,3
 """
 
 from collections.abc import Iterable, Iterator, Mapping
+from enum import StrEnum
 from typing import TYPE_CHECKING, NamedTuple
 from uuid import UUID
 
@@ -59,10 +60,20 @@ class Change(NamedTuple):
         return f"{self.field} {self.before} -> {self.after}"
 
 
-CUT_OFF = "was cut off from"
-RECONNECTED = "was reconnected to"
-EVERYBODY = "all"
-"""Follows CUT_OFF or RECONNECTED if the node is alone on its side of the cut."""
+class NodeEventKind(StrEnum):
+    """What has happened to a node. The values are those of cluster.json."""
+
+    STARTED = "started"
+    ENDED = "ended"
+    KILLED = "killed"
+    PAUSED = "paused"
+    RESUMED = "resumed"
+    CUT_OFF = "cut off"
+    RECONNECTED = "reconnected"
+
+    @property
+    def ends_failure(self) -> bool:
+        return self in (NodeEventKind.STARTED, NodeEventKind.RESUMED, NodeEventKind.RECONNECTED)
 
 
 class NodeEvent(NamedTuple):
@@ -71,16 +82,34 @@ class NodeEvent(NamedTuple):
     at_ms: int
     """In ms since the Unix epoch."""
     node: str
-    what: str
-    """started, ended, was killed, was paused or was resumed; or CUT_OFF or RECONNECTED with the
-    other side."""
+    kind: NodeEventKind
     peers: tuple[str, ...] = ()
     """For a cut and its end: the names on the other side."""
+    other_side: str = ""
+    """The same for people, such as "all"."""
 
     @property
-    def is_return(self) -> bool:
-        """Whether the event is the end of a failure."""
-        return self.what.startswith(("started", "was resumed", RECONNECTED))
+    def links(self) -> tuple[frozenset[str], ...]:
+        """The pairs of names whose link is interrupted or restored."""
+        return tuple(frozenset((self.node, peer)) for peer in self.peers)
+
+    @property
+    def label(self) -> str:
+        """For people, such as "killed" or "cut off from all"."""
+        match self.kind:
+            case NodeEventKind.CUT_OFF:
+                return f"cut off from {self.other_side}"
+            case NodeEventKind.RECONNECTED:
+                return f"reconnected to {self.other_side}"
+        return self.kind.value
+
+    def __str__(self) -> str:
+        match self.kind:
+            case NodeEventKind.CUT_OFF | NodeEventKind.RECONNECTED:
+                return f"{self.node} was {self.label}"
+            case NodeEventKind.STARTED | NodeEventKind.ENDED:
+                return f"the process of {self.node} {self.label}"
+        return f"the process of {self.node} was {self.label}"
 
 
 def broker(node_id: int) -> Key:

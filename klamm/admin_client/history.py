@@ -545,8 +545,8 @@ def _of_node(event: NodeEvent) -> HistoryEntry:
     return HistoryEntry(
         offset=None,
         at_ms=event.at_ms,
-        what=f"{'' if event.peers else 'the process of '}{event.node} {event.what}",
-        link="" if event.is_return else link,
+        what=str(event),
+        link="" if event.kind.ends_failure else link,
     )
 
 

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from enum import Enum, auto
 from typing import NamedTuple
 
-from klamm.admin_client.changes import CUT_OFF, NodeEvent
+from klamm.admin_client.changes import NodeEvent, NodeEventKind
 from klamm.common.quorum.status import electable
 
 SILENCE_MS = 2_500
@@ -81,12 +81,11 @@ class Outages:
     def on_node_event(self, event: NodeEvent) -> Iterator[Notice]:
         """The notice if this event takes the majority away, or brings it back."""
         had_majority = self.has_majority
-        links = Counter(frozenset((event.node, peer)) for peer in event.peers)
-        if event.what.startswith(CUT_OFF):
-            self._cuts += links
-        elif links:
-            self._cuts -= links
-        elif event.is_return:
+        if event.kind is NodeEventKind.CUT_OFF:
+            self._cuts += Counter(event.links)
+        elif event.kind is NodeEventKind.RECONNECTED:
+            self._cuts -= Counter(event.links)
+        elif event.kind.ends_failure:
             self._down.discard(event.node)
         else:
             self._down.add(event.node)

@@ -112,7 +112,10 @@ def cut(
             help="The other side: nodes, or `clients`. [default: all other nodes and all clients]",
         ),
     ] = None,
-    heal: Annotated[bool, typer.Option("--heal", help="End all cuts.")] = False,
+    heal: Annotated[
+        bool,
+        typer.Option("--heal", help="End the cuts that name a NODE, or all cuts without NODE."),
+    ] = False,
     directory: DirOption = None,
     format_: OutputOption = Output.TABLE,
 ) -> None:
@@ -126,12 +129,13 @@ def cut(
     klamm cut controller-1 broker-1
     klamm cut broker-1 --from broker-2,broker-3
     klamm cut
+    klamm cut --heal controller-1
     klamm cut --heal
     """
     from klamm.local_cluster import lifecycle
 
-    if heal and (side or others):
-        raise typer.BadParameter("--heal ends all cuts, so it takes neither NODE nor --from")
+    if heal and others:
+        raise typer.BadParameter("--heal ends whole cuts, so it does not take --from")
     if others and not side:
         raise typer.BadParameter("--from requires at least one NODE")
     try:
@@ -141,11 +145,10 @@ def cut(
             "No local cluster was found. Start one that can be cut with `klamm up --http`. To cut "
             "off a container, use `docker network disconnect`."
         ) from None
-    if side:
-        lifecycle.disconnect(where, _split(side), _split(others or []))
     if heal:
-        for partition in lifecycle.current_cuts(where):
-            lifecycle.reconnect(where, partition.id)
+        lifecycle.heal(where, _split(side or []))
+    elif side:
+        lifecycle.disconnect(where, _split(side), _split(others or []))
     cuts = lifecycle.current_cuts(where)
     if format_ is Output.JSON:
         output.write_json([asdict(partition) for partition in cuts])

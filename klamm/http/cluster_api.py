@@ -101,6 +101,8 @@ class Cut(Model):
 
 class CutState(Cut):
     id: int
+    description: str
+    """The cut in words, as `klamm cut` prints it."""
 
 
 class Advance(Model):
@@ -329,7 +331,8 @@ def cut_routes(
 
     @routes.post("", status_code=201)
     async def create_cut(cut: Cut) -> CutState:
-        """Simulate a network partition between some nodes and others, until it is deleted."""
+        """Simulate a network partition between some nodes and others, until it is deleted. The
+        status is 409 if the same cut exists already."""
         return _cut_state(await disconnect([cut.node, *cut.along_with], cut.others))
 
     @routes.get("")
@@ -351,7 +354,9 @@ def cut_routes(
 
 def _cut_state(cut: network.Cut) -> CutState:
     node, *along_with = cut.side
-    return CutState(id=cut.id, node=node, others=list(cut.others), along_with=along_with)
+    return CutState(
+        id=cut.id, node=node, others=list(cut.others), along_with=along_with, description=str(cut)
+    )
 
 
 def _state_routes(harness: Harness) -> APIRouter:

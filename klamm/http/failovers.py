@@ -10,17 +10,18 @@ their own, `quorum`; no controller is active during one.
 """
 
 from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
 from itertools import groupby
 from typing import NamedTuple
 
-from klamm.admin_client.changes import EVERYBODY, LEADER, STATE, Key, NodeEvent
+from klamm.admin_client.changes import LEADER, STATE, Key, NodeEvent, NodeEventKind
 from klamm.admin_client.history import QUORUM, Election, HistoryEntry
 from klamm.admin_client.outages import Phase
 from klamm.common.quorum.event_wording import describe_loss
 from klamm.common.quorum.events import LossReason
+from klamm.common.quorum.status import electable
 
 GAP_MS = 3_000
 """A mark that comes later than this after the previous mark begins a new failover."""
@@ -75,7 +76,7 @@ class Lane(StrEnum):
     UNHEARD = "unheard"
     """A former active controller that was lost. The log does not say whether it is back."""
     OUT = "out"
-    """Down, paused, isolated or fenced."""
+    """Down, paused, fenced, or cut off from the majority of the controllers."""
 
 
 class Mark(NamedTuple):
@@ -91,6 +92,8 @@ class Mark(NamedTuple):
     """For the end of an outage: its length in words."""
     voters: tuple[str, ...] = ()
     """For an election: the controllers that have voted for the node, and so were running."""
+    links: tuple[frozenset[str], ...] = ()
+    """For a cut and its end: see `NodeEvent.links`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -140,6 +143,16 @@ TROUBLES = {
 }
 
 
+NODE_EVENTS = {
+    NodeEventKind.STARTED: Kind.START,
+    NodeEventKind.RESUMED: Kind.START,
+    NodeEventKind.ENDED: Kind.FAILURE,
+    NodeEventKind.KILLED: Kind.FAILURE,
+    NodeEventKind.PAUSED: Kind.FAILURE,
+    NodeEventKind.CUT_OFF: Kind.CUT,
+    NodeEventKind.RECONNECTED: Kind.RECONNECTION,
+}
+
 BROKER_STATES = {
     "registered": (Kind.START, "registered"),
     "active": (Kind.UNFENCING, "unfenced"),
@@ -162,11 +175,7 @@ FENCING_CAUSES = {"FenceBroker": "connection lost", "FenceSilentBroker": "no hea
 
 def of_process(event: NodeEvent) -> Mark:
     """The mark for an event of a node's process or links."""
-    if event.peers:
-        kind = Kind.RECONNECTION if event.is_return else Kind.CUT
-    else:
-        kind = Kind.START if event.is_return else Kind.FAILURE
-    return Mark(event.at_ms, event.node, kind, event.what.removeprefix("was "))
+    return Mark(event.at_ms, event.node, NODE_EVENTS[event.kind], event.label, links=event.links)
 
 
 def of_decision(decision: HistoryEntry) -> Iterator[Mark]:
@@ -210,14 +219,15 @@ def _of_election(
     yield Mark(at_ms, _node(after), kind, text, voters=tuple(map(_node, election.granting_voters)))
 
 
-def group(marks: Iterable[Mark]) -> list[Failover]:
+def group(marks: Iterable[Mark], voters: Collection[str] = ()) -> list[Failover]:
     """Group marks, in any order, into failovers with the latest `STEPS_MAX` steps, oldest first.
 
     A failover ends before the next failure, or before a gap without marks; but it goes on while a
     failed node has not been replaced, and through an outage. The start of the cluster is left out.
+    `voters` has the names of the controllers, by which a cut is judged.
     """
     found = list[Failover]()
-    nodes = _Nodes()
+    nodes = _Nodes(voters)
     previous_ms = 0
     ordered = sorted(_without_explained_losses(list(marks)), key=lambda mark: mark.at_ms)
     for at_ms, same_time in groupby(ordered, key=lambda mark: mark.at_ms):
@@ -230,7 +240,7 @@ def group(marks: Iterable[Mark]) -> list[Failover]:
         elif nodes.failed_ms:
             is_new = at_ms - previous_ms > WAITING_GAP_MS
         else:
-            is_new = at_ms - previous_ms > GAP_MS or any(map(nodes.is_new_failure, now))
+            is_new = at_ms - previous_ms > GAP_MS or bool(nodes.new_failures(now))
         if found and found[-1].outage and not nodes.is_outage:  # Each outage has its own title.
             is_new = is_new or any(mark.kind in OUTAGE_BEGINNINGS for mark in now)
         if is_new:
@@ -270,48 +280,55 @@ def _node(name: str) -> str:
     return name.replace(" ", "-")
 
 
-def _is_about_all_links(mark: Mark) -> bool:
-    """Whether a cut isolates its node, or a reconnection ends that. Other cuts may do no harm."""
-    return mark.text.endswith(f" {EVERYBODY}")
+def _isolated(voters: Collection[str], cuts: Collection[frozenset[str]]) -> set[str]:
+    """The nodes that these cuts separate from the majority. Other cuts may do no harm."""
+    candidates = electable(voters, (), cuts)
+    reachable = candidates or voters
+    return {
+        node
+        for node in set[str]().union(*cuts)
+        if (node in voters and not candidates)
+        or (reachable and all(frozenset((node, voter)) in cuts for voter in reachable))
+    }
 
 
 class _Nodes:
     """What the marks so far say about the nodes."""
 
-    def __init__(self) -> None:
+    def __init__(self, voters: Collection[str]) -> None:
+        self._voters = voters
         self.failed_ms: dict[str, int] = {}
         """When the nodes failed that have not been replaced yet."""
         self.is_outage = False
         self._is_majority_lost = False
-        self._isolations = Counter[str]()
+        self._cuts = Counter[frozenset[str]]()
+        self._isolated = set[str]()
         self._active: str | None = None
         self._down = set[str]()
         self._fenced = set[str]()
         self._unheard = set[str]()
 
-    def is_new_failure(self, mark: Mark) -> bool:
-        """Whether the mark is the failure of a node that was working until then."""
-        is_isolation = mark.kind is Kind.CUT and _is_about_all_links(mark)
-        return (mark.kind is Kind.FAILURE or is_isolation) and mark.node not in self._out()
+    def new_failures(self, marks: Sequence[Mark]) -> list[str]:
+        """The nodes that fail by these marks of one step, and were working until then."""
+        failed = {mark.node for mark in marks if mark.kind is Kind.FAILURE}
+        if any(mark.kind is Kind.CUT for mark in marks):
+            failed |= _isolated(self._voters, self._cuts_after(marks))
+        return sorted(failed - self._out())
 
     def apply(self, marks: Sequence[Mark]) -> dict[str, int]:
         """Returns the failed nodes that these marks replace, with the ms since their failure."""
+        for node in self.new_failures(marks):
+            if node == self._active or node.startswith("broker"):
+                self.failed_ms[node] = marks[0].at_ms
+        self._apply_cuts(marks)
         replaced_ms = {}
         for mark in marks:
             node = mark.node
             replaced = None
-            if self.is_new_failure(mark) and (node == self._active or node.startswith("broker")):
-                self.failed_ms[node] = mark.at_ms
             self._apply_to_quorum(mark)
             match mark.kind:
                 case Kind.FAILURE:
                     self._down.add(node)
-                case Kind.CUT if _is_about_all_links(mark):
-                    self._isolations[node] += 1
-                case Kind.RECONNECTION if _is_about_all_links(mark):
-                    self._isolations -= Counter([node])
-                    if node not in self._out():
-                        self.failed_ms.pop(node, None)
                 case Kind.LAST_HEARD:
                     self._active = node  # The log may be compacted, and not have its election.
                     self._unheard.add(node)
@@ -343,7 +360,25 @@ class _Nodes:
         return lanes | dict.fromkeys(self.failed_ms, Lane.FAILED)
 
     def _out(self) -> set[str]:
-        return {*self._down, *self._fenced, *self._isolations}
+        return {*self._down, *self._fenced, *self._isolated}
+
+    def _cuts_after(self, marks: Sequence[Mark]) -> Counter[frozenset[str]]:
+        cuts = self._cuts.copy()
+        for mark in marks:
+            if mark.kind is Kind.CUT:
+                cuts += Counter(mark.links)
+            elif mark.kind is Kind.RECONNECTION:
+                cuts -= Counter(mark.links)
+        return cuts
+
+    def _apply_cuts(self, marks: Sequence[Mark]) -> None:
+        if not any(mark.links for mark in marks):
+            return
+        was_out = self._out()
+        self._cuts = self._cuts_after(marks)
+        self._isolated = _isolated(self._voters, self._cuts)
+        for node in was_out - self._out():
+            self.failed_ms.pop(node, None)
 
     def _apply_to_quorum(self, mark: Mark) -> None:
         if mark.kind in OUTAGE_BEGINNINGS:

@@ -184,15 +184,17 @@ class View:
         """
         processes: dict[str, str] | None = None
         marks = list[failovers.Mark]()
+        voters = list[str]()
         if self.directory is not None:
             processes = {}
             with suppress(KlammError):
                 local = cluster_file.read(self.directory)
                 processes = {node.name: node.state for node in local.nodes}
+                voters = [node.name for node in local.controllers]
                 # An earlier failure would look as if the cluster had never reacted to it.
                 events = [event for event in local.events if event.at_ms >= self._known_since_ms]
                 marks += map(failovers.of_process, events)
-        found = failovers.group((*marks, *self._marks))
+        found = failovers.group((*marks, *self._marks), voters)
         return {"processes": processes, "failovers": [asdict(failover) for failover in found]}
 
     async def _follow(self) -> None:

@@ -12,21 +12,27 @@ from klamm.local_cluster.harness import Harness
 from klamm.local_cluster.processes.network import CLIENTS, Cut
 
 
-async def disconnect(harness: Harness, side: Sequence[str], others: Sequence[str] = ()) -> Cut:
+async def disconnect(
+    harness: Harness, side: Sequence[str], others: Sequence[str] = (), *, may_repeat: bool = False
+) -> Cut:
     """Begin a network partition.
 
     Args:
         side: The names of the nodes that are cut off. They still reach each other.
         others: The names of the nodes on the other side, or "clients". By default, these are all
             other nodes and all clients.
+        may_repeat: Add the cut even if it exists already, for a caller that ends only its own.
 
     Raises:
-        CommandError: There is no such node, or the cluster has no simulated network.
+        CommandError: There is no such node, the cluster has no simulated network, or the cut
+            exists already.
         ValueError: Only controllers are cut off from "clients", or a node from itself.
     """
     for name in (*side, *(other for other in others if other != CLIENTS)):
         harness.local.node(name)  # Raises CommandError if there is no such node.
-    cut = await harness.local.network.cut(side, others, harness.controllers, harness.brokers)
+    cut = await harness.local.network.cut(
+        side, others, harness.controllers, harness.brokers, may_repeat=may_repeat
+    )
     harness.note(str(cut))
     return cut
 
@@ -34,7 +40,7 @@ async def disconnect(harness: Harness, side: Sequence[str], others: Sequence[str
 async def reconnect(harness: Harness, cut: Cut) -> None:
     """End a network partition, unless it has ended already."""
     if await harness.local.network.join(cut):
-        harness.note(f"{', '.join(cut.side)} reconnected to {', '.join(cut.others) or 'all'}")
+        harness.note(f"{', '.join(cut.side)} reconnected to {cut.other_side}")
         await nodes.finish_starts(harness)
 
 

@@ -151,7 +151,8 @@ async def cut(harness: Harness, node: str, *others: str) -> AsyncIterator[None]:
     Raises:
         ValueError: A controller is cut off from "clients", or a node from itself.
     """
-    partition = await cuts.disconnect(harness, [node], others)
+    # Blocks may be nested, and the end of the inner one must not heal the outer one.
+    partition = await cuts.disconnect(harness, [node], others, may_repeat=True)
     try:
         yield
     finally:

@@ -208,7 +208,8 @@ def disconnect(directory: Path, side: Sequence[str], others: Sequence[str]) -> C
     """Begin a network partition, with the arguments of `cuts.disconnect`.
 
     Raises:
-        CommandError: A node does not exist, or the cluster is not running or cannot be cut.
+        CommandError: A node does not exist, the cut exists already, or the cluster is not running
+            or cannot be cut.
     """
     cluster = cluster_file.read(directory)
     side = [cluster.node(name).name for name in side]
@@ -232,6 +233,20 @@ def reconnect(directory: Path, cut_id: int) -> None:
         CommandError: The cluster is not running, or has no such network partition.
     """
     send_command(directory, "reconnect", cut_id=cut_id)
+
+
+def heal(directory: Path, nodes: Sequence[str] = ()) -> None:
+    """End each network partition that names one of these nodes, on either side. Without nodes, end
+    all.
+
+    Raises:
+        CommandError: A node does not exist, or the cluster is not running.
+    """
+    cluster = cluster_file.read(directory)
+    names = {cluster.node(name).name for name in nodes}
+    for cut in current_cuts(directory):
+        if not names or not names.isdisjoint((*cut.side, *cut.others)):
+            reconnect(directory, cut.id)
 
 
 def is_supervised(directory: Path) -> bool:

@@ -1,6 +1,6 @@
 // Nodes, failovers, topics, groups and decisions, as `/events` sends them.
 
-import {isolate, showNetwork} from "./cuts.js";
+import {networkButton, showNetwork} from "./cuts.js";
 import {ask, button, by, element, fill, row, tell} from "./dom.js";
 import {showFailovers} from "./failovers.js";
 import {showGrid} from "./grid.js";
@@ -12,7 +12,7 @@ function buttons(name, process) {
   const verbs = {running: ["kill", "pause"], paused: ["resume", "kill"], down: ["start"]}[process] || [];
   for (const verb of verbs)
     box.append(button(verb, `${verb} ${name}`, () => ask(`/api/nodes/${name}/${verb}`, {method: "POST"})));
-  if (process === "running") box.append(button("isolate", `isolate ${name}`, () => isolate(name)));
+  if (process === "running") box.append(networkButton(name));
   return box;
 }
 
@@ -71,8 +71,11 @@ function show(view) {
 }
 
 const events = new EventSource("/events");
-events.onmessage = event => show(JSON.parse(event.data));
+let latest = null;
+events.onmessage = event => show(latest = JSON.parse(event.data));
+document.addEventListener("cutschange", () => latest && show(latest));
 events.onerror = () => {
+  latest = null;
   tell("The connection to the web console was lost. Reconnecting…");
   by("summary").textContent = "The state of the cluster is unknown";
   for (const id of ["controllers", "brokers", "topics", "groups"]) markLastKnown(id, true);

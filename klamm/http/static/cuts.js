@@ -5,6 +5,7 @@ import {ask, button, by, element, fill, row, tell} from "./dom.js";
 const POLL_MS = 1000;
 
 let isLocal = false;
+let cuts = [];
 
 // `names`: the nodes of a local cluster; null for any other cluster.
 export function showNetwork(names) {
@@ -19,15 +20,25 @@ export function showNetwork(names) {
   }));
 }
 
-export const isolate = node => change("/api/cuts", "POST", {node});
+const cutsOf = name => cuts.filter(({node, along_with}) => [node, ...along_with].includes(name));
+
+// The button that isolates a node, or heals it if it is cut off.
+export function networkButton(node) {
+  if (!cutsOf(node).length) return button("isolate", `isolate ${node}`, () => change("/api/cuts", "POST", {node}));
+  return button("heal", `heal ${node}`, async () => {
+    for (const {id} of cutsOf(node)) await change(`/api/cuts/${id}`, "DELETE");
+  });
+}
 
 async function update() {
   if (!isLocal) return;
   const response = await fetch("/api/cuts").catch(() => null);
   if (!response?.ok) return fill(by("cuts"), [row("The current cuts are unknown.")]);
-  const cuts = await response.json();
-  fill(by("cuts"), cuts.length ? cuts.map(({id, node, along_with, others}) =>
-    row(element("span", `${[node, ...along_with].join(", ")} cut off from ${others.join(", ") || "all"}`, "warn"),
+  const before = JSON.stringify(cuts);
+  cuts = await response.json();
+  if (JSON.stringify(cuts) !== before) document.dispatchEvent(new Event("cutschange"));
+  fill(by("cuts"), cuts.length ? cuts.map(({id, description}) =>
+    row(element("span", description, "warn"),
       button("heal", `heal cut ${id}`, () => change(`/api/cuts/${id}`, "DELETE")))) : [row("No node is cut off.")]);
 }
 

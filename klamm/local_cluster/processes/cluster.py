@@ -24,7 +24,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Self
 
-from klamm.admin_client.changes import NodeEvent
+from klamm.admin_client.changes import NodeEvent, NodeEventKind
 from klamm.common.config import initial_topics
 from klamm.common.config.broker import BrokerConfig
 from klamm.common.config.controller import ControllerConfig
@@ -63,9 +63,9 @@ EVENTS_KEPT = 100
 """How many events of nodes `cluster.json` has."""
 
 EVENTS = {
-    ("down", "running"): "started",
-    ("running", "paused"): "was paused",
-    ("paused", "running"): "was resumed",
+    ("down", "running"): NodeEventKind.STARTED,
+    ("running", "paused"): NodeEventKind.PAUSED,
+    ("paused", "running"): NodeEventKind.RESUMED,
 }
 """What happened to a node, by its states before and after. Otherwise it has ended."""
 
@@ -377,12 +377,12 @@ class LocalCluster:
         for node in nodes:
             change = self._states.get(node.name, "down"), node.state
             if change[0] != change[1]:
-                what = EVENTS.get(change, "ended")
+                kind = EVENTS.get(change, NodeEventKind.ENDED)
                 at_ms = round(time.time() * 1_000)
-                if what == "ended" and node.name in self._killed_ms:
-                    what = "was killed"
+                if kind is NodeEventKind.ENDED and node.name in self._killed_ms:
+                    kind = NodeEventKind.KILLED
                     at_ms = self._killed_ms.pop(node.name)
-                self._events.append(NodeEvent(at_ms, node.name, what))
+                self._events.append(NodeEvent(at_ms, node.name, kind))
                 self._states[node.name] = node.state
         paused = [node.name for node in nodes if node.paused]
         return {node.name: node.pid for node in nodes}, paused, self._events

@@ -9,7 +9,7 @@ from functools import lru_cache, partial
 from pathlib import Path
 from typing import Any
 
-from klamm.admin_client.changes import NodeEvent
+from klamm.admin_client.changes import NodeEvent, NodeEventKind
 from klamm.common.errors import CommandError
 from klamm.common.quorum.status import LocalController, LocalControllers, Process
 from klamm.local_cluster.processes.layout import ClusterLayout, NodeLayout, controller_name
@@ -98,7 +98,7 @@ def write(
         ],
         "cuts": list(cuts),
         "cut_links": sorted(map(sorted, cut_links)),
-        "events": [[event.at_ms, event.node, event.what, *event.peers] for event in events],
+        "node_events": [event._asdict() for event in events],
     }
     replace_file(layout.directory / NAME, json.dumps(data, indent=2) + "\n")
 
@@ -117,10 +117,7 @@ def read(directory: Path) -> ClusterFile:
             cluster_id=data["cluster_id"],
             cuts=tuple(data.get("cuts", ())),
             cut_links=frozenset(map(frozenset, data.get("cut_links", ()))),
-            events=tuple(
-                NodeEvent(at_ms, node, what, tuple(peers))
-                for at_ms, node, what, *peers in data.get("events", ())
-            ),
+            events=tuple(map(_node_event, data.get("node_events", ()))),
             controllers=tuple(
                 RunningNode(
                     name=controller_name(controller["id"]),
@@ -210,6 +207,16 @@ def replace_file(path: Path, text: str) -> None:
     beside = path.with_name(f".{path.name}.{os.getpid()}")
     beside.write_text(text)
     beside.replace(path)
+
+
+def _node_event(data: Mapping[str, Any]) -> NodeEvent:
+    return NodeEvent(
+        at_ms=data["at_ms"],
+        node=data["node"],
+        kind=NodeEventKind(data["kind"]),
+        peers=tuple(data["peers"]),
+        other_side=data["other_side"],
+    )
 
 
 def _living(pid: int | None) -> int | None:

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from itertools import count, product
 from typing import NamedTuple
 
-from klamm.admin_client.changes import CUT_OFF, EVERYBODY, RECONNECTED, NodeEvent
+from klamm.admin_client.changes import NodeEvent, NodeEventKind
 from klamm.common.errors import CommandError
 from klamm.local_cluster.processes.fault_service import FaultService
 from klamm.local_cluster.processes.relay import Relay
@@ -44,8 +44,13 @@ class Cut:
     others: Sequence[str]
     """The names of the nodes on the other side, or CLIENTS; empty for all nodes and clients."""
 
+    @property
+    def other_side(self) -> str:
+        """For people. Nodes that are cut off together are not cut off from all."""
+        return ", ".join(self.others) or ("all" if len(self.side) == 1 else "the other side")
+
     def __str__(self) -> str:
-        return f"{', '.join(self.side)} cut off from {', '.join(self.others) or 'all'}"
+        return f"{', '.join(self.side)} cut off from {self.other_side}"
 
 
 class _Links(NamedTuple):
@@ -55,6 +60,11 @@ class _Links(NamedTuple):
     """Pairs of nodes of which at least one is a controller."""
     at_brokers: set[Pair]
     """Pairs of a broker and a caller to whom it does not respond."""
+
+    @property
+    def pairs(self) -> set[frozenset[str]]:
+        """All links, whichever side was named first."""
+        return set(map(frozenset, self.by_relay | self.at_brokers))
 
 
 class Network:
@@ -120,6 +130,8 @@ class Network:
         others: Sequence[str],
         controllers: Collection[str],
         brokers: Collection[str],
+        *,
+        may_repeat: bool = False,
     ) -> Cut:
         """Cut nodes off from others.
 
@@ -128,9 +140,11 @@ class Network:
             others: See `Cut`.
             controllers: The names of all controllers.
             brokers: The names of all brokers.
+            may_repeat: Add the cut even if another one interrupts exactly the same links.
 
         Raises:
-            CommandError: The cluster was started without this possibility, or has too many cuts.
+            CommandError: The cluster was started without this possibility, has too many cuts, or
+                has this cut already.
             ValueError: Controllers have no clients, and no node is cut off from itself.
         """
         if self._relay is None:
@@ -146,9 +160,12 @@ class Network:
         async with self._changing:
             if len(self._cuts) >= CUTS_MAX:
                 raise CommandError(f"A cluster can have at most {CUTS_MAX} cuts. Heal some first.")
+            for existing, its_links in self._cuts.items():
+                if its_links.pairs == links.pairs and not may_repeat:
+                    raise CommandError(f"This cut exists already: {existing}.")
             cut = Cut(next(self._ids), tuple(dict.fromkeys(side)), tuple(dict.fromkeys(others)))
             self._cuts[cut] = links
-            self._on_events(_events(CUT_OFF, cut, links))
+            self._on_events(_events(NodeEventKind.CUT_OFF, cut, links))
             for broker, caller in sorted(links.at_brokers):
                 await self._faults.cut(broker, caller)
             if links.by_relay:
@@ -161,7 +178,7 @@ class Network:
         async with self._changing:
             if (links := self._cuts.pop(cut, None)) is None:
                 return False
-            self._on_events(_events(RECONNECTED, cut, links))
+            self._on_events(_events(NodeEventKind.RECONNECTED, cut, links))
             remaining = self._interrupted()
             for broker, caller in sorted(links.at_brokers - remaining.at_brokers):
                 await self._faults.join(broker, caller)
@@ -181,13 +198,12 @@ class Network:
         )
 
 
-def _events(verb: str, cut: Cut, links: _Links) -> list[NodeEvent]:
-    """An event for each node that is cut off. `verb` is CUT_OFF or RECONNECTED."""
+def _events(kind: NodeEventKind, cut: Cut, links: _Links) -> list[NodeEvent]:
+    """An event for each node that is cut off. `kind` is CUT_OFF or RECONNECTED."""
     now_ms = round(1_000 * time.time())
-    other_side = ", ".join(cut.others) or (EVERYBODY if len(cut.side) == 1 else "the other side")
     pairs = sorted(links.by_relay | links.at_brokers)
     return [
-        NodeEvent(now_ms, node, f"{verb} {other_side}", peers)
+        NodeEvent(now_ms, node, kind, peers, cut.other_side)
         for node in cut.side
         if (peers := tuple(peer for source, peer in pairs if source == node))
     ]

@@ -180,6 +180,8 @@ def test_topics_are_changed_while_the_former_active_controller_is_cut_off(kafka:
     """It takes itself for the leader for a while, and the test still reaches it."""
     former = kafka.active_controller()
     with kafka.cut(former):
+        with kafka.cut(former):
+            pass  # The outer block's cut remains.
         kafka.until(lambda: kafka.active_controller() != former, "another controller to lead")
         for name in ("first", "second", "third"):
             kafka.create_topic(name)

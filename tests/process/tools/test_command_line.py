@@ -83,7 +83,7 @@ def terminal(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Terminal]:
 def test_cluster_json_names_processes_and_addresses(terminal: Terminal) -> None:
     told = terminal.file
     assert list(told)[:4] == ["cluster_id", "bootstrap_servers", "controllers", "brokers"]
-    assert list(told)[4:] == ["cuts", "cut_links", "events"]
+    assert list(told)[4:] == ["cuts", "cut_links", "node_events"]
     process = ["id", "pid", "paused"]
     assert [list(controller) for controller in told["controllers"]] == [[*process, "grpc"]] * 3
     assert [list(broker) for broker in told["brokers"]] == [[*process, "kafka", "rack"]] * 3
@@ -357,7 +357,13 @@ def test_two_sides_are_separated_and_healed(tmp_path: Path) -> None:
         until(lambda: fenced() == [1], "the other side to fence broker 1")
         assert terminal.json("status")["leader_id"] != leader_id
         listed = json.loads(ask_page(f"http://{address}/api/cuts")[1])
-        assert listed == [{"id": 1, "node": side[0], "along_with": side[1:], "others": []}]
+        words = f"{side[0]}, broker-1 cut off from the other side"
+        assert listed == [
+            {"id": 1, "node": side[0], "along_with": side[1:], "others": [], "description": words}
+        ]
+        assert f"exists already: {words}." in terminal.type("cut", *side[::-1], status=1).stderr
+        assert len(terminal.json("cut", "broker-2", "--from", "broker-3")) == 2
+        assert terminal.type("cut", "--heal", "broker-3").stdout == f"{words}\n"
 
         mistake = terminal.type("cut", "broker-2", "--from", "broker-3,broker-2", status=1)
         assert "broker-2 cannot be cut off from itself" in mistake.stderr

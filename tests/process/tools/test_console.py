@@ -334,7 +334,7 @@ def test_the_network_is_cut_and_healed(page: webdriver.Chrome, directory: str) -
     until(lambda: " leader " in klamm("quorum", "describe", "--controller", address)[1], "roles")
     until(lambda: " active " in klamm("status", "--controller", address)[1], "the status")
 
-    press(page, "heal cut 1")
+    press(page, f"heal {former}")
     shows(page, "controllers", rf"{former} 10\d (standby follower|active leader)")
 
     separate = page.find_element(By.CSS_SELECTOR, "#new-cut button")

@@ -2,10 +2,15 @@
 
 import pytest
 
-from klamm.admin_client.changes import CUT_OFF, RECONNECTED, NodeEvent
+from klamm.admin_client.changes import NodeEvent, NodeEventKind
 from klamm.admin_client.outages import Notice, Outages
 
-VERBS = {"kill": "was killed", "start": "started", "cut": CUT_OFF, "heal": RECONNECTED}
+VERBS = {
+    "kill": NodeEventKind.KILLED,
+    "start": NodeEventKind.STARTED,
+    "cut": NodeEventKind.CUT_OFF,
+    "heal": NodeEventKind.RECONNECTED,
+}
 IDLE = "500 election, 1000 no-op"
 
 STORIES = {

@@ -2,7 +2,7 @@
 
 import pytest
 
-from klamm.admin_client.changes import NodeEvent
+from klamm.admin_client.changes import NodeEvent, NodeEventKind
 from klamm.admin_client.history import History
 from klamm.common.quorum.event_codec import loss_to_wire
 from klamm.common.quorum.events import LossReason
@@ -147,14 +147,14 @@ def test_a_cause_is_not_given_to_another_leader() -> None:
 @pytest.mark.parametrize(
     ("what", "kind", "text"),
     [
-        ("was killed", Kind.FAILURE, "killed"),
-        ("was paused", Kind.FAILURE, "paused"),
-        ("ended", Kind.FAILURE, "ended"),
-        ("started", Kind.START, "started"),
-        ("was resumed", Kind.START, "resumed"),
+        (NodeEventKind.KILLED, Kind.FAILURE, "killed"),
+        (NodeEventKind.PAUSED, Kind.FAILURE, "paused"),
+        (NodeEventKind.ENDED, Kind.FAILURE, "ended"),
+        (NodeEventKind.STARTED, Kind.START, "started"),
+        (NodeEventKind.RESUMED, Kind.START, "resumed"),
     ],
 )
-def test_the_mark_of_a_process(what: str, kind: Kind, text: str) -> None:
+def test_the_mark_of_a_process(what: NodeEventKind, kind: Kind, text: str) -> None:
     assert failovers.of_process(NodeEvent(5, "broker-1", what)) == Mark(5, "broker-1", kind, text)
 
 
@@ -255,12 +255,37 @@ def test_a_failure_during_an_outage_has_no_time_of_replacement() -> None:
     assert failover.replaced_ms == {}
 
 
-@pytest.mark.parametrize(("side", "expected"), [("all", {"controller-1": 700}), ("broker-1", {})])
-def test_an_isolation_is_a_failure(side: str, expected: dict[str, int]) -> None:
-    cut = NodeEvent(0, "controller-1", f"was cut off from {side}", ("broker-1",))
-    marks = [failovers.of_process(cut), *after_start("700 controller-2 election")]
-    (failover,) = failovers.group(marks)
-    assert (failover.at_ms, failover.replaced_ms) == (0, expected)
+FIVE = [f"controller-{number}" for number in range(1, 6)]
+
+
+def cut_marks(at_ms: int, kind: NodeEventKind, side: list[str], others: list[str]) -> list[Mark]:
+    return [failovers.of_process(NodeEvent(at_ms, node, kind, tuple(others))) for node in side]
+
+
+@pytest.mark.parametrize(
+    ("side", "others", "out"),
+    [
+        (FIVE[:1], FIVE[1:], FIVE[:1]),
+        (FIVE[:1], ["broker-1"], []),
+        (FIVE[:1], FIVE[1:4], []),  # It still hears a controller that may be elected.
+        ([*FIVE[:2], "broker-1"], [*FIVE[2:], "clients"], [*FIVE[:2], "broker-1"]),
+        (FIVE[2:], FIVE[:2], FIVE[:2]),  # The side that is named has the majority.
+    ],
+)
+def test_a_node_that_is_cut_off_from_the_majority_has_failed(
+    side: list[str], others: list[str], out: list[str]
+) -> None:
+    marks = [
+        *cut_marks(0, NodeEventKind.CUT_OFF, side, others),
+        *after_start("700 controller-5 election, 800 broker-1 fencing, 900 broker-1 unfencing"),
+        *cut_marks(1_000, NodeEventKind.RECONNECTED, side, others),
+    ]
+    (failover,) = failovers.group(marks, FIVE)
+    replaced_ms = {"controller-1": 700, "broker-1": 800}
+    assert failover.replaced_ms == {node: replaced_ms[node] for node in out if node in replaced_ms}
+    *_, during, healed = failover.steps
+    assert during.lanes == {"controller-5": Lane.ACTIVE, **dict.fromkeys(out, Lane.OUT)}
+    assert healed.lanes == {"controller-5": Lane.ACTIVE}
 
 
 def test_a_long_history_keeps_its_latest_steps_with_their_times() -> None:

@@ -132,7 +132,7 @@ def test_the_format_of_cluster_json(directory: Path) -> None:
         "brokers": [
             {"id": 1, "pid": pid, "paused": True, "kafka": "127.0.0.1:9092", "rack": "rack-1"}
         ],
-        "events": [],
+        "node_events": [],
     }
     told = cluster_file.read(directory)
     assert [(node.name, node.pid, node.paused) for node in told.nodes] == [

@@ -307,11 +307,11 @@ async def test_the_file_has_what_happened_to_processes(cluster: LocalCluster) ->
     cluster.resume("broker-2")
     await cluster.stop_node("broker-2")
     events = cluster_file.read(cluster.layout.directory).events
-    assert [(event.node, event.what) for event in events if event.node.startswith("broker")] == [
+    assert [(event.node, event.kind) for event in events if event.node.startswith("broker")] == [
         ("broker-1", "started"),
         ("broker-2", "started"),
-        ("broker-1", "was killed"),
-        ("broker-2", "was paused"),
-        ("broker-2", "was resumed"),
+        ("broker-1", "killed"),
+        ("broker-2", "paused"),
+        ("broker-2", "resumed"),
         ("broker-2", "ended"),
     ]
