@@ -103,6 +103,7 @@ class Quorum:
         self._rng = rng
         self._service = QuorumService(config.cluster_id, driver, store, observers, clock)
         self._service.add_endpoint = peers.add_endpoint
+        self._service.hears = peers.hears
         self._service.no_vote = lambda: self.no_vote
         self.no_vote_while_joining: Callable[[], NoVote | None] = lambda: None
         """With auto-join, it returns the reason that takes the place of all others."""

@@ -80,6 +80,38 @@ QUORUM_ERROR_DUPLICATE_VOTER: QuorumError.ValueType  # 20
 """The caller has the same node.id as the responder (Kafka 126)."""
 Global___QuorumError: _TypeAlias = QuorumError  # noqa: Y015
 
+class _LogRunKind:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _LogRunKindEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_LogRunKind.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    LOG_RUN_KIND_UNSPECIFIED: _LogRunKind.ValueType  # 0
+    """Control records of another type."""
+    LOG_RUN_KIND_LEADER_CHANGE: _LogRunKind.ValueType  # 1
+    """The first record of a leader."""
+    LOG_RUN_KIND_VOTERS: _LogRunKind.ValueType  # 2
+    """Sets of voters."""
+    LOG_RUN_KIND_DATA: _LogRunKind.ValueType  # 3
+    """Changes of the metadata."""
+    LOG_RUN_KIND_IDLE: _LogRunKind.ValueType  # 4
+    """The NoOp records of an idle leader."""
+
+class LogRunKind(_LogRunKind, metaclass=_LogRunKindEnumTypeWrapper):
+    """The kind of the records in a LogRun."""
+
+LOG_RUN_KIND_UNSPECIFIED: LogRunKind.ValueType  # 0
+"""Control records of another type."""
+LOG_RUN_KIND_LEADER_CHANGE: LogRunKind.ValueType  # 1
+"""The first record of a leader."""
+LOG_RUN_KIND_VOTERS: LogRunKind.ValueType  # 2
+"""Sets of voters."""
+LOG_RUN_KIND_DATA: LogRunKind.ValueType  # 3
+"""Changes of the metadata."""
+LOG_RUN_KIND_IDLE: LogRunKind.ValueType  # 4
+"""The NoOp records of an idle leader."""
+Global___LogRunKind: _TypeAlias = LogRunKind  # noqa: Y015
+
 class _RaftEventKind:
     ValueType = _typing.NewType("ValueType", _builtins.int)
     V: _TypeAlias = ValueType  # noqa: Y015
@@ -863,20 +895,90 @@ class DescribeQuorumRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     INCLUDE_EVENTS_FIELD_NUMBER: _builtins.int
+    INCLUDE_LOG_FIELD_NUMBER: _builtins.int
     include_events: _builtins.bool
     """True: also return the responder's recent Raft events."""
+    include_log: _builtins.bool
+    """True: also return the end of the responder's log."""
     def __init__(
         self,
         *,
         include_events: _builtins.bool = ...,
+        include_log: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["include_events", b"include_events"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["include_events", b"include_events", "include_log", b"include_log"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___DescribeQuorumRequest: _TypeAlias = DescribeQuorumRequest  # noqa: Y015
+
+@_typing.final
+class LogRun(_message.Message):
+    """Consecutive records of one epoch and kind, without their contents."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    START_OFFSET_FIELD_NUMBER: _builtins.int
+    END_OFFSET_FIELD_NUMBER: _builtins.int
+    EPOCH_FIELD_NUMBER: _builtins.int
+    KIND_FIELD_NUMBER: _builtins.int
+    start_offset: _builtins.int
+    """The offset of the first record."""
+    end_offset: _builtins.int
+    """The offset after the last record."""
+    epoch: _builtins.int
+    """The epoch of the leader that has written them."""
+    kind: Global___LogRunKind.ValueType
+    """Their kind."""
+    def __init__(
+        self,
+        *,
+        start_offset: _builtins.int = ...,
+        end_offset: _builtins.int = ...,
+        epoch: _builtins.int = ...,
+        kind: Global___LogRunKind.ValueType = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["end_offset", b"end_offset", "epoch", b"epoch", "kind", b"kind", "start_offset", b"start_offset"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___LogRun: _TypeAlias = LogRun  # noqa: Y015
+
+@_typing.final
+class LogOutline(_message.Message):
+    """The end of one controller's metadata log."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    RUNS_FIELD_NUMBER: _builtins.int
+    TRUNCATED_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def runs(self) -> _containers.RepeatedCompositeFieldContainer[Global___LogRun]:
+        """The latest runs, at most 64, by offset. Those from the high watermark on may be uncommitted.
+        After a restart, they begin at the controller's latest snapshot.
+        """
+
+    @_builtins.property
+    def truncated(self) -> _containers.RepeatedCompositeFieldContainer[Global___LogRun]:
+        """The runs that the latest truncation since the controller's start has removed, by offset."""
+
+    def __init__(
+        self,
+        *,
+        runs: _abc.Iterable[Global___LogRun] | None = ...,
+        truncated: _abc.Iterable[Global___LogRun] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["runs", b"runs", "truncated", b"truncated"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___LogOutline: _TypeAlias = LogOutline  # noqa: Y015
 
 @_typing.final
 class RaftEvent(_message.Message):
@@ -1096,6 +1198,26 @@ class DescribeQuorumResponse(_message.Message):
 
     DESCRIPTOR: _descriptor.Descriptor
 
+    @_typing.final
+    class ResponderHearsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.int
+        value: _builtins.bool
+        def __init__(
+            self,
+            *,
+            key: _builtins.int = ...,
+            value: _builtins.bool = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     CLUSTER_ID_FIELD_NUMBER: _builtins.int
     LEADER_ID_FIELD_NUMBER: _builtins.int
     LEADER_EPOCH_FIELD_NUMBER: _builtins.int
@@ -1111,6 +1233,8 @@ class DescribeQuorumResponse(_message.Message):
     RESPONDER_VOTED_ID_FIELD_NUMBER: _builtins.int
     RESPONDER_NO_VOTE_FIELD_NUMBER: _builtins.int
     RESPONDER_EVENTS_FIELD_NUMBER: _builtins.int
+    RESPONDER_LOG_FIELD_NUMBER: _builtins.int
+    RESPONDER_HEARS_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.str
     """Cluster id."""
     leader_id: _builtins.int
@@ -1155,6 +1279,16 @@ class DescribeQuorumResponse(_message.Message):
         which they last happened.
         """
 
+    @_builtins.property
+    def responder_log(self) -> Global___LogOutline:
+        """The end of the responder's own log; only with include_log."""
+
+    @_builtins.property
+    def responder_hears(self) -> _containers.ScalarMap[_builtins.int, _builtins.bool]:
+        """By node.id: true for a controller that responds to the responder's pings, and false for one to
+        which it has no connection, or that has stopped responding. Absent if that is unknown.
+        """
+
     def __init__(
         self,
         *,
@@ -1173,10 +1307,12 @@ class DescribeQuorumResponse(_message.Message):
         responder_voted_id: _builtins.int = ...,
         responder_no_vote: Global___NoVote | None = ...,
         responder_events: _abc.Iterable[Global___RaftEvent] | None = ...,
+        responder_log: Global___LogOutline | None = ...,
+        responder_hears: _abc.Mapping[_builtins.int, _builtins.bool] | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["responder_no_vote", b"responder_no_vote"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["responder_log", b"responder_log", "responder_no_vote", b"responder_no_vote"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "current_voters", b"current_voters", "high_watermark", b"high_watermark", "leader_epoch", b"leader_epoch", "leader_id", b"leader_id", "observers", b"observers", "responder_events", b"responder_events", "responder_features", b"responder_features", "responder_id", b"responder_id", "responder_log_end_offset", b"responder_log_end_offset", "responder_no_vote", b"responder_no_vote", "responder_recovering", b"responder_recovering", "responder_role", b"responder_role", "responder_voted_id", b"responder_voted_id", "voters", b"voters"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "current_voters", b"current_voters", "high_watermark", b"high_watermark", "leader_epoch", b"leader_epoch", "leader_id", b"leader_id", "observers", b"observers", "responder_events", b"responder_events", "responder_features", b"responder_features", "responder_hears", b"responder_hears", "responder_id", b"responder_id", "responder_log", b"responder_log", "responder_log_end_offset", b"responder_log_end_offset", "responder_no_vote", b"responder_no_vote", "responder_recovering", b"responder_recovering", "responder_role", b"responder_role", "responder_voted_id", b"responder_voted_id", "voters", b"voters"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

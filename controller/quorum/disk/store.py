@@ -23,6 +23,7 @@ from aiofiles.os import wrap
 from controller.quorum.control_records import build_control_batch, describe_batches
 from controller.quorum.disk.installs import Installs, voter_entry, voters_of
 from controller.quorum.disk.known_voters import HasPeers, IsVoter, always_voter
+from controller.quorum.disk.log_outline import LogOutline
 from controller.quorum.disk.quorum_state import QUORUM_STATE, format_state
 from controller.quorum.disk.recent_batches import Tail
 from controller.quorum.disk.reserved_space import ReservedSpace
@@ -86,6 +87,7 @@ class LogStore:
         self._clock = clock
         self._replace = partial(wrap(_replace), executor=FSYNC_THREADS)
         self._tail = Tail()
+        self.outline = LogOutline()
         self._is_installing = False
         """Stays True after a failure: the next start may then replace the log by a shorter one."""
 
@@ -157,6 +159,7 @@ class LogStore:
         end = self._log.truncate_to(to)
         assert end == to, f"cannot truncate to {to}, within the batch that begins at {end}"
         self._tail.clear()
+        self.outline.truncate(to)
 
     def read(self, start: Offset, max_bytes: int, up_to: Offset) -> bytes:
         """Read whole batches from `start` on, all below `up_to`; at least one, if there is one."""
@@ -243,6 +246,7 @@ class LogStore:
         self._is_installing = False
         self._bounds.on_reached(snapshot_id.offset, self._epoch)
         self._tail.clear()
+        self.outline.clear()
 
     def trim(self, to: OffsetAndEpoch) -> None:
         """Trim the log to a snapshot: delete older snapshots, and whole segments below it."""
@@ -342,9 +346,12 @@ class LogStore:
             self._reserved_space.take(len(batches))
         self._log.append(batches)
         self._tail.append(batches)
+        self.outline.append(batches)
 
     def _voters(self) -> VoterHistory:
-        """The voters in the latest snapshot, and the Voters records in the log after it."""
+        """The voters in the latest snapshot, and the Voters records in the log after it. The
+        outline is built from the same batches, so that they are read only once."""
+        self.outline.clear()
         found: VoterHistory = ()
         at = self._log.log_start_offset
         end = self._log.end_offset
@@ -354,7 +361,9 @@ class LogStore:
                 found = (voter_entry(latest.snapshot_id, voters),)
                 at = latest.snapshot_id.offset
             while at < end:
-                for batch in describe_batches(self._log.read_verified(at, _SCAN_BYTES)):
+                batches = self._log.read_verified(at, _SCAN_BYTES)
+                self.outline.append(batches)
+                for batch in describe_batches(batches):
                     found += batch.voters
                     at = Offset(batch.base_offset + batch.count)
         except (CorruptBatchError, ValueError, StorageError) as error:

@@ -2,6 +2,8 @@
 name.
 """
 
+from collections.abc import Mapping
+
 from controller.quorum.control_records import endpoint_to_wire, voter_to_wire
 from controller.quorum.endpoint_directory import EndpointDirectory
 from controller.quorum.wire.observers import Observer
@@ -24,6 +26,7 @@ def describe(
     observers: tuple[Observer, ...],
     endpoints: EndpointDirectory,
     no_vote: NoVote | None,
+    hears: Mapping[NodeId, bool],
 ) -> pb.DescribeQuorumResponse:
     """The quorum as this controller sees it. Only the leader knows the progress of the others."""
     role = state.role
@@ -65,6 +68,7 @@ def describe(
         responder_log_end_offset=state.log.end_offset,
         responder_recovering="" if state.recovering is None else state.recovering.reason,
         responder_no_vote=None if no_vote is None else no_vote.to_wire(),
+        responder_hears={int(voter): is_heard for voter, is_heard in hears.items()},
         responder_features=features_to_proto(supported()),
     )
 

@@ -205,6 +205,13 @@ class GrpcPeers:
         connections stay open for up to a minute."""
         return tuple(peer.node_id for peer in self._peers.values() if peer.is_silent)
 
+    def hears(self) -> dict[NodeId, bool]:
+        """For each voter of which it is known: whether this controller hears it. An open connection
+        alone proves nothing, so only pings count as hearing."""
+        known = {peer.node_id: True for peer in self._peers.values() if peer.has_pings}
+        known |= dict.fromkeys((*self.unreachable(), *self.silent()), False)
+        return {voter: known[voter] for voter in sorted(self._addresses.recorded) if voter in known}
+
     def foreign(self) -> tuple[NodeId, ...]:
         """The peers at whose addresses a controller with another cluster id responds."""
         return tuple(
@@ -476,6 +483,8 @@ class _Peer:
         """Runs `_end_silent_streams` from the end of the pings until they return."""
         self.is_silent = False
         """Whether its pings have ended or a call has timed out, and it has not responded since."""
+        self.has_pings = False
+        """Whether it responds to pings now."""
         self.has_failed = False
         """Whether the last request has failed."""
         self._is_denied = False
@@ -610,13 +619,16 @@ class _Peer:
             while True:
                 if await transport.wait_lost(self.address, self.channel, self._on_pings_began):
                     _log.info("pings ended", peer=self.node_id)
+                    self.has_pings = False
                     self.is_silent = True
                     self._silence_watch = asyncio.create_task(self._end_silent_streams())
         finally:
+            self.has_pings = False
             self._stop_silence_watch()
 
     def _on_pings_began(self) -> None:
         _log.info("pings began", peer=self.node_id)
+        self.has_pings = True
         self.is_silent = False
         self._stop_silence_watch()
 

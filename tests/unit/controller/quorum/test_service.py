@@ -208,6 +208,27 @@ async def test_only_the_leader_answers_read_index(tmp_path: Path) -> None:
             assert answer.leader_id == active.node_id
 
 
+async def test_a_controller_describes_its_log_and_whom_it_hears(tmp_path: Path) -> None:
+    async with members(tmp_path) as group:
+        active = await group.active()
+        end = await group.write(active, b"a")
+        standby, stopped = (member for member in group.all if member is not active)
+        await standby.machine.until(lambda: standby.machine.end == end)
+        request = pb.DescribeQuorumRequest(include_log=True)
+        async with calling(standby) as stub, asyncio.timeout(DEADLINE_S):
+            first, *_, last = (await stub.DescribeQuorum(request)).responder_log.runs
+            assert (first.start_offset, first.kind) == (0, pb.LOG_RUN_KIND_LEADER_CHANGE)
+            assert (last.end_offset, last.kind) == (end, pb.LOG_RUN_KIND_DATA)
+
+            async def until_it_hears(expected: dict[int, bool]) -> None:
+                while dict((await stub.DescribeQuorum(request)).responder_hears) != expected:
+                    pass
+
+            await until_it_hears({})  # These servers have no port for pings.
+            await stopped.kill()
+            await until_it_hears({stopped.node_id: False})
+
+
 async def test_describe_quorum(tmp_path: Path) -> None:
     async with members(tmp_path) as group:
         active = await group.active()
@@ -226,6 +247,7 @@ async def test_describe_quorum(tmp_path: Path) -> None:
         assert pb.RAFT_EVENT_KIND_BECAME_LEADER in kinds
         assert (answer.leader_id, answer.high_watermark) == (active.node_id, end)
         assert answer.responder_role == "leader"
+        assert not answer.HasField("responder_log")
         assert [voter.node_id for voter in answer.current_voters] == [1, 2, 3]
         assert all(voter.last_caught_up_timestamp_ms > 0 for voter in answer.current_voters)
         assert [observer.node_id for observer in answer.observers] == [9]
