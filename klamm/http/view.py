@@ -18,7 +18,7 @@ from klamm.common.faults.fault import OBSERVER
 from klamm.common.identity import ANY_CLUSTER, Identity
 from klamm.common.quorum.status import LocalControllers, Process, QuorumStatus, combine
 from klamm.common.quorum.survey import SURVEY_TIMEOUT_MS, Survey
-from klamm.http import failovers, grid, overview
+from klamm.http import failovers, grid, overview, strips
 from klamm.local_cluster.processes import cluster_file
 
 if TYPE_CHECKING:
@@ -114,12 +114,15 @@ class View:
 
     async def _update_controllers(self) -> None:
         """Has its own loop, so that a paused controller does not delay the rest of the page."""
+        from klamm.v1.quorum_pb2 import DescribeQuorumRequest
+
+        request = DescribeQuorumRequest(include_events=True, include_log=True)
         while True:
             self._is_survey_due.clear()
             running = self._running_controllers()
             known = {row.id: row.address for row in self._quorum().voters}
             try:
-                survey = await self.controllers().describe_controllers(SURVEY_TIMEOUT_MS)
+                survey = await self.controllers().describe_controllers(SURVEY_TIMEOUT_MS, request)
             except KlammError:  # `_update` shows the problem, if it lasts.
                 survey = Survey()
             self._survey = replace(survey, last_known_voters=known)
@@ -151,7 +154,9 @@ class View:
             return
         found = self._processes_and_failovers()
         processes = found["processes"] or {}
-        found |= overview.describe(self._report, self._quorum(), processes, self._problem)
+        quorum = self._quorum()
+        found |= overview.describe(self._report, quorum, processes, self._problem)
+        found["raft"] = asdict(strips.draw(quorum))
         found["groups"] = self._groups
         found["are_groups_current"] = self._are_groups_current
         found["decisions"] = list(self._decisions)

@@ -5,6 +5,7 @@ import {ask, button, by, element, fill, row, tell} from "./dom.js";
 import {showFailovers} from "./failovers.js";
 import {showGrid} from "./grid.js";
 import {showGroup} from "./group.js";
+import {showStrips} from "./strips.js";
 import {described} from "./why.js";
 
 function buttons(name, process) {
@@ -45,8 +46,7 @@ function show(view) {
   for (const head of document.querySelectorAll("th.acts")) head.hidden = !processes;
   const actions = name => processes ? [buttons(name, processes[name])] : [];
   by("summary").textContent = summary(view);
-  markLastKnown("controllers", false);
-  markLastKnown("brokers", false);
+  for (const id of ["controllers", "brokers", "strips", "raft-events"]) markLastKnown(id, false);
   markLastKnown("topics", !view.leader && view.topics !== null);
   markLastKnown("groups", !view.are_groups_current && view.groups.length > 0);
   fill(by("controllers"), view.controllers.map(controller => {
@@ -60,13 +60,16 @@ function show(view) {
     const name = `broker-${broker.id}`;
     return row(name, state(processes?.[name], broker.state), broker.leads === null ? "–" : `${broker.leads} of ${broker.replicas}`, ...actions(name));
   }) : [row(view.leader ? "none yet" : "unknown", "", "")]);
+  showStrips(view.raft);
   showNetwork(processes && Object.keys(processes));
   const nodes = [...view.controllers.map(({name}) => name), ...view.brokers.map(({id}) => `broker-${id}`)];
   showFailovers(view.failovers, nodes, Boolean(processes));
   showGrid(view.topics, view.brokers, view.topic_count);
-  fill(by("groups"), view.groups.length ? view.groups.map(({group, kind, state, members, lag}) =>
+  tell(view.groups.length ? "" : view.are_groups_current ? "none yet" : "unknown", "no-group");
+  by("group-table").hidden = !view.groups.length;
+  fill(by("groups"), view.groups.map(({group, kind, state, members, lag}) =>
     row(button(group, `members and lag of ${kind === "share-groups" ? "share group " : ""}${group}`, () => { showGroup(group, kind) }, "link"), state, members,
-      element("span", lag, lag ? "warn" : ""))) : [row(view.are_groups_current ? "none yet" : "unknown", "", "", "")]);
+      element("span", lag, lag ? "warn" : ""))));
   fill(by("decisions"), view.decisions.map(decision => described("li", decision)));
 }
 
@@ -78,5 +81,5 @@ events.onerror = () => {
   latest = null;
   tell("The connection to the web console was lost. Reconnecting…");
   by("summary").textContent = "The state of the cluster is unknown";
-  for (const id of ["controllers", "brokers", "topics", "groups"]) markLastKnown(id, true);
+  for (const id of ["controllers", "brokers", "strips", "raft-events", "topics", "groups"]) markLastKnown(id, true);
 };

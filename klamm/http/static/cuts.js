@@ -11,7 +11,7 @@ let cuts = [];
 export function showNetwork(names) {
   isLocal = Boolean(names);
   by("cannot-cut").hidden = isLocal;
-  by("can-cut").hidden = !isLocal;
+  by("network").hidden = !isLocal;
   fill(by("side"), (names ?? []).map(name => {
     const label = element("label"), box = element("input");
     Object.assign(box, {type: "checkbox", value: name});

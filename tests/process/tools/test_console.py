@@ -119,6 +119,14 @@ def lane(page: webdriver.Chrome, node: str) -> dict[int, str]:
     return {column: mark for column, mark in enumerate(cells(page, "#lanes", node)) if mark}
 
 
+def strip(page: webdriver.Chrome, controller: str) -> str:
+    """The words for a controller's boxes, and for whom it hears, one on each line."""
+    script = """return [...document.querySelectorAll("#strips tbody tr")]
+                  .filter(row => row.textContent.startsWith(arguments[0]))
+                  .flatMap(row => [...row.querySelectorAll("[title]")].map(box => box.title))"""
+    return "\n".join(page.execute_script(script, controller))
+
+
 def replicas(page: webdriver.Chrome, broker: str) -> set[str]:
     """The states of a broker's replicas of the topic `shown`."""
     return set(cells(page, "[aria-label='shown, partitions 0 to 5']", broker))
@@ -321,13 +329,20 @@ def test_the_page_says_why_a_partition_has_its_leader(page: webdriver.Chrome) ->
 
 def test_the_network_is_cut_and_healed(page: webdriver.Chrome, directory: str) -> None:
     former = leader(page)
+    one, another = sorted({"controller-1", "controller-2", "controller-3"} - {former})
+    until(lambda: f"hears {another}" in strip(page, one).splitlines(), "pings between standbys")
     isolate = page.find_element(By.CSS_SELECTOR, f"[aria-label='isolate {former}']")
     before = text(page, "controllers")
     until(lambda: text(page, "controllers") != before, "the logs to grow")
     isolate.click()  # This fails if the button was replaced along with the log end.
     shows(page, "cuts", f"{former} cut off from all")
-    shows(page, "controllers", rf"{former} 10\d offline (prospective|unattached) \d+ ")
-    shows(page, "controllers", r"(10\d) active leader \d+ \1 \d+")
+    shows(page, "controllers", rf"{former} 10\d leaderless (prospective|unattached|follower) \d+ ")
+    shows(page, "controllers", r"(controller-\d) 10\d active leader \d+ \1 \d+")
+
+    # It has written idle records until it noticed the cut.
+    until(lambda: "not known to be committed" in strip(page, former), "an uncommitted tail")
+    until(lambda: f"does not hear {one}" in strip(page, former), "the end of the pings")
+    shows(page, "lanes", f"{former} replaced after")
 
     # A command that is given only the isolated controller finds the other side, too.
     address = cluster_file.read(Path(directory)).node(former).address
@@ -336,6 +351,8 @@ def test_the_network_is_cut_and_healed(page: webdriver.Chrome, directory: str) -
 
     press(page, f"heal {former}")
     shows(page, "controllers", rf"{former} 10\d (standby follower|active leader)")
+    until(lambda: ", truncated" in strip(page, former), "the truncation")
+    shows(page, "raft-events", r"truncated its log to offset \d+")
 
     separate = page.find_element(By.CSS_SELECTOR, "#new-cut button")
     separate.send_keys(Keys.ENTER)
@@ -357,14 +374,15 @@ def test_the_loss_of_the_majority_is_shown(page: webdriver.Chrome, directory: st
     killed, paused = (node for node in controllers if node.name != active)
     with other_console("--controller", ",".join(node.address for node in controllers)) as other:
         page.get(other)
-        shows(page, "cannot-cut", "klamm up --http")
+        shows(page, "cannot-cut", "docker kill")
+        assert not page.find_element(By.ID, "network").is_displayed()
         leader(page)
         try:
             assert klamm("kill", killed.name, "--dir", directory)[0] == 0
             shows(page, "controllers", f"{killed.node_id} offline unknown")
             assert klamm("pause", paused.name, "--dir", directory)[0] == 0
             shows(page, "controllers", f"{paused.node_id} unreachable unknown")
-            shows(page, "controllers", r"leaderless (prospective|unattached) \d+")
+            shows(page, "controllers", r"leaderless (prospective|unattached|follower) \d+")
             assert text(page, "summary") == "No active controller is known"
             assert "active" not in text(page, "controllers") + text(page, "brokers")
             assert "last known state" in text(page, "h-topics")

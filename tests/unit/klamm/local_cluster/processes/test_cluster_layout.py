@@ -132,6 +132,8 @@ def test_the_format_of_cluster_json(directory: Path) -> None:
         "brokers": [
             {"id": 1, "pid": pid, "paused": True, "kafka": "127.0.0.1:9092", "rack": "rack-1"}
         ],
+        "cuts": [],
+        "cut_links": [],
         "node_events": [],
     }
     told = cluster_file.read(directory)

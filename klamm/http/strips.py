@@ -1,0 +1,179 @@
+"""The page's drawing of Raft: each controller's log, whom it hears, and its events. Pure.
+
+    offset         0     2     10    57    59    60
+    controller-1   1 ★   1 ■   1 ··| 1 ■   1 ··          cut off, with an uncommitted tail
+    controller-2   1 ★   1 ■   1 ··  2 ★   2 ··  2 ··|
+
+All strips have the same columns. A column begins wherever a run of records or a high watermark does
+in any log, so its width says nothing about the number of its records.
+"""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from enum import StrEnum
+from itertools import pairwise
+
+from klamm.common.quorum import wording
+from klamm.common.quorum.event_codec import entry_from_wire
+from klamm.common.quorum.event_wording import describe_event
+from klamm.common.quorum.status import ControllerStatus, QuorumStatus, heard_voters
+from klamm.v1 import quorum_pb2 as pb
+
+RUNS_SHOWN = 12
+"""This many of the latest runs of each log get columns of their own."""
+
+EVENTS_SHOWN = 20
+"""The page has this many of the latest Raft events of each controller."""
+
+
+class Kind(StrEnum):
+    """What a box stands for. The page has a symbol for each kind."""
+
+    LEADER_CHANGE = "leader-change"
+    VOTERS = "voters"
+    METADATA = "metadata"
+    IDLE = "idle"
+    OMITTED = "omitted"
+    """Records of several runs, or records that the controller's outline does not have."""
+
+
+KINDS = {
+    pb.LOG_RUN_KIND_LEADER_CHANGE: Kind.LEADER_CHANGE,
+    pb.LOG_RUN_KIND_VOTERS: Kind.VOTERS,
+    pb.LOG_RUN_KIND_DATA: Kind.METADATA,
+    pb.LOG_RUN_KIND_IDLE: Kind.IDLE,
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Box:
+    """One controller's records in one column."""
+
+    kind: Kind
+    epoch: int | None
+    """None if the kind is OMITTED."""
+
+
+@dataclass(frozen=True, slots=True)
+class Event:
+    """A Raft event in words, and how often it has happened."""
+
+    at_ms: int
+    """When it last happened, in ms since the Unix epoch."""
+    text: str
+    count: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Strip:
+    """One controller's row."""
+
+    name: str
+    caption: str
+    """Its own role and epoch, or why its log is unknown."""
+    high_watermark: int | None
+    """It knows that the records below this offset are committed. None if its log is unknown."""
+    boxes: list[Box | None]
+    """For each column; None after the end of the log."""
+    truncated: list[Box | None]
+    """For each column, what its latest truncation has removed; empty if that is not shown."""
+    hears: list[bool | None]
+    """For each controller, in the order of the strips; None if that is unknown, and for itself."""
+    events: list[Event] | None
+    """The newest first; None if they are unknown."""
+
+
+@dataclass(frozen=True, slots=True)
+class Drawing:
+    columns: list[tuple[int, int]]
+    """The start offset and the end offset (exclusive) of each column."""
+    strips: list[Strip]
+
+
+def draw(quorum: QuorumStatus) -> Drawing:
+    """The strips of all controllers, from descriptions that include their logs and events."""
+    descriptions = [own for row in quorum.controllers if (own := _description(row)) is not None]
+    columns = list(pairwise(sorted(set[int]().union(*map(_boundaries, descriptions)))))
+    return Drawing(columns, [_strip(row, quorum, columns) for row in quorum.controllers])
+
+
+def _description(controller: ControllerStatus) -> pb.DescribeQuorumResponse | None:
+    return None if controller.view is None else controller.view.description
+
+
+def _log_end(own: pb.DescribeQuorumResponse) -> int:
+    """The end of the outline. The Raft state is ahead of it while a step waits for the disk."""
+    runs = own.responder_log.runs
+    return runs[-1].end_offset if runs else own.responder_log_end_offset
+
+
+def _shown_truncation(own: pb.DescribeQuorumResponse) -> Sequence[pb.LogRun]:
+    """The truncated runs, until the strip has moved past them."""
+    log = own.responder_log
+    first_offset = log.runs[-RUNS_SHOWN:][0].start_offset if log.runs else 0
+    return [run for run in log.truncated[:RUNS_SHOWN] if run.start_offset >= first_offset]
+
+
+def _boundaries(own: pb.DescribeQuorumResponse) -> set[int]:
+    runs = [*own.responder_log.runs[-RUNS_SHOWN:], *_shown_truncation(own)]
+    end = _log_end(own)
+    offsets = {end, *(run.start_offset for run in runs), *(run.end_offset for run in runs)}
+    if min(offsets) < own.high_watermark < end:
+        offsets.add(own.high_watermark)
+    return offsets
+
+
+def _strip(row: ControllerStatus, quorum: QuorumStatus, columns: list[tuple[int, int]]) -> Strip:
+    own = _description(row)
+    hears = [_hears(row, other) for other in quorum.controllers]
+    if own is None:
+        caption = "no response" if row.view is None else "no description"
+        return Strip(
+            name=row.name,
+            caption=caption,
+            high_watermark=None,
+            boxes=[None for _ in columns],
+            truncated=[],
+            hears=hears,
+            events=None,
+        )
+    boxes = [
+        (_box(own.responder_log.runs, start, end) or Box(Kind.OMITTED, None))
+        if end <= _log_end(own)
+        else None
+        for start, end in columns
+    ]
+    truncated = _shown_truncation(own)
+    entries = map(entry_from_wire, reversed(own.responder_events[-EVENTS_SHOWN:]))
+    names = quorum.names
+    return Strip(
+        name=row.name,
+        caption=f"{wording.role(row)}, epoch {own.leader_epoch}",
+        high_watermark=min(own.high_watermark, _log_end(own)),
+        boxes=boxes,
+        truncated=[_box(truncated, start, end) for start, end in columns] if truncated else [],
+        hears=hears,
+        events=[
+            Event(entry.last_ms, describe_event(entry.event, names), entry.count)
+            for entry in entries
+        ],
+    )
+
+
+def _box(runs: Sequence[pb.LogRun], start: int, end: int) -> Box | None:
+    """The box for a column, if one of the runs has all its offsets."""
+    for run in runs:
+        if run.start_offset <= start and end <= run.end_offset and run.kind in KINDS:
+            return Box(KINDS[run.kind], run.epoch)
+    return None
+
+
+def _hears(listener: ControllerStatus, other: ControllerStatus) -> bool | None:
+    """Only the listener's own word counts: a link may fail in one direction."""
+    own = _description(listener)
+    if own is None or other is listener:
+        return None
+    if other.id in own.responder_hears:
+        return own.responder_hears[other.id]
+    # Without pings, only the fetches between a leader and its followers are known.
+    return True if other.id == own.leader_id or other.id in heard_voters(own) else None

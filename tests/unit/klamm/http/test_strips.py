@@ -1,0 +1,95 @@
+"""The drawing of the controllers' logs, and of whom they hear."""
+
+from klamm.common.quorum.status import combine
+from klamm.common.quorum.survey import OwnView, Survey
+from klamm.http import strips
+from klamm.http.strips import RUNS_SHOWN, Box, Kind
+from klamm.v1 import quorum_pb2 as pb
+from tests.unit.klamm.common.quorum.views import follower, leader
+
+LETTERS = {"L": pb.LOG_RUN_KIND_LEADER_CHANGE, "d": pb.LOG_RUN_KIND_DATA, "i": pb.LOG_RUN_KIND_IDLE}
+
+
+def runs(text: str, offset: int = 0) -> list[pb.LogRun]:
+    """The runs of a text such as "1L1 1i50": each has an epoch, a kind and a number of records."""
+    found = []
+    for word in text.split():
+        end = offset + int(word[2:])
+        found.append(
+            pb.LogRun(
+                start_offset=offset, end_offset=end, epoch=int(word[0]), kind=LETTERS[word[1]]
+            )
+        )
+        offset = end
+    return found
+
+
+def with_log(view: OwnView, log: str, high_watermark: int) -> OwnView:
+    assert view.description is not None
+    view.description.high_watermark = high_watermark
+    view.description.responder_log.runs.extend(runs(log))
+    return view
+
+
+def drawn(*views: OwnView) -> strips.Drawing:
+    return strips.draw(combine(Survey(views)))
+
+
+def text(boxes: list[Box | None]) -> str:
+    return " ".join("-" if box is None else f"{box.epoch or ''}{box.kind[0]}" for box in boxes)
+
+
+def test_two_leaders_and_an_uncommitted_tail_are_aligned_by_offset() -> None:
+    drawing = drawn(
+        with_log(leader(1, epoch=1, is_confirmed=False), "1L1 1i1000 1d3", 999),
+        with_log(leader(2), "1L1 1i998 2L1 2i9", 1_009),
+    )
+    assert [start for start, _ in drawing.columns] == [0, 1, 999, 1_000, 1_001, 1_004]
+    assert [(row.caption, row.high_watermark, text(row.boxes)) for row in drawing.strips] == [
+        ("leader (unconfirmed), epoch 1", 999, "1l 1i 1i 1i 1m -"),
+        ("leader, epoch 2", 1_009, "1l 1i 2l 2i 2i 2i"),
+        ("no response", None, "- - - - - -"),
+    ]
+
+
+def test_a_log_that_is_far_behind_keeps_its_columns() -> None:
+    drawing = drawn(
+        with_log(follower(1, 2), "1L1 1d4", 5), with_log(leader(2), "1L1" + 30 * " 1d1 1i9", 301)
+    )
+    behind, ahead, _ = drawing.strips
+    assert text(behind.boxes) == "1l 1m" + (1 + RUNS_SHOWN) * " -"
+    assert ahead.boxes[2] == Box(Kind.OMITTED, None)
+
+
+def test_a_truncation_is_shown_until_the_strip_has_moved_past_it() -> None:
+    view = with_log(leader(2), "1L1 2L1 2i9", 11)
+    assert view.description is not None
+    view.description.responder_log.truncated.extend(runs("1d3", offset=1))
+    assert text(drawn(view).strips[1].truncated) == "- 1m 1m -"
+    view.description.responder_log.runs.extend(runs(RUNS_SHOWN * "2d1 2i1 ", offset=11))
+    assert drawn(view).strips[1].truncated == []
+
+
+def test_the_latest_events_come_first_with_names() -> None:
+    view = leader(1)
+    assert view.description is not None
+    for epoch in range(1, 101):
+        view.description.responder_events.add(
+            kind=pb.RAFT_EVENT_KIND_GRANTED_VOTE, epoch=epoch, peer_id=2, count=3
+        )
+    own, silent, _ = drawn(view).strips
+    assert own.events is not None
+    assert len(own.events) == strips.EVENTS_SHOWN
+    assert (own.events[0].text, own.events[0].count) == ("voted for controller-2 in epoch 100", 3)
+    assert silent.events is None
+
+
+def test_what_nobody_has_said_about_a_link_is_unknown() -> None:
+    active = leader(1, hears=[2, 3])
+    assert active.description is not None
+    active.description.responder_hears[3] = False  # Pings end before its last fetch is old.
+    assert [strip.hears for strip in drawn(active, follower(2, 1)).strips] == [
+        [None, True, False],
+        [True, None, None],
+        [None, None, None],
+    ]
