@@ -15,7 +15,15 @@ from klamm.cli.options import Output, OutputOption
 from klamm.cli.target import FOREVER_S
 from klamm.common.errors import KlammError
 from klamm.common.quorum import wording
-from klamm.common.quorum.status import Process, QuorumStatus, Standing, Verdict, records_behind
+from klamm.common.quorum.status import (
+    Process,
+    QuorumStatus,
+    Standing,
+    Verdict,
+    heard_voters,
+    observer_addresses,
+    records_behind,
+)
 from klamm.common.quorum.survey import SURVEY_TIMEOUT_MS
 from klamm.local_cluster.processes import cluster_file, state
 
@@ -135,23 +143,29 @@ async def _without_leader(
 def _quorum_json(quorum: QuorumStatus, behind: dict[int, int]) -> dict[str, Any]:
     """`behind` has the number of records that a controller lacks, by id."""
     has_leader = quorum.verdict is Verdict.LEADER
-    missing = (Standing.OFFLINE, Standing.PAUSED, Standing.DOWN)
-    return {
-        "controllers": [
+    description = quorum.leader_description
+    heard = (
+        set()
+        if description is None
+        else {*heard_voters(description), *observer_addresses(description)}
+    )
+    controllers = []
+    for row in quorum.controllers:
+        is_stopped = row.standing in (Standing.PAUSED, Standing.DOWN)
+        is_unknown = row.standing is Standing.UNREACHABLE and not has_leader
+        controllers.append(
             {
                 "id": row.id,
                 "grpc": row.address,
                 "state": row.standing,
-                "voter": row.is_voter and row.no_vote is None,
-                "active": None
-                if row.standing is Standing.UNREACHABLE and not has_leader
-                else row.standing is Standing.ACTIVE,
-                "offline": row.standing in missing or (False if has_leader else None),
-                "records_behind": behind.get(row.id, 0) if has_leader else None,
+                "active": None if is_unknown else row.standing is Standing.ACTIVE,
+                "offline": is_stopped or (None if description is None else row.id not in heard),
+                "records_behind": None if description is None else behind.get(row.id, 0),
             }
-            for row in quorum.controllers
-        ],
-        "can_lose": quorum.can_lose if has_leader else None,
+        )
+    return {
+        "controllers": controllers,
+        "can_lose": quorum.can_lose,
         "notes": [wording.sentence(note) for note in wording.notes(quorum)],
     }
 

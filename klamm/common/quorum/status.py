@@ -147,9 +147,11 @@ class QuorumStatus:
         return sum(row.standing in (Standing.ACTIVE, Standing.STANDBY) for row in self.voters)
 
     @property
-    def can_lose(self) -> int:
-        """How many more voters may fail."""
-        return self.healthy_count - majority_of(len(self.voters))
+    def can_lose(self) -> int | None:
+        """How many more voters may fail. None if that is unknown: without the leader's description,
+        or if a new leader has not had a fetch of enough voters yet."""
+        spare_count = self.healthy_count - majority_of(len(self.voters))
+        return None if self.leader_description is None or spare_count < 0 else spare_count
 
     @property
     def latest_view(self) -> OwnView | None:
@@ -329,6 +331,8 @@ def _standing(
         return Standing.NO_VOTE if is_voter else Standing.OBSERVER
     if view is not None and (witness is None or view.leader_id != witness.leader_id):
         return Standing.LEADERLESS
+    if view is not None and not is_voter:
+        return Standing.OBSERVER
     if description is not None:
         return Standing.STANDBY if node_id in heard_voters(description) else Standing.OFFLINE
     return Standing.UNREACHABLE if view is None else Standing.STANDBY
@@ -358,14 +362,17 @@ def _has_log(view: OwnView) -> bool:
 
 
 def observer_addresses(description: "DescribeQuorumResponse | None") -> dict[int, str]:
-    """The controllers that fetch from a leader without being voters, with their addresses; empty
-    where one is unknown."""
+    """The controllers that are not voters and from which a leader has a recent fetch, with their
+    addresses; empty where one is unknown. A leader still lists one that stopped minutes ago."""
+    if description is None:
+        return {}
+    oldest_ms = _now_ms(description) - FETCH_AGE_MS_MAX
     return {
         row.node_id: format_address(row.endpoint.host, row.endpoint.port)
         if row.HasField("endpoint")
         else ""
-        for row in (() if description is None else description.observers)
-        if not row.is_reader
+        for row in description.observers
+        if not row.is_reader and row.last_fetch_timestamp_ms >= oldest_ms
     }
 
 

@@ -120,8 +120,8 @@ def no_leader(node_id: int, why: NoLeader, names: Names = NO_NAMES) -> str:
         case NoLeaderReason.NO_MAJORITY:
             advice = f"if they are lost permanently, {SEE_RECOVER}" if why.has_log else NOT_BEGUN
             return (
-                f"{NO_MAJORITY}: {_needed(why.voter_count)}, and {me} cannot reach {concerned}. "
-                f"Start them or repair the network; {advice}"
+                f"{NO_MAJORITY}, as far as {me} can tell: {_needed(why.voter_count)}, and it "
+                f"cannot reach {concerned}. Start them or repair the network; {advice}"
             )
         case NoLeaderReason.EMPTY_LOG:
             advice = NOT_BEGUN if why.concerned else LOGS_LOST
@@ -181,9 +181,7 @@ def notes(status: QuorumStatus) -> list[str]:
     names = status.names
     found = []
     voter_count = len(status.voters)
-    is_fragile = status.healthy_count < voter_count or status.can_lose < 1
-    # A leader proves a majority, even if this caller does not see enough of it to count.
-    if status.leader_description is not None and is_fragile and status.can_lose >= 0:
+    if status.can_lose is not None and (status.healthy_count < voter_count or not status.can_lose):
         found.append(f"controllers: {tolerance(voter_count, status.healthy_count)}")
     if status.local is not None and status.local.cuts and status.electable:
         found.append(f"the network is cut: {'; '.join(status.local.cuts)}")

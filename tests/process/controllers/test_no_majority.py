@@ -34,7 +34,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Running]:
 
 
 def check_advice(cluster: Running, message: str) -> None:
-    assert "the quorum has no majority: 2 of 3 voters are needed" in message
+    assert "has no majority, as far as controller 101 can tell: 2 of 3 voters are needed" in message
     assert f"102 at {cluster.address('controller-2')}, controller 103 at " in message
     assert "klamm quorum recover" in message
 

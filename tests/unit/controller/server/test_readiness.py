@@ -75,7 +75,7 @@ async def test_without_a_majority_the_missing_voters_are_named() -> None:
     quorum = FakeQuorum()
     serving = Readiness(quorum, FakeMetadata(), Health())
     quorum.unreachable = quorum.peers[1:]
-    why = "controller 1 cannot reach controller 2 at c2:9093, controller 3 at c3:9093"
+    why = "it cannot reach controller 2 at c2:9093, controller 3 at c3:9093"
     assert why in str(serving.not_ready())
     quorum.unreachable = quorum.peers[2:]
     assert "has not elected a leader yet" in str(serving.not_ready())

@@ -89,8 +89,8 @@ def test_missing_voters_are_named_outside_of_local_clusters(
 ) -> None:
     told = said(capsys, network(leaderless(1, 2, 3)), "brokers", "list", "--controller", "a:1")
     assert told.startswith(
-        "klamm: The quorum has no majority: 2 of 3 voters are needed, and controller-1 cannot "
-        "reach controller-2 at c2:9093, controller-3 at c3:9093."
+        "klamm: The quorum has no majority, as far as controller-1 can tell: 2 of 3 voters are "
+        "needed, and it cannot reach controller-2 at c2:9093, controller-3 at c3:9093."
     )
 
 

@@ -100,6 +100,17 @@ def test_a_controller_with_a_new_disk_is_shown_with_the_way_out(
     assert "`klamm quorum replace --id controller-3`" in advice
 
 
+def test_a_controller_that_the_leader_does_not_hear_is_offline_in_json(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    survey = Survey((leaderless(1, 2, 3), leader(2, hears=(3,))))
+    assert run(["status", *HERE, "-o", "json"], FakeControllers(survey=survey).network()) == 0
+    status = json.loads(capsys.readouterr().out)
+    rows = [(row["state"], row["offline"]) for row in status["controllers"]]
+    assert rows == [("leaderless", True), ("active", False), ("standby", False)]
+    assert status["can_lose"] == 0
+
+
 def test_status_has_the_same_fields_without_a_leader(capsys: pytest.CaptureFixture[str]) -> None:
     words = ["status", *HERE, "-o", "json"]
     assert run(words, FakeControllers(brokers=[metadata.Broker(broker_id=1)]).network()) == 0

@@ -36,7 +36,7 @@ def test_the_leader_is_shown_only_while_it_leads(
 @pytest.mark.parametrize(
     ("survey", "banner"),
     [
-        (Survey((leaderless(1, 2, 3),)), "The quorum has no majority: 2 of 3 voters are needed"),
+        (Survey((leaderless(1, 2, 3),)), "The quorum has no majority, as far as controller-1"),
         (Survey((), {"c1:9093": "timed out"}), "No controller responded: c1:9093: timed out."),
         (Survey((leader(1),)), "the certificate has expired"),
     ],

@@ -1,5 +1,6 @@
 """One status is made of what the controllers say, and of a local cluster's processes."""
 
+from dataclasses import replace
 from itertools import permutations
 
 import pytest
@@ -141,6 +142,13 @@ def test_a_controller_that_is_cut_off_gets_no_advice_about_the_quorum() -> None:
         "the network is cut: c1 c2; c1 c3",
         "c1 knows no leader: it cannot reach c2, c3",
     ]
+
+
+def test_a_caller_without_the_right_to_describe_learns_nothing_untrue() -> None:
+    views = (leader(1), follower(2, 1), follower(3, 1, no_vote=NEW_DISK), follower(4, 1))
+    status = combine(Survey(tuple(replace(view, description=None) for view in views)))
+    assert status.can_lose is None
+    assert status.controllers[-1].standing == "observer"
 
 
 def test_a_healthy_quorum_has_no_notes() -> None:

@@ -24,7 +24,9 @@ def leader(
         fetched_ms = NOW_MS if voter == node_id or voter in hears else 0
         description.current_voters.add(node_id=voter, last_fetch_timestamp_ms=fetched_ms)
     for observer in observers:
-        description.observers.add(node_id=observer, endpoint={"host": "new", "port": observer})
+        row = description.observers.add(node_id=observer, last_fetch_timestamp_ms=NOW_MS)
+        row.endpoint.host = "new"
+    description.observers.add(node_id=9, last_fetch_timestamp_ms=0)  # It has stopped long ago.
     return _view(description, is_confirmed=is_confirmed)
 
 
