@@ -8,6 +8,18 @@ ROOT = Path(__file__).resolve().parents[2]
 
 PROJECT = "klammswitched"
 
+OLD_COMPOSE = """\
+docker() {
+  if [ "$1" != compose ]; then command docker "$@"; return; fi
+  shift
+  docker-compose "${@/#--wait/--detach}"
+  if [[ " $* " = *" --wait "* ]]; then
+    while command docker ps --filter name=klamm- | grep -E 'starting|unhealthy'; do sleep 1; done
+  fi
+}
+"""
+"""Lets `docker compose` run docker-compose 1.29, which lacks `--wait`."""
+
 
 def has_engine() -> bool:
     if shutil.which("docker") is None:

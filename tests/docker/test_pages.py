@@ -9,22 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.docker.engine import compose_command
+from tests.docker.engine import OLD_COMPOSE, compose_command
 from tests.process.doc_pages import ALONE, check_page, pages
 
 pytestmark = pytest.mark.docker
-
-OLD_COMPOSE = """\
-docker() {
-  if [ "$1" != compose ]; then command docker "$@"; return; fi
-  shift
-  docker-compose "${@/#--wait/--detach}"
-  if [[ " $* " = *" --wait "* ]]; then
-    while command docker ps --filter name=klamm- | grep -E 'starting|unhealthy'; do sleep 1; done
-  fi
-}
-"""
-"""Lets `docker compose` run docker-compose 1.29, which lacks `--wait`."""
 
 
 @pytest.mark.parametrize("text", list(pages(with_docker=True)))

@@ -3,9 +3,7 @@
 Needs Chromium and its driver (`chromium`, `chromedriver`) on the PATH; skipped without them.
 """
 
-import os
 import re
-import shutil
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
@@ -19,8 +17,6 @@ from selenium.common.exceptions import (
     ElementNotInteractableException,
     StaleElementReferenceException,
 )
-from selenium.webdriver.chrome.options import Options
-from selenium.webdriver.chrome.service import Service
 from selenium.webdriver.common.by import By
 from selenium.webdriver.common.keys import Keys
 from selenium.webdriver.support.select import Select
@@ -28,14 +24,10 @@ from selenium.webdriver.support.select import Select
 from klamm.local_cluster.processes import cluster_file
 from tests import deadline
 from tests.deadline import PROCESSES_S
+from tests.process.browser import BROWSER, DRIVER, browser_at
 from tests.process.commands import klamm
 
 pytestmark = [pytest.mark.process, pytest.mark.system]
-
-BROWSER = shutil.which("chromium")
-DRIVER = shutil.which("chromedriver")
-PICTURE = os.environ.get("KLAMM_CONSOLE_PICTURE")
-"""Where to save a screenshot of the first failovers, for the README."""
 
 
 @pytest.fixture(scope="module")
@@ -64,18 +56,8 @@ def console(directory: str) -> Iterator[str]:
 def page(console: str, tmp_path: Path) -> Iterator[webdriver.Chrome]:
     if BROWSER is None or DRIVER is None:
         pytest.skip("needs chromium and chromedriver")
-    options = Options()
-    options.binary_location = BROWSER
-    for name in ("headless", "disable-gpu", "no-first-run", "disable-background-networking"):
-        options.add_argument(f"--{name}")
-    options.add_argument(f"--user-data-dir={tmp_path}")
-    options.add_argument("--window-size=1280,960")
-    if os.geteuid() == 0:  # Chromium needs this to run as root.
-        options.add_argument("--no-sandbox")
-    browser = webdriver.Chrome(options, Service(DRIVER))
-    browser.get(console)
-    yield browser
-    browser.quit()
+    with browser_at(console, tmp_path) as browser:
+        yield browser
 
 
 def until(condition: Callable[[], object], what: str) -> None:
@@ -185,25 +167,12 @@ def test_failovers_are_shown(page: webdriver.Chrome) -> None:
     assert f"+{delay}" in text(page, "lanes")
     assert "leader 1 -> " in text(page, "decisions")
     assert not page.find_element(By.ID, "only-log").is_displayed()
-    if PICTURE:
-        save_picture(page, PICTURE)
 
     press(page, f"start {active}")
     press(page, "resume broker-1")
     until(lambda: "unfenced" in lane(page, "broker-1").values(), "the broker to serve again")
     until(lambda: replicas(page, "broker-1") <= {"leader", "in sync"}, "the replicas to catch up")
     assert not page.find_element(By.ID, "problem").is_displayed()
-
-
-def save_picture(page: webdriver.Chrome, path: str) -> None:
-    """Save the page from its top to the end of the grid."""
-    page.execute_cdp_cmd("Emulation.setScrollbarsHidden", {"hidden": True})
-    page.execute_script("document.activeElement.blur()")
-    grid = page.find_element(By.CSS_SELECTOR, "section:has(#topics)").rect
-    size = {"width": 1180, "height": round(grid["y"] + grid["height"]) + 12}
-    screen = {**size, "deviceScaleFactor": 1, "mobile": False}
-    page.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", screen)
-    page.save_screenshot(path)
 
 
 def test_of_another_cluster_only_the_metadata_log_is_shown(
