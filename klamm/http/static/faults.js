@@ -11,6 +11,7 @@ const RESULTS = ["response lost", "request lost", "response held", "request held
 async function update() {
   const answer = await fetch("/api/faults").catch(() => null);
   by("faults").hidden = !answer?.ok;
+  if (answer?.status === 404) clearInterval(polling);   // This console cannot inject faults.
   if (!answer?.ok) return;
   const found = await answer.json();
   fill(by("fault-rows"), found.length ? found.map(({id, fault, hits}) => {
@@ -39,5 +40,5 @@ by("new-fault").addEventListener("submit", async event => {
   if (client_id.value) body.client_id = client_id.value;
   await change("/api/faults", "POST", body);
 });
+const polling = setInterval(update, POLL_MS);
 update();
-setInterval(update, POLL_MS);
