@@ -1,6 +1,7 @@
 """`klamm status`. In its JSON, null stands for what cannot be known without a leader."""
 
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -52,6 +53,10 @@ def status(
     directory = connection.target.directory
     quorum = connection.quorum_status()
     if quorum.verdict is Verdict.LEADER:
+        if connection.controller is not None:
+            # The given controllers may be cut off from the leader that the survey has found.
+            confirmed = [view.address for view in quorum.survey.views if view.is_confirmed]
+            connection = replace(connection, controller=",".join(confirmed))
         question = partial(_with_leader, quorum=quorum, timeout_ms=connection.timeout_ms)
         _write(connection.ask(question), directory, format_)
         return
