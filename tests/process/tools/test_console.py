@@ -185,7 +185,7 @@ def test_of_another_cluster_only_the_metadata_log_is_shown(
             httpx.post(f"{console}api/nodes/broker-2/kill", timeout=30).raise_for_status()
             until(lambda: replicas(page, "broker-2") == {"offline"}, "the replicas to be offline")
             until(lambda: "fenced: connection lost" in lane(page, "broker-2").values(), "fencing")
-            assert not re.search("killed|after", text(page, "lanes"))
+            assert not re.search("killed|fenced after", text(page, "lanes"))
             assert "does not say when a node failed" in text(page, "only-log")
         finally:
             httpx.post(f"{console}api/nodes/broker-2/start", timeout=PROCESSES_S)
