@@ -112,6 +112,7 @@ class SharePartition:
 
     replica_id = NO_NODE
     used_ms = 0
+    is_committed_only = False
 
     def __init__(self, group_id: str, partition: Partition, services: Services) -> None:
         self.group_id = group_id

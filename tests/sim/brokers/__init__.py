@@ -6,6 +6,7 @@ quorum         three controllers with their failure detectors, a model of electi
 session        a broker's real session, with a client that reaches these controllers
 broker         a broker that can be killed and restarted, and its disk
 network        requests and responses between nodes: delayed, lost, or cut off
+fetch_connections   the connections and fetch sessions of consumers
 client         what all simulated clients have in common
 world          runs brokers, a scenario and faults together
 claims         checks in every run that what a broker calls flushed is durable

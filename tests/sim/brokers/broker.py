@@ -23,7 +23,6 @@ from broker.groups.coordinator import GroupCoordinator
 from broker.listener.dispatch import Client, ConnectionFault, Dispatcher
 from broker.long_work import LongWork
 from broker.replica.disk_watch import DiskWatch
-from broker.replica.fetch_sessions import FetchSessions
 from broker.replica.isr import IsrAnswer, IsrChange
 from broker.replica.manager import ReplicaManager
 from broker.shares.partition_manager import SharePartitions
@@ -43,6 +42,7 @@ from klamm.common.metadata.records import Endpoint, LogEnd
 from tests.sim import threads
 from tests.sim.brokers.acknowledgements import checked_apis
 from tests.sim.brokers.controllers import PORT, LeaseHeldError, LogReader, host, rack
+from tests.sim.brokers.fetch_connections import SeededSessions
 from tests.sim.brokers.network import SIZE_BYTES, Link, Reply
 from tests.sim.brokers.session import SimClient, SimSession
 from tests.sim.disk import SimFiles
@@ -295,7 +295,7 @@ class SimBroker:
             in_session=lambda: self.session is not None and self.session.in_session,
             use_lease=lambda: self.session is not None and self.session.use_lease(),
         )
-        replicas.fetch_sessions = FetchSessions(1_000, self._world.rng.randrange)
+        replicas.fetch_sessions = SeededSessions(1_000, self._world.rng)
         tasks: list[asyncio.Task[None]] = []
         try:
             await replicas.load()

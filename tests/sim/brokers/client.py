@@ -35,6 +35,7 @@ from klamm.common.protocol.messages.produce import (
     ProduceRequest,
     TopicProduceData,
 )
+from tests.sim.brokers.fetch_connections import FetchConnections
 from tests.sim.brokers.network import CLIENTS, Connection
 
 if TYPE_CHECKING:
@@ -142,6 +143,8 @@ class Client:
         self._leaders: dict[tuple[TopicId, int], tuple[int, int]] = {}
         """The largest leader epoch of each partition that was seen, with its leader."""
         self._positions: dict[tuple[str, int], Position] = {}
+        asks_for_sessions = next(world.client_numbers) % 2 == 1
+        self._fetches = FetchConnections(world.network, asks_for_sessions=asks_for_sessions)
 
     async def settle(
         self,
@@ -174,7 +177,7 @@ class Client:
             near = self._nearest.pop((topic, index), None) if key is ApiKey.FETCH else None
             server = self._server = leader if near is None else near
             try:
-                answer = await world.network.ask(CLIENTS, server, key, version, message, REQUEST_S)
+                answer = await self._ask_once(server, key, version, message)
             except ConnectionError:
                 await asyncio.sleep(world.rng.uniform(*AGAIN_S))
                 continue
@@ -186,6 +189,11 @@ class Client:
             if code not in self.passing and near is None:
                 raise RefusedError(key, code)
             await asyncio.sleep(world.rng.uniform(*AGAIN_S))
+
+    async def _ask_once(self, server: NodeId, key: ApiKey, version: int, message: object) -> Any:
+        if isinstance(message, FetchRequest):
+            return await self._fetches.ask(server, version, message, REQUEST_S)
+        return await self.world.network.ask(CLIENTS, server, key, version, message, REQUEST_S)
 
     def _leader(self, topic: str, index: int) -> tuple[int, NodeId]:
         """The leader epoch of the partition and its leader, or -1, according to the metadata of a

@@ -1,6 +1,7 @@
 """A simulated world: three brokers, the controllers, clients and time."""
 
 import asyncio
+import itertools
 import random
 from collections.abc import Callable, Coroutine, Mapping
 from contextlib import ExitStack
@@ -64,6 +65,7 @@ class BrokersWorld:
         self.rng: random.Random = loop.rng
         self.clock = SimClock(loop)
         self.network = Network(loop, self.rng)
+        self.client_numbers = itertools.count()
         self.busy: set[str] = set()
         """The paused processes whose event loops are only blocked. For membership only."""
         self.firewall = ""

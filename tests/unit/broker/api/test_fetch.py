@@ -39,6 +39,12 @@ def replicas(tmp_path: Path) -> Replicas:
     return made
 
 
+@pytest.fixture
+def without_connection_sessions(monkeypatch: pytest.MonkeyPatch) -> None:
+    """As if the broker had reached its limit for them."""
+    monkeypatch.setattr("broker.replica.fetch_sessions.CONNECTION_ROWS_MAX", 0)
+
+
 def offsets(response: FetchResponse) -> list[int]:
     records = fetched_row(response).records
     assert isinstance(records, bytes | memoryview)
@@ -123,6 +129,7 @@ def test_a_refused_fetch_names_the_new_leader(replicas: Replicas) -> None:
     assert [node_endpoint.host for node_endpoint in response.node_endpoints] == ["broker-2"]
 
 
+@pytest.mark.usefixtures("without_connection_sessions")
 async def test_a_consumer_waits_for_committed_records(replicas: Replicas) -> None:
     waiting = fetch_from(replicas, 2)
     fetch_from(replicas, 3, replica=True, last_epoch=1, wait_ms=0)
@@ -221,14 +228,16 @@ async def test_a_change_of_leader_ends_the_wait(replicas: Replicas) -> None:
     assert fetched_row(await waiting).error_code == ErrorCode.NOT_LEADER_OR_FOLLOWER
 
 
+@pytest.mark.parametrize("kept_rows_max", [0, 10])
 async def test_a_fetch_of_many_partitions_waits_in_pieces(
-    replicas: Replicas, monkeypatch: pytest.MonkeyPatch
+    replicas: Replicas, monkeypatch: pytest.MonkeyPatch, kept_rows_max: int
 ) -> None:
+    monkeypatch.setattr("broker.replica.fetch_sessions.CONNECTION_ROWS_MAX", kept_rows_max)
     monkeypatch.setattr(fetch, "ROWS_AT_ONCE", 0.5)  # One partition is many.
     assert offsets(await fetch_from(replicas, 1, min_bytes=10_000, wait_ms=1)) == [1]
     purgatory = replicas.manager.purgatory
     waiting = asyncio.ensure_future(fetch_from(replicas, 2, min_bytes=2 * len(batch(b"d"))))
-    while not purgatory.rows:
+    while not purgatory.fetches:
         await asyncio.sleep(0)
     await fetch_from(replicas, 3, replica=True, last_epoch=1, wait_ms=0)
     replicas.partition().append_as_leader(batch(b"d"), needs_in_sync=False)
@@ -237,13 +246,15 @@ async def test_a_fetch_of_many_partitions_waits_in_pieces(
     await fetch_from(replicas, 4, replica=True, last_epoch=1, wait_ms=0)
     assert offsets(await waiting) == [2, 3]
     moved = asyncio.ensure_future(fetch_from(replicas, 4))
-    while not purgatory.rows:
+    while not purgatory.fetches:
         await asyncio.sleep(0)
     replicas.publish(partition_image(leader=TWO, leader_epoch=2, replicas=(ME, TWO), isr=(TWO,)))
     assert fetched_row(await moved).error_code == ErrorCode.NOT_LEADER_OR_FOLLOWER
-    assert (purgatory.fetches, purgatory.rows, replicas.partition().watchers) == (0, 0, {})
+    assert (purgatory.fetches, purgatory.rows) == (0, 0)
+    assert bool(replicas.partition().watchers) == bool(kept_rows_max)
 
 
+@pytest.mark.usefixtures("without_connection_sessions")
 async def test_a_cancelled_fetch_is_removed(replicas: Replicas) -> None:
     for _ in range(1_000):
         fetch_from(replicas, 2).cancel()
