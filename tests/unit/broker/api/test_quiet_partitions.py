@@ -285,3 +285,26 @@ async def test_beyond_the_limit_a_fetch_still_waits_and_leaves_nothing(
     broker.replicate(3)
     assert (await waiting).responses[0].partitions[3].records
     assert [len(broker.partition(index).watchers) for index in range(PARTITIONS)] == [1, 0, 0, 0]
+
+
+async def test_consumers_that_are_woken_together_each_get_what_they_asked_for(
+    tmp_path: Path,
+) -> None:
+    broker = Broker(tmp_path)
+    asked = [
+        ({0: 0}, 1 << 20),
+        ({0: 0}, 1 << 20),
+        ({0: 0}, 1),
+        ({0: 1}, 1 << 20),
+        ({1: 0}, 1 << 20),
+    ]
+    for index in (0, 0, 1):
+        broker.append(index)
+    waiting = [
+        broker.fetch(None, offsets, max_bytes=max_bytes, max_wait_ms=DEADLINE_MS)
+        for offsets, max_bytes in asked
+    ]
+    broker.replicate(0)
+    broker.replicate(1)
+    expected = [broker.fetch(None, offsets, max_bytes=max_bytes) for offsets, max_bytes in asked]
+    assert await asyncio.gather(*waiting) == expected
