@@ -6,7 +6,7 @@ received ─▶ backlog ─▶ has_room? ─▶ handled ─▶ response
 """
 
 from collections import deque
-from enum import Enum
+from enum import IntEnum
 
 REQUESTS_IN_FLIGHT_MAX = 32
 """Requests of one connection that are handled at the same time. Apache Kafka handles one; with
@@ -21,8 +21,8 @@ ALONE = -1
 (`Reply.is_long`), or one with `Api.is_alone`."""
 
 
-class Pause(Enum):
-    """Why nothing is read from a connection."""
+class Pause(IntEnum):
+    """Why nothing is read from a connection. An IntEnum, because sets hash it without a call."""
 
     ENDING = 1
     """No more requests are accepted."""
@@ -85,7 +85,7 @@ class Intake:
         until it has the response, and needs no pause.
         """
         if self.reasons:
-            return min(self.reasons, key=lambda reason: reason.value)
+            return min(self.reasons)
         if not has_room:
             return Pause.FULL
         return Pause.BEHIND if len(self.backlog) > 1 else None

@@ -204,12 +204,11 @@ class PartitionLog:
 
     def divergence(self, row: FetchRow) -> OffsetAndEpoch | None:
         """Where the follower's log diverges from this one; None if it does not (KIP-595)."""
-        if row.last_fetched_epoch < 0 or row.fetch_offset < self.retention.start:
+        if row.last_fetched_epoch < 0:
             return None
         end = self.log.epochs.end_of(row.last_fetched_epoch)
-        if end.epoch < row.last_fetched_epoch or end.offset < row.fetch_offset:
-            return end
-        return None
+        diverges = end.epoch < row.last_fetched_epoch or end.offset < row.fetch_offset
+        return end if diverges and row.fetch_offset >= self.retention.start else None
 
     def end_of_response(self, fetch_offset: Offset) -> Offset:
         """Up to which offset a follower gets records in one response: the end of the first one's
