@@ -1,6 +1,8 @@
 """Benchmarks of Klamm, most of them compared with etcd or Apache Kafka in the same run.
 
     beside_kafka.py     the README's table: `small_cluster.py`, `many_partitions.py` and `scale.py`
+    small_requests.py   single records, and consumers that wait: CPU and latency; Klamm and Kafka
+    function_calls.py   the calls of Python functions that one record causes in the brokers
     failover.py         the time from killing a leader to the next committed write, and from
                         killing a broker until its partitions are writable; Klamm and etcd
     transfer.py         transfers of the quorum's leadership: the command, and the pause of writes
@@ -29,6 +31,8 @@ These files support the benchmarks:
     etcd.py             starts a cluster of etcd
     scale_quorums.py    the controllers and the imitated brokers of `scale.py`
     wire_client.py      a small client of Kafka's protocol
+    ordinary_clients.py producers and consumers of librdkafka, at its defaults
+    counted_broker.py   a broker that counts its function calls
     warm_up.py          puts load on a cluster before it is measured
     figures.py          medians, percentiles and ratios
     results.py          the results of both systems, and their Markdown tables

@@ -69,6 +69,16 @@ class Machines:
         return command
 
 
+class Checkout(Machines):
+    """The nodes of Klamm run the code of a directory, such as that of an earlier commit."""
+
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory.absolute()
+
+    def command(self, node: int, command: Sequence[str]) -> Sequence[str]:
+        return ("env", f"PYTHONPATH={self._directory}", *command)
+
+
 class Nodes:
     """The processes of a cluster, by node id. Create it with `run_with_nodes`."""
 

@@ -17,6 +17,8 @@ MISSING = "missing"
 
 class Unit(Enum):
     SECONDS = "s"
+    MILLISECONDS = "ms"
+    CORES = "cores"
     MEGABYTES = "MB"
     PERCENT = "%"
     COUNT = ""
@@ -31,9 +33,9 @@ class Row(NamedTuple):
     """Whether Kafka's JVM has had no time to compile the code."""
 
     def cell(self, value: float) -> str:
-        """The value with its unit: two significant digits for times, else a whole number."""
+        """The value and its unit: two digits for times and cores, else a whole number."""
         decimals = 0
-        if self.unit is Unit.SECONDS and value < 9.95:
+        if self.unit in (Unit.SECONDS, Unit.MILLISECONDS, Unit.CORES) and value < 9.95:
             decimals = 1 if value >= 0.995 else 2 if value >= 0.0995 else 3
         return f"{value:,.{decimals}f} {self.unit.value}".strip()
 

@@ -67,3 +67,19 @@ def test_a_queue_is_worked_off() -> None:
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr
     assert "missing" not in done.stdout
+
+
+def test_small_requests_have_a_figure_in_every_row() -> None:
+    command = [sys.executable, "-m", "benchmarks.small_requests", "--only=klamm", "--seconds=1"]
+    command += ["wide", "single", "compaction"]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stderr
+    assert "beside a compaction: p99" in done.stdout
+
+
+def test_quiet_partitions_cause_few_function_calls() -> None:
+    command = [sys.executable, "-m", "benchmarks.function_calls", "3:1", "300:1"]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stderr
+    narrow, wide = (int(row.split()[-2].replace(",", "")) for row in done.stdout.splitlines()[2:])
+    assert wide < 2 * narrow
