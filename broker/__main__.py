@@ -13,10 +13,11 @@ def main() -> int:
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")
     from broker.app import serve
     from broker.collisions import salt_uuids
-    from klamm.common import node
+    from klamm.common import event_loop, node
     from klamm.common.config.load import load_broker
 
     salt_uuids()
+    event_loop.prefer_event_loop()
     return node.main("broker", sys.argv[1:], load_broker, serve)
 
 

@@ -12,9 +12,10 @@ def main() -> int:
     # gRPC reads this when it is first imported. Its own log lines do not help users.
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")
     from controller.app import serve
-    from klamm.common import node
+    from klamm.common import event_loop, node
     from klamm.common.config.load import load_controller
 
+    event_loop.prefer_event_loop()
     return node.main("controller", sys.argv[1:], load_controller, serve)
 
 

@@ -6,6 +6,7 @@ measured in CPU time, which does not depend on the load of the machine. `turns` 
 
 import asyncio
 import selectors
+import sys
 import time
 from collections.abc import Callable
 from concurrent.futures import Executor
@@ -14,7 +15,17 @@ from typing import TypeVar, TypeVarTuple
 Arguments = TypeVarTuple("Arguments")
 Result = TypeVar("Result")
 
+SWITCH_INTERVAL_S = 0.000_2
+"""While another thread computes, the event loop waits this long for the GIL after each of its
+system calls. Python's default is 5 ms, and a write with `acks=all` makes some thirty such calls."""
+
 _longest_step_s = 0.0
+
+
+def prefer_event_loop() -> None:
+    """Let threads that compute give way sooner. It affects the whole process, so only a node's own
+    process may call it. See docs/decisions/053-one-rule-for-the-event-loop.md."""
+    sys.setswitchinterval(SWITCH_INTERVAL_S)
 
 
 def new_event_loop() -> asyncio.AbstractEventLoop:

@@ -35,6 +35,7 @@ def salted(monkeypatch: pytest.MonkeyPatch) -> None:
     """Prepare this process as that of a broker."""
     monkeypatch.setattr(UUID, "__hash__", UUID.__hash__)  # It is restored after the test.
     monkeypatch.setattr(entry_point, "collect_rarely", Mock())
+    monkeypatch.setattr("klamm.common.event_loop.prefer_event_loop", Mock())
     monkeypatch.setattr("klamm.common.node.main", Mock())
     monkeypatch.setenv("GRPC_VERBOSITY", "NONE")
     entry_point.main()
