@@ -85,7 +85,7 @@ LOADS = (
     Load(replicas=5_000),
     Load(connections=2_000),
     Load(consumers=500),
-    Load(watchers=300),
+    Load(watchers=100),
     Load(records=100),
     Load(records=10_000),
     CHART_LOAD,
