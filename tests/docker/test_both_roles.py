@@ -16,6 +16,7 @@ from confluent_kafka.admin import AdminClient, NewTopic
 from tests.deadline import PROCESSES_S, until
 from tests.docker.compose_cluster import ON_THE_HOST, consume, is_whole, leaders, producing
 from tests.docker.engine import PROJECT, Project, container, docker
+from tests.node_logs import open_pings
 
 NODES = (1, 2, 3)
 LOOK_EVERY_S = 0.005
@@ -74,4 +75,4 @@ def test_the_container_of_the_active_controller_is_replaced(
 
 def has_pings(name: str) -> bool:
     log = docker("logs", name)
-    return log.count("pings began") - log.count("pings ended") >= 5
+    return open_pings(log) >= 5

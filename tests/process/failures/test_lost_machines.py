@@ -11,6 +11,7 @@ from functools import partial
 import pytest
 
 from klamm.testing import Cluster
+from tests.node_logs import open_pings
 from tests.process.failures.busy_broker import BROKER_ID
 from tests.process.workload import Workload, check, read_back
 
@@ -34,7 +35,7 @@ def wait_for_pings(shared: Cluster) -> None:
 
     def is_pinged(node: str, count: int) -> bool:
         log = shared.log(node)
-        return log.count("pings began") - log.count("pings ended") == count
+        return open_pings(log) == count
 
     counts = {node: 3 if node in shared.brokers else 2 for node in shared.nodes}
     shared.until(lambda: shared.in_sync() and all(map(is_pinged, counts, counts.values())))

@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 
 from tests.deadline import PROCESSES_S, until
+from tests.node_logs import open_pings
 from tests.process import doc_pages
 from tests.process.doc_pages import COMMANDS
 from tests.process.namespaces.network import Network, Unavailable, network
@@ -103,7 +104,7 @@ def test_three_hosts_go_on_while_each_is_cut_off(machines: Machines) -> None:
     def is_pinged(log: Path) -> bool:
         """The broker by three controllers, and the controller by two."""
         text = log.read_text()
-        return text.count("pings began") - text.count("pings ended") == 5
+        return open_pings(text) == 5
 
     with ExitStack() as cleanup:
         nodes = []
