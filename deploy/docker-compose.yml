@@ -144,6 +144,7 @@ services:
     <<: *node
     profiles: [five]
     container_name: klamm${KLAMM_COPY:-}-controller-7
+    hostname: controller-7  # It is advertised, so it must outlive the container.
     ports: ["1${KLAMM_COPY:-9}793:9093", "1${KLAMM_COPY:-9}794:9464"]
     volumes: ["controller-7:/var/lib/klamm"]
     environment:
@@ -154,6 +155,7 @@ services:
     <<: *node
     profiles: [five]
     container_name: klamm${KLAMM_COPY:-}-controller-8
+    hostname: controller-8  # It is advertised, so it must outlive the container.
     ports: ["1${KLAMM_COPY:-9}893:9093", "1${KLAMM_COPY:-9}894:9464"]
     volumes: ["controller-8:/var/lib/klamm"]
     environment:
