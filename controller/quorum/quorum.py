@@ -652,9 +652,16 @@ class Quorum:
                 )
             case TransferRefusal.UNDER_WAY:
                 return ApiError(ErrorCode.REASSIGNMENT_IN_PROGRESS, f"{why.value}; try again")
+        reason = why.value
+        learners = membership.learners(self._driver.state, self._moment())
+        if why is TransferRefusal.SILENT and any(one.key.node_id == to for one in learners):
+            reason = (
+                "the voter's disk is not responding, and its new disk has no vote until "
+                f"`klamm quorum replace --id {to}`"
+            )
         return ApiError(
             ErrorCode.PREFERRED_LEADER_NOT_AVAILABLE,
-            f"controller {to} cannot take over: {why.value}. Controller {self.node_id} remains "
+            f"controller {to} cannot take over: {reason}. Controller {self.node_id} remains "
             "the leader",
         )
 

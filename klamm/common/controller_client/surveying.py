@@ -19,6 +19,9 @@ from klamm.common.quorum.survey import OwnView, Survey
 from klamm.v1.metadata_pb2 import MetadataServiceDescribeQuorumRequest
 from klamm.v1.quorum_pb2 import DescribeQuorumRequest, DescribeQuorumResponse
 
+DISCOVERY_ROUNDS = 2
+"""The given addresses may only lead to the leader, and only the leader knows the observers."""
+
 
 async def take_survey(
     controllers: Controllers, request: DescribeQuorumRequest, timeout_ms: int
@@ -37,9 +40,10 @@ async def take_survey(
     known = controllers.addresses
     asked = (_ask(controllers, controllers.node(at), request, timeout_ms) for at in known)
     results = dict(zip(known, await asyncio.gather(*asked), strict=True))
-    views = [view for view in results.values() if view is not None]
-    missing = sorted(_missing_addresses(views).difference(known))
-    results |= zip(missing, await asyncio.gather(*map(ask_advertised, missing)), strict=True)
+    for _ in range(DISCOVERY_ROUNDS):
+        views = [view for view in results.values() if view is not None]
+        missing = sorted(_missing_addresses(views).difference(results))
+        results |= zip(missing, await asyncio.gather(*map(ask_advertised, missing)), strict=True)
     views = [view for view in results.values() if view is not None]
     failures = {at: controllers.seen_at(at) for at, view in results.items() if view is None}
     return Survey(tuple(views), failures, await _forwarded(controllers, views, timeout_ms))

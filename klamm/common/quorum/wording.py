@@ -190,6 +190,13 @@ def notes(status: QuorumStatus) -> list[str]:
             found.append(no_vote(row.id, row.no_vote, names))
         elif status.leader is not None and row.view is not None and row.view.no_leader is not None:
             found.append(_left_out(row.id, row.view.no_leader, names))
+    working = (Standing.ACTIVE, Standing.STANDBY)
+    hidden = [row.name for row in status.controllers if row.standing in working and not row.view]
+    if hidden and status.local is None:
+        found.append(
+            f"the quorum hears {', '.join(hidden)}, but this client got no response there. From "
+            "outside a container network, give it the published ports of all controllers"
+        )
     return found
 
 

@@ -152,7 +152,12 @@ def test_a_caller_without_the_right_to_describe_learns_nothing_untrue() -> None:
 
 
 def test_a_healthy_quorum_has_no_notes() -> None:
-    assert wording.notes(combine(Survey((leader(1),)))) == []
+    assert wording.notes(combine(Survey((leader(1), follower(2, 1), follower(3, 1))))) == []
+
+
+def test_a_controller_that_only_the_caller_cannot_reach_is_explained() -> None:
+    (note,) = wording.notes(combine(Survey((leader(1), follower(2, 1)))))
+    assert note.startswith("the quorum hears controller-3, but this client got no response")
 
 
 @pytest.mark.parametrize("reason", NoLeaderReason)
