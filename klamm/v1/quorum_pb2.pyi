@@ -424,6 +424,7 @@ class VoteResponse(_message.Message):
     VOTE_GRANTED_FIELD_NUMBER: _builtins.int
     DIRECTORY_ID_FIELD_NUMBER: _builtins.int
     LOG_IS_EMPTY_FIELD_NUMBER: _builtins.int
+    LEADER_ENDPOINT_FIELD_NUMBER: _builtins.int
     error: Global___QuorumError.ValueType
     """Set if the request was rejected without a decision about the vote."""
     epoch: _builtins.int
@@ -440,6 +441,10 @@ class VoteResponse(_message.Message):
     """Whether the responder's log is empty. Once all other voters have reported this, a voter with a
     new disk knows that its previous disk had no records that could be lost.
     """
+    @_builtins.property
+    def leader_endpoint(self) -> _records_pb2.Endpoint:
+        """The address of the leader, if the responder knows one. The caller's log may have an older one."""
+
     def __init__(
         self,
         *,
@@ -449,10 +454,11 @@ class VoteResponse(_message.Message):
         vote_granted: _builtins.bool = ...,
         directory_id: _builtins.bytes = ...,
         log_is_empty: _builtins.bool = ...,
+        leader_endpoint: _records_pb2.Endpoint | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["leader_endpoint", b"leader_endpoint"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["directory_id", b"directory_id", "epoch", b"epoch", "error", b"error", "leader_id", b"leader_id", "log_is_empty", b"log_is_empty", "vote_granted", b"vote_granted"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["directory_id", b"directory_id", "epoch", b"epoch", "error", b"error", "leader_endpoint", b"leader_endpoint", "leader_id", b"leader_id", "log_is_empty", b"log_is_empty", "vote_granted", b"vote_granted"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

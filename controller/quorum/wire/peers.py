@@ -502,7 +502,10 @@ class _Peer:
     async def call(self, request: Request, wire: WireRequest, timeout_s: float) -> None:
         """Make a unary call, and post its response or failure."""
         try:
-            response = _count_and_decode(await self._unary(request, wire, timeout_s))
+            answer = await self._unary(request, wire, timeout_s)
+            response = _count_and_decode(answer)
+            if isinstance(answer, pb.VoteResponse) and answer.HasField("leader_endpoint"):
+                self._on_endpoint(response.leader, endpoint_from_wire(answer.leader_endpoint))
             led = response.leader != NO_NODE and response.epoch < request.epoch
             self.earlier_leader = (response.leader, response.epoch) if led else None
             self._is_denied = False
