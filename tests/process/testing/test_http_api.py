@@ -166,7 +166,11 @@ def test_a_node_is_started_once(api: httpx.Client) -> None:
 
 def test_who_was_cut_off_twice_is_joined_twice(api: httpx.Client) -> None:
     leader = api.get("/topics/orders").json()[0]["leader"]
-    cuts = [api.post("/cuts", json={"node": leader}).json()["id"] for _ in range(2)]
+    others = [node["name"] for node in api.get("/nodes").json() if node["name"] != leader]
+    from_all = {"node": leader}
+    from_nodes = {"node": leader, "others": others}
+    cuts = [api.post("/cuts", json=cut).json()["id"] for cut in (from_all, from_nodes)]
+    assert api.post("/cuts", json=from_all).status_code == 409, "this very cut exists already"
     assert api.post("/wait", json={"topic": "orders", "leader_not": leader}).status_code == 204
     api.delete(f"/cuts/{cuts[0]}")
     late = api.post("/wait", json={"topic": "orders", "in_sync": True, "timeout_s": 1})
