@@ -25,6 +25,7 @@ from controller.quorum.control_records import build_snapshot_footer, build_snaps
 from controller.raft.voters import Voter, VoterSet
 from controller.recovery.inspection import read_meta
 from klamm.common.controller_client.client import ControllerClient
+from klamm.common.data_format import FORMAT, FORMAT_KEY
 from klamm.common.errors import KlammError
 from klamm.common.ids import DirectoryId, Epoch, NodeId, Offset, OffsetAndEpoch, TopicId
 from klamm.common.log.files import SystemFiles
@@ -91,7 +92,7 @@ def image_of(topics: int, partitions: int) -> MetadataImage:
         brokers=Map(brokers),
         topics=TopicsImage(Map(by_id), Map({topic.name: key for key, topic in by_id.items()})),
         unchanged_since=Map({topic.name: END for topic in by_id.values()}),
-        features=Map({METADATA_VERSION: METADATA_VERSION_LEVEL}),
+        features=Map({METADATA_VERSION: METADATA_VERSION_LEVEL, FORMAT_KEY: FORMAT}),
     )
 
 

@@ -83,3 +83,9 @@ def test_quiet_partitions_cause_few_function_calls() -> None:
     assert done.returncode == 0, done.stderr
     narrow, wide = (int(row.split()[-2].replace(",", "")) for row in done.stdout.splitlines()[2:])
     assert wide < 2 * narrow
+
+
+def test_controllers_accept_the_snapshot_that_the_benchmark_makes() -> None:
+    command = [sys.executable, "-m", "benchmarks.snapshot", "--topics=300", "--seconds=3"]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stderr
