@@ -25,13 +25,13 @@ POLL_S = 0.1
 _names = itertools.count()
 
 
-def wait_until(condition: Callable[[], bool], what: str) -> None:
-    """Raises TimeoutError after DEADLINE_S."""
+def wait_until(condition: Callable[[], bool], what: str, every_s: float = POLL_S) -> None:
+    """Check a condition every `every_s` seconds. Raises TimeoutError after DEADLINE_S."""
     deadline_s = time.monotonic() + DEADLINE_S
     while not condition():
         if time.monotonic() > deadline_s:
             raise TimeoutError(f"timed out after {DEADLINE_S} s waiting for {what}")
-        time.sleep(POLL_S)
+        time.sleep(every_s)  # Polls, because nothing announces the condition.
 
 
 class Clients:

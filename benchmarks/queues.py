@@ -40,6 +40,7 @@ from confluent_kafka.cimpl import NewTopic
 
 from benchmarks import systems
 from benchmarks.nodes import BROKERS, NODES, Nodes, run_with_nodes
+from benchmarks.ordinary_clients import wait_until
 from benchmarks.results import Results, Row, Unit, longest_steps, markdown
 from benchmarks.warm_up import warm_up
 from benchmarks.wire_client import Partition, is_in_sync
@@ -144,14 +145,6 @@ async def write_jobs(nodes: Nodes, count: int) -> None:
             await client.write(Partition(JOBS, number) for number in range(PARTITIONS))
 
 
-def wait_for(condition: Callable[[], bool], what: str) -> None:
-    deadline_s = time.monotonic() + TIMEOUT_S
-    while not condition():
-        if time.monotonic() > deadline_s:
-            raise TimeoutError(f"waited {TIMEOUT_S:g} s for {what}")
-        time.sleep(CHECK_EVERY_S)  # Polls, because nothing announces the condition.
-
-
 def one_round(nodes: Nodes, backlog: int) -> dict[Row, float]:
     where = nodes.address(BROKERS[0])
     reader = Consumer({"bootstrap.servers": where, "group.id": "reader", "log_level": "0"})
@@ -165,11 +158,11 @@ def one_round(nodes: Nodes, backlog: int) -> dict[Row, float]:
     with ThreadPoolExecutor(WORKERS) as threads:
         workers = [threads.submit(group.work) for _ in range(WORKERS)]
         try:
-            wait_for(group.has_begun.is_set, "the first job")
+            wait_until(group.has_begun.is_set, "the first job", CHECK_EVERY_S)
             began_s = time.monotonic()
             cpu_before_s = nodes.cpu_s(BROKERS)
-            wait_for(lambda: len(group.done) >= jobs, "all jobs")
-            wait_for(lambda: dead_letters() >= expected, "all dead letters")
+            wait_until(lambda: len(group.done) >= jobs, "all jobs", CHECK_EVERY_S)
+            wait_until(lambda: dead_letters() >= expected, "all dead letters", CHECK_EVERY_S)
             return {
                 RATE: jobs / (time.monotonic() - began_s),
                 CPU: (nodes.cpu_s(BROKERS) - cpu_before_s) * 100_000 / jobs,

@@ -104,10 +104,10 @@ class Run:
 
     def _observe(self, clients: Clients) -> tuple[float, list[float]]:
         """The brokers' cores, and the latencies of the records, once the load is steady."""
-        time.sleep(SETTLE_S)
+        time.sleep(SETTLE_S)  # A warm-up of fixed length, so that both systems get the same.
         before_s = self._cpu_s()
         first = len(clients.latencies_s)
-        time.sleep(self._seconds)
+        time.sleep(self._seconds)  # The measured interval, while the clients' threads work.
         return (self._cpu_s() - before_s) / self._seconds, clients.latencies_s[first:]
 
     def _cpu_s(self) -> float:
