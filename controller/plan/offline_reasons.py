@@ -11,6 +11,7 @@ from controller.plan.election import Election, Outcome, elect
 from controller.plan.unclean_recovery import Brokers
 from klamm.common.ids import NO_NODE, NodeId
 from klamm.common.metadata.image import EMPTY, PartitionImage
+from klamm.common.prose import listed
 
 _NONE_IS_COMPLETE = "no replica is known to have all committed records"
 _IF_RUNNING = "If a broker is already running, check its log for why it is fenced"
@@ -80,5 +81,5 @@ def _any_of(brokers: Collection[NodeId]) -> str:
 
 
 def _all_of(brokers: Collection[NodeId]) -> str:
-    *others, last = map(str, sorted(brokers))
-    return f"brokers {', '.join(others)} and {last}" if others else f"broker {last}"
+    noun = "broker" if len(brokers) == 1 else "brokers"
+    return f"{noun} {listed([str(broker) for broker in sorted(brokers)])}"

@@ -4,6 +4,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple
 
 from klamm.admin_client.changes import END, ISR, REPLICAS, STATE, Change, Key, broker
+from klamm.common.prose import listed
 
 NAMES_MAX = 3
 """A sentence names at most this many topics or nodes."""
@@ -86,8 +87,8 @@ def reason(
     states = [change.key for change in changes if change.field == STATE]
     what = known.what.format(
         who=who,
-        names=listed(change.key.name for change in changes),
-        brokers=listed(key.name for key in states),
+        names=_some(change.key.name for change in changes),
+        brokers=_some(key.name for key in states),
     )
     sources = [(key, STATE) for key in states] if known.link == RETURNS else []
     return who, Reason(what, known.link, sources)
@@ -107,9 +108,9 @@ def _altered(changes: Sequence[Change]) -> Reason:
         joined.update(dict.fromkeys(node for node in after if node not in before))
         left.update(dict.fromkeys(node for node in before if node not in after))
     if left and not joined:
-        return Reason(f"{listed(f'broker {node}' for node in left)} fell behind", LAGS)
+        return Reason(f"{_some(f'broker {node}' for node in left)} fell behind", LAGS)
     names = [f"broker {node}" for node in joined]
-    return Reason(f"{listed(names)} caught up", RETURNS, [(Key(name), STATE) for name in names])
+    return Reason(f"{_some(names)} caught up", RETURNS, [(Key(name), STATE) for name in names])
 
 
 def _who(principal: str, controller: Callable[[int], str]) -> str:
@@ -119,10 +120,6 @@ def _who(principal: str, controller: Callable[[int], str]) -> str:
     return "a client" if principal == ANONYMOUS else name
 
 
-def listed(names: Iterable[str]) -> str:
+def _some(names: Iterable[str]) -> str:
     """`a, b and c`, or `a, b, c and 4 more`."""
-    known = list(dict.fromkeys(names))
-    if len(known) > NAMES_MAX:
-        known[NAMES_MAX:] = [f"{len(known) - NAMES_MAX} more"]
-    *most, last = known or ["nothing"]
-    return f"{', '.join(most)} and {last}" if most else last
+    return listed(list(dict.fromkeys(names)), at_most=NAMES_MAX) or "nothing"

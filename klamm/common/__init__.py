@@ -2,7 +2,7 @@
 
 controller_client   finds the active controller, and retries a call if that is safe
 quorum              one view of the quorum: who leads, why nobody does, who has no vote
-not_ready           the reasons in /readyz
+not_ready, prose    the reasons in /readyz; lists of names in messages
 node                starts and stops the process of a node
 interrupts          keeps a command from losing Ctrl-C
 turns, event_loop   let long work share the event loop; measure its longest step

@@ -30,6 +30,7 @@ from klamm.common.faults.recorded import AffectedPartition, ReadStart
 from klamm.common.ids import TopicPartition
 from klamm.common.log.record_batch import NO_PRODUCER_ID, BatchHeader, read_records
 from klamm.common.log.records import ControlType, CorruptBatchError, Header, Record, control_type
+from klamm.common.prose import listed
 
 LINES_MAX = 20
 NAMED_MAX = 3
@@ -460,9 +461,7 @@ def value_text(value: bytes | None) -> str:
 
 def some(names: Sequence[str]) -> str:
     """At least one name as a list in English, which ends with how many more there are."""
-    more = len(names) - NAMED_MAX
-    *others, last = names if more <= 0 else (*names[:NAMED_MAX], f"{more} more")
-    return f"{', '.join(others)} and {last}" if others else last
+    return listed(names, at_most=NAMED_MAX)
 
 
 def _is_internal(topic: str) -> bool:

@@ -6,6 +6,7 @@ from collections.abc import Callable, Mapping
 from typing import assert_never
 
 from klamm.common.ids import NO_NODE
+from klamm.common.prose import listed
 from klamm.common.quorum.events import (
     ElectionCause,
     EventKind,
@@ -57,7 +58,7 @@ def describe_event(event: RaftEvent, names: Mapping[int, str] | None = None) -> 
     epoch = f"epoch {event.epoch}"
     peer = name(event.peer_id)
     vote = "pre-vote" if event.pre_vote else "vote"
-    voters = _listed([name(voter) for voter in event.granting_voters])
+    voters = listed([name(voter) for voter in event.granting_voters]) or "nobody"
     match event.kind:
         case EventKind.UNSPECIFIED:
             return f"had an event in {epoch} that only a later version of Klamm knows"
@@ -111,8 +112,3 @@ def describe_cause(cause: ElectionCause, name: Callable[[int], str]) -> str:
     if cause.last_heard_ms_ago is None:
         return clause
     return f"{clause} (last heard {cause.last_heard_ms_ago} ms before the election)"
-
-
-def _listed(names: list[str]) -> str:
-    *most, last = names or ["nobody"]
-    return f"{', '.join(most)} and {last}" if most else last

@@ -1,0 +1,12 @@
+"""English for messages."""
+
+from collections.abc import Sequence
+
+
+def listed(names: Sequence[str], *, at_most: int | None = None) -> str:
+    """`a, b and c`, or `a, b and 4 more` if there are more than `at_most`; empty without names."""
+    if at_most is not None and len(names) > at_most:
+        names = [*names[:at_most], f"{len(names) - at_most} more"]
+    if len(names) < 2:
+        return "".join(names)
+    return f"{', '.join(names[:-1])} and {names[-1]}"
