@@ -104,7 +104,7 @@ class Calls:
             self._post(RequestDropped(call))
             raise
 
-    async def change_voters(self, change: VoterChange, roll_call: int) -> Offset:
+    async def change_voters(self, change: VoterChange, roll_call: int | None) -> Offset:
         """Ask the consensus code to change the voters; see `Quorum.change_voters`."""
         call = next(self._numbers)
         return await self._call(self._changes, call, VoterChangeRequested(call, change, roll_call))

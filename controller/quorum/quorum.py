@@ -439,7 +439,7 @@ class Quorum:
         await self._driver.wait_until(is_over, timeout_ms)
         return roll_call
 
-    async def change_voters(self, change: VoterChange, roll_call: int) -> Offset:
+    async def change_voters(self, change: VoterChange, roll_call: int | None) -> Offset:
         """Append the changed set of voters, and return the end offset of that record.
 
         The change is in force at once, but not committed yet. A change without effect is accepted.
@@ -462,7 +462,9 @@ class Quorum:
         """The voters that are not healthy; see `membership.Tolerance`. Only the leader knows."""
         return membership.unhealthy(self._driver.state, self.voters, self._moment())
 
-    def preview_voters(self, change: VoterChange, roll_call: int = 0) -> membership.Preview:
+    def preview_voters(
+        self, change: VoterChange, roll_call: int | None = None
+    ) -> membership.Preview:
         """What a change of the voters would do, as this controller sees it."""
         return membership.preview(self._driver.state, change, self._moment(), roll_call)
 

@@ -107,7 +107,7 @@ def _roll_call_is_forgotten() -> list[Patch]:
 
     def park(state: RaftState, *rest: Any) -> Step:
         assert isinstance(state.role, Leader)
-        return honest(replace(state, role=replace(state.role, roll_call=0)), *rest)
+        return honest(replace(state, role=replace(state.role, roll_call=None)), *rest)
 
     return [(parked_fetches, "park", park)]
 

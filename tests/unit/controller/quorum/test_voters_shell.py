@@ -239,7 +239,7 @@ async def test_an_incomplete_replacement_is_reported(
         asked = ReplaceVoter(voter=await on_new_disk(group, victim))
         really = active.node.change_voters
 
-        async def only_removed(change: VoterChange, roll_call: int) -> Offset:
+        async def only_removed(change: VoterChange, roll_call: int | None) -> Offset:
             if isinstance(change, AddVoter):
                 raise VotersUnchangedError(ChangeRefusal.NOT_FOLLOWING, "it is not following")
             return await really(change, roll_call)
