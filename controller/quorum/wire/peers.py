@@ -24,7 +24,7 @@ import grpc
 import grpc.aio
 
 from controller.quorum.control_records import endpoint_from_wire, endpoint_to_wire
-from controller.quorum.wire.addresses import Addresses
+from controller.quorum.wire.addresses import FIRST_BOOTSTRAP, Addresses
 from controller.quorum.wire.messages import (
     WireRequest,
     WireResponse,
@@ -372,7 +372,7 @@ class GrpcPeers:
         if (peer.node_id, peer.address) not in self._wrong:
             self._wrong.add((peer.node_id, peer.address))
             _log.warning(
-                _WRONG_PEER[refusal], voter=peer.node_id, address=peer.address, refusal=refusal.name
+                _WRONG_PEER[refusal], voter=peer.label, address=peer.address, refusal=refusal.name
             )
         await asyncio.sleep(WRONG_PEER_PAUSE_S)
         if self._remove(peer):
@@ -396,9 +396,7 @@ class GrpcPeers:
     async def _log_unreachable(self, peer: "_Peer") -> None:
         """Log why requests to a controller fail, and when they succeed again."""
         if peer.node_id not in self._retries:
-            self._retries[peer.node_id] = logs.RetryLog(
-                _log, "reach a controller", peer=peer.node_id
-            )
+            self._retries[peer.node_id] = logs.RetryLog(_log, "reach a controller", peer=peer.label)
         retries = self._retries[peer.node_id]
         while True:
             await asyncio.sleep(PROBE_INTERVAL_S)
@@ -471,6 +469,8 @@ class _Peer:
         self._on_endpoint = on_endpoint
         self.node_id = node_id
         self.address = address
+        self.label: NodeId | str = address if node_id <= FIRST_BOOTSTRAP else node_id
+        """What the log calls it. The id of a bootstrap server is only a stand-in."""
         self._post_event = post
         self.channel = channel
         self.stub: pb_grpc.QuorumServiceAsyncStub = pb_grpc.QuorumServiceStub(self.channel)
@@ -515,7 +515,7 @@ class _Peer:
             self._log_denied(error)
             self._post(RequestFailed(self.node_id, request))
         except ValueError as error:
-            _log.warning("invalid response from a peer", peer=self.node_id, error=error)
+            _log.warning("invalid response from a peer", peer=self.label, error=error)
             self._post(RequestFailed(self.node_id, request))
 
     async def _unary(self, request: Request, wire: WireRequest, timeout_s: float) -> WireResponse:
@@ -555,7 +555,7 @@ class _Peer:
                 raise ValueError("the snapshot stream ended")
             response = _count_and_decode(answer)
         except (grpc.aio.AioRpcError, asyncio.InvalidStateError, TimeoutError, ValueError) as error:
-            _log.debug("failed to fetch a snapshot chunk", peer=self.node_id, reason=str(error))
+            _log.debug("failed to fetch a snapshot chunk", peer=self.label, reason=str(error))
             call.cancel()
             self._post(RequestFailed(self.node_id, request))
             return
@@ -621,7 +621,7 @@ class _Peer:
         try:
             while True:
                 if await transport.wait_lost(self.address, self.channel, self._on_pings_began):
-                    _log.info("pings ended", peer=self.node_id)
+                    _log.info("pings ended", peer=self.label)
                     self.has_pings = False
                     self.is_silent = True
                     self._silence_watch = asyncio.create_task(self._end_silent_streams())
@@ -630,7 +630,7 @@ class _Peer:
             self._stop_silence_watch()
 
     def _on_pings_began(self) -> None:
-        _log.info("pings began", peer=self.node_id)
+        _log.info("pings began", peer=self.label)
         self.has_pings = True
         self.is_silent = False
         self._stop_silence_watch()
