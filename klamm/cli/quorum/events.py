@@ -24,8 +24,8 @@ def events(connection: Connection, format_: OutputOption = Output.TABLE) -> None
     """Show each controller's recent Raft events: lost leaders, votes, elections and truncations.
 
     The command also works without a majority. A controller keeps its last 100 events in memory, so
-    a restart clears them; its log has them all. A repeated event is shown once, when it last
-    happened, with a count. Each controller's times are from its own clock.
+    a restart clears them. Its log has them too, except for repeated attempts. A repeated event is
+    shown once, when it last happened, with a count. Each controller's times are from its own clock.
 
     \b
     klamm quorum events
