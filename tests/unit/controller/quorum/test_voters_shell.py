@@ -230,7 +230,7 @@ async def test_a_replacement_is_not_taken_for_complete_if_the_new_disk_is_lost_t
 async def test_an_incomplete_replacement_is_reported(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The old disk was removed, but the new one has stopped to fetch."""
+    """The old disk was removed, but the new one is refused."""
     async with members(tmp_path) as group:
         active = await group.active()
         await wait_all_healthy(active)
@@ -241,12 +241,12 @@ async def test_an_incomplete_replacement_is_reported(
 
         async def only_removed(change: VoterChange, roll_call: int | None) -> Offset:
             if isinstance(change, AddVoter):
-                raise VotersUnchangedError(ChangeRefusal.NOT_FOLLOWING, "it is not following")
+                raise VotersUnchangedError(ChangeRefusal.UNHEALTHY, "it has not been heard")
             return await really(change, roll_call)
 
         monkeypatch.setattr(active.node, "change_voters", only_removed)
         with pytest.raises(CommitUnknownError, match="The old disk was removed") as caught:
-            await changes(active).change(asked, 1_000)
+            await changes(active).change(asked, LONG_MS)
         assert "are unchanged" not in str(caught.value)
         assert victim.node_id not in active.node.voters.ids
         monkeypatch.setattr(active.node, "change_voters", really)
