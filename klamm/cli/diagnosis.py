@@ -116,16 +116,16 @@ def _advice(status: QuorumStatus) -> str:
 def _local_advice(status: QuorumStatus, directory: Path) -> str:
     """The commands that bring the controllers of a local cluster back."""
 
-    def commands(verb: str, standing: Standing) -> str:
+    def command(verb: str, standing: Standing) -> str:
         names = [row.name for row in status.voters if row.standing is standing]
-        return " and ".join(f"`klamm {verb} {name} --dir {directory}`" for name in names)
+        return f"`klamm {verb} {' '.join(names)} --dir {directory}`" if names else ""
 
     advice = []
     if status.local is not None and status.local.cuts:
         advice.append(f"To heal the network, run `klamm cut --heal --dir {directory}`.")
-    if resume := commands("resume", Standing.PAUSED):
+    if resume := command("resume", Standing.PAUSED):
         advice.append(f"To resume what is paused, run {resume}.")
-    if start := commands("start", Standing.DOWN):
+    if start := command("start", Standing.DOWN):
         advice.append(f"To start what is down, run {start}.")
     lost = (Standing.DOWN, Standing.NO_VOTE)
     if not status.electable and any(row.standing in lost for row in status.voters):

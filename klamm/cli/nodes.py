@@ -6,27 +6,44 @@ import time
 from collections import deque
 from collections.abc import Callable
 from dataclasses import asdict
-from functools import partial
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, NamedTuple
 
 import typer
 
 from klamm.cli import output, target
 from klamm.cli.options import DirOption, Output, OutputOption
-from klamm.common.errors import KlammError, UnreachableError
+from klamm.common.errors import CommandError, KlammError, UnreachableError
+from klamm.common.quorum.status import Process
 from klamm.local_cluster.processes import cluster_file
 
 FOLLOW_POLL_S = 0.1
 """How often `klamm logs --follow` looks for new lines."""
 
+
+class NodeCommand(NamedTuple):
+    help: str
+    done: str
+    """What is printed after the node's name."""
+    needless_if: Process | None = None
+    """The state in which the command changes nothing."""
+
+
 NODE_COMMANDS = {
-    "kill": "Kill a node (SIGKILL).",
-    "stop": "Shut down a node gracefully (SIGTERM). A broker hands over its partitions first.",
-    "pause": "Pause a node's process (SIGSTOP). Its connections stay open.",
-    "resume": "Resume a paused node (SIGCONT).",
-    "start": "Start a node that is down, and wait until it is ready.\n\nIf the node cannot reach a "
-    "majority of the controllers, the command says so, and does not wait.",
+    "kill": NodeCommand("Kill nodes (SIGKILL).", "killed", Process.DOWN),
+    "stop": NodeCommand(
+        "Shut down nodes gracefully (SIGTERM). A broker hands over its partitions first.",
+        "stopped",
+        Process.DOWN,
+    ),
+    "pause": NodeCommand("Pause nodes (SIGSTOP). Their connections stay open.", "paused"),
+    "resume": NodeCommand("Resume paused nodes (SIGCONT).", "resumed"),
+    "start": NodeCommand(
+        "Start nodes that are down, and wait until they are ready.\n\nIf a node cannot reach a "
+        "majority of the controllers, the command says so, and does not wait for it.",
+        "started",
+        Process.RUNNING,
+    ),
 }
 
 
@@ -45,54 +62,76 @@ NodeArgument = Annotated[
     str,
     typer.Argument(metavar="NODE", help="controller-1, broker-2, …", autocompletion=_node_names),
 ]
+NodesArgument = Annotated[
+    list[str],
+    typer.Argument(
+        metavar="NODE...",
+        help="controller-1, broker-2, … Several nodes are handled one after another.",
+        autocompletion=_node_names,
+    ),
+]
 
 
 def add_to(app: typer.Typer) -> None:
     """Add the commands to the top level."""
-    for name, sentence in NODE_COMMANDS.items():
-        example = f"\b\nklamm {name} broker-1\nklamm {name} controller-2 --dir DIR"
-        app.command(name, help=f"{sentence}\n\n{example}")(_node_command(name))
+    for name, command in NODE_COMMANDS.items():
+        example = f"\b\nklamm {name} broker-1\nklamm {name} controller-2 controller-3 --dir DIR"
+        app.command(name, help=f"{command.help}\n\n{example}")(_node_command(name))
     app.command("restart")(restart)
     app.command("cut")(cut)
     app.command("logs")(logs)
 
 
-def _node_command(command: str) -> Callable[[str, Path | None], None]:
-    def run(node: NodeArgument, directory: DirOption = None) -> None:
+def _node_command(verb: str) -> Callable[[list[str], Path | None], None]:
+    command = NODE_COMMANDS[verb]
+
+    def run(nodes: NodesArgument, directory: DirOption = None) -> None:
         from klamm.local_cluster import lifecycle
 
         where = target.find_to_change(directory)
-        row = cluster_file.read(where).node(node)
-        already = (row.pid is not None) == (command == "start")
-        lifecycle.change_node(where, command, row.name, partial(typer.echo, err=True))
-        if already:
-            typer.echo(f"{row.name} is already {'running' if command == 'start' else 'down'}")
-            return
-        done = {"kill": "killed", "stop": "stopped", "pause": "paused", "resume": "resumed"}
-        typer.echo(f"{row.name} {done.get(command, 'started')}")
+        rows = _find_all(where, nodes)
+        for row in rows:
+            if row.state is Process.DOWN and verb in ("pause", "resume"):
+                raise CommandError(f"{row.name} is down: start it with `klamm start {row.name}`.")
+        for row in rows:
+            lifecycle.change_node(where, verb, row.name, output.note)
+            is_needless = row.state is command.needless_if
+            result = f"is already {row.state}" if is_needless else command.done
+            typer.echo(f"{row.name} {result}")
 
     return run
 
 
-def restart(node: NodeArgument, directory: DirOption = None) -> None:
-    """Shut down a node gracefully, start it again, and wait until it is ready.
+def _find_all(directory: Path, names: list[str]) -> list[cluster_file.RunningNode]:
+    """Each of these nodes once.
+
+    Raises:
+        CommandError: A node does not exist.
+    """
+    cluster = cluster_file.read(directory)
+    return list(dict.fromkeys(map(cluster.node, _split(names))))
+
+
+def restart(nodes: NodesArgument, directory: DirOption = None) -> None:
+    """Shut down nodes gracefully and start them again, each after the one before is ready.
 
     \b
     klamm restart broker-1
-    klamm restart controller-2 --dir DIR
+    klamm restart controller-2 controller-3 --dir DIR
     """
     from klamm.local_cluster import lifecycle
     from klamm.local_cluster.processes.cluster import check_data_format
     from klamm.local_cluster.supervisor import send_command
 
     where = target.find_to_change(directory)
-    name = cluster_file.read(where).node(node).name
+    rows = _find_all(where, nodes)
     # Unlike `change_node`, this stops nothing if the node could not be started again: because
     # Klamm was updated meanwhile, or because there is no supervisor.
     check_data_format(where)
-    send_command(where, "stop", name)
-    lifecycle.change_node(where, "start", name, output.note)
-    typer.echo(f"{name} restarted")
+    for row in rows:
+        send_command(where, "stop", row.name)
+        lifecycle.change_node(where, "start", row.name, output.note)
+        typer.echo(f"{row.name} restarted")
 
 
 def cut(

@@ -9,6 +9,7 @@ from types import MappingProxyType
 from typing import assert_never
 
 from klamm.common.errors import NO_MAJORITY
+from klamm.common.prose import listed
 from klamm.common.quorum.reasons import NoLeader, NoLeaderReason, NoVote, NoVoteReason
 from klamm.common.quorum.status import (
     ControllerStatus,
@@ -37,6 +38,13 @@ LOGS_LOST = (
 )
 """For a controller with an empty log that reaches all other voters. It takes a restart to begin
 anew, because until then each remembers the first disk that it has seen of every other voter."""
+
+_MISSING = {
+    Standing.DOWN: ("is down", "are down"),
+    Standing.PAUSED: ("is paused", "are paused"),
+    Standing.NO_VOTE: ("has no vote", "have no vote"),
+}
+"""What is said of one voter that cannot vote, and of several."""
 
 
 def sentence(clause: str) -> str:
@@ -82,15 +90,17 @@ def _unconfirmed(status: QuorumStatus, names: Names) -> str:
 
 def _too_few(status: QuorumStatus) -> str:
     causes = []
-    for voter in status.voters:
-        if voter.standing in (Standing.DOWN, Standing.PAUSED):
-            causes.append(f"{voter.name} is {voter.standing}")
-        elif voter.standing is Standing.NO_VOTE:
-            causes.append(f"{voter.name} has no vote")
+    missing_count = 0
+    for standing, (of_one, of_several) in _MISSING.items():
+        missing = [voter.name for voter in status.voters if voter.standing is standing]
+        if missing:
+            causes.append(f"{listed(missing)} {of_one if len(missing) == 1 else of_several}")
+        missing_count += len(missing)
     voter_count = len(status.voters)
-    if status.local and status.local.cuts and voter_count - len(causes) >= majority_of(voter_count):
+    are_enough_left = voter_count - missing_count >= majority_of(voter_count)
+    if status.local and status.local.cuts and are_enough_left:
         causes.append(f"the network is cut ({'; '.join(status.local.cuts)})")
-    return f"{NO_MAJORITY}: {_needed(voter_count)}, but {' and '.join(causes)}"
+    return f"{NO_MAJORITY}: {_needed(voter_count)}, but {', and '.join(causes)}"
 
 
 def no_leader(node_id: int, why: NoLeader, names: Names = NO_NAMES) -> str:

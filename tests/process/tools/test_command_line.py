@@ -249,15 +249,16 @@ def test_a_node_is_killed_and_started_again(terminal: Terminal, node: str) -> No
 
 def test_a_node_is_paused_stopped_and_started(terminal: Terminal) -> None:
     assert terminal.type("pause", "controller-103").stdout == "controller-3 paused\n"  # By node.id.
-    terminal.type("resume", "controller-3")
     terminal.type("pause", "broker-3")
-    terminal.type("resume", "broker-3")
+    resumed = terminal.type("resume", "controller-3", "broker-3", "controller-103").stdout
+    assert resumed == "controller-3 resumed\nbroker-3 resumed\n"
     terminal.type("stop", "broker-3")
     assert terminal.file["brokers"][2]["pid"] is None
     assert terminal.type("kill", "broker-3").stdout == "broker-3 is already down\n"
+    assert "broker-3 is down: start it" in terminal.type("resume", "broker-3", status=1).stderr
     terminal.type("start", "broker-3")
+    assert "Unknown node broker-9" in terminal.type("kill", "broker-3", "broker-9", status=1).stderr
     assert terminal.type("start", "broker-3").stdout == "broker-3 is already running\n"
-    assert "Unknown node broker-9" in terminal.type("kill", "broker-9", status=1).stderr
 
 
 def test_the_leadership_is_transferred(terminal: Terminal) -> None:

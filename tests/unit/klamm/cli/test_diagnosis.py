@@ -75,10 +75,9 @@ def test_missing_voters_are_named_with_the_commands_that_start_them(
     controllers = FakeControllers(survey=Survey((local(leaderless(3)),)))
     told = said(capsys, controllers.network(), "brokers", "list", "--dir", str(directory))
     assert told == (
-        "klamm: The quorum has no majority: 2 of 3 voters are needed, but controller-1 is down and "
-        "controller-2 is down. To start what is down, run "
-        f"`klamm start controller-1 --dir {directory}` and "
-        f"`klamm start controller-2 --dir {directory}`. "
+        "klamm: The quorum has no majority: 2 of 3 voters are needed, but controller-1 and "
+        "controller-2 are down. To start what is down, run "
+        f"`klamm start controller-1 controller-2 --dir {directory}`. "
         "If too many controllers are permanently lost, see `klamm quorum recover --help`.\n"
     )
     assert controllers.asked == ["close"]
