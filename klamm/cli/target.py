@@ -86,9 +86,13 @@ class Target:
             typer.BadParameter: It is neither. The message has the controllers of a local cluster.
         """
         known: dict[str, int] = {}
-        if self.directory is not None:
-            rows = cluster_file.read(self.directory).controllers
-            known = {row.name: row.node_id for row in rows}
+        if (local := cluster_file.local_controllers(self.directory)) is not None:
+            known = {row.name: row.id for row in local.controllers}
+            if text in local.removed.values():
+                raise typer.BadParameter(
+                    f"{option} names {text}, which was removed from the local cluster. To add a "
+                    "new controller, run `klamm quorum add` without --id"
+                )
         if text not in map(str, known.values()):
             text = f"controller-{text}" if f"controller-{text}" in known else text
         if text in known:

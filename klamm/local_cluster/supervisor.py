@@ -28,7 +28,7 @@ from klamm.local_cluster import cuts, log_rotation, nodes
 from klamm.local_cluster.harness import Harness
 from klamm.local_cluster.processes.cluster import LocalCluster, OnReady
 from klamm.local_cluster.processes.cluster_file import replace_file
-from klamm.local_cluster.processes.layout import CONTROLLER_IDS_ABOVE, NodeKind
+from klamm.local_cluster.processes.layout import controller_id
 from klamm.local_cluster.processes.node_process import Say
 from klamm.local_cluster.processes.state import socket_path
 
@@ -188,10 +188,10 @@ def _write(writer: asyncio.StreamWriter, answer: dict[str, object]) -> None:
 
 
 def _id_of_new_controller(name: str) -> int:
-    kind, _, number = name.partition("-")
-    if kind != NodeKind.CONTROLLER.value or not number.isdecimal() or not number.isascii():
+    node_id = controller_id(name)
+    if node_id is None:
         raise CommandError(f"{name} is not the name of a controller.")
-    return CONTROLLER_IDS_ABOVE + int(number)
+    return node_id
 
 
 def send_command(

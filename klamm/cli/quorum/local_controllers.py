@@ -116,8 +116,5 @@ def _describe(
 
 def _unused(voters: set[int], directory: Path) -> int:
     """The lowest id that neither a voter nor an old directory has."""
-    return next(
-        node_id
-        for node_id in count(CONTROLLER_IDS_ABOVE + 1)
-        if node_id not in voters and not (directory / controller_name(node_id)).exists()
-    )
+    used = voters | cluster_file.used_controller_ids(directory)
+    return next(node_id for node_id in count(CONTROLLER_IDS_ABOVE + 1) if node_id not in used)

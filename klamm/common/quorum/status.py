@@ -11,7 +11,7 @@ The first of these that applies is the verdict:
 """
 
 from collections.abc import Collection, Container, Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import Enum, StrEnum, auto
 from typing import TYPE_CHECKING, Any
 
@@ -51,6 +51,8 @@ class LocalControllers:
     """The pairs of nodes, by name, that cannot reach each other."""
     cuts: tuple[str, ...] = ()
     """For people: the network partitions that interrupt these links."""
+    removed: Mapping[int, str] = field(default_factory=dict)
+    """The names of the controllers that were removed from the cluster and stopped, by id."""
 
 
 class Verdict(Enum):
@@ -135,7 +137,9 @@ class QuorumStatus:
 
     @property
     def names(self) -> dict[int, str]:
-        return {row.id: row.name for row in self.controllers}
+        """The names of its controllers, and of a local cluster's former ones, by id."""
+        removed = {} if self.local is None else self.local.removed
+        return {**removed, **{row.id: row.name for row in self.controllers}}
 
     @property
     def voters(self) -> tuple[ControllerStatus, ...]:
@@ -214,7 +218,7 @@ def combine(survey: Survey, local: LocalControllers | None = None) -> QuorumStat
     description = None if witness is None else _leader_description(survey, witness)
     voters = _voters(survey, witness, processes.values())
     addresses = {
-        **observer_addresses(description),
+        **_observers(description, local),
         **voters,
         **{row.id: row.address for row in processes.values()},
         **{view.id: view.address for view in views.values()},
@@ -231,7 +235,7 @@ def combine(survey: Survey, local: LocalControllers | None = None) -> QuorumStat
         controllers.append(
             ControllerStatus(
                 id=node_id,
-                name=_name(node_id, local),
+                name=name_of(node_id, local),
                 address=address,
                 is_voter=node_id in voters,
                 standing=standing,
@@ -291,6 +295,15 @@ def _voters(
     return survey.last_known_voters or {row.id: row.address for row in local}
 
 
+def _observers(
+    description: "DescribeQuorumResponse | None", local: LocalControllers | None
+) -> dict[int, str]:
+    """The observers' addresses by id. The leader needs seconds to miss one that was stopped."""
+    removed = {} if local is None else local.removed
+    observers = observer_addresses(description)
+    return {node_id: address for node_id, address in observers.items() if node_id not in removed}
+
+
 def _leader_description(survey: Survey, witness: OwnView) -> "DescribeQuorumResponse | None":
     for description in (*(view.description for view in survey.views), survey.forwarded):
         if description is not None and (
@@ -338,14 +351,13 @@ def _standing(
     return Standing.UNREACHABLE if view is None else Standing.STANDBY
 
 
-def _name(node_id: int, local: LocalControllers | None) -> str:
+def name_of(node_id: int, local: LocalControllers | None) -> str:
     """`controller-ID`, as in the Compose file. In a local cluster, where `controller-1` has the id
     101, a controller that has joined from elsewhere is `controller ID`."""
     if local is None:
         return f"controller-{node_id}"
-    return next(
-        (row.name for row in local.controllers if row.id == node_id), f"controller {node_id}"
-    )
+    names = {**local.removed, **{row.id: row.name for row in local.controllers}}
+    return names.get(node_id, f"controller {node_id}")
 
 
 def _progress(view: OwnView) -> tuple[int, int]:

@@ -11,8 +11,14 @@ from typing import Any
 
 from klamm.admin_client.changes import NodeEvent, NodeEventKind
 from klamm.common.errors import CommandError
-from klamm.common.quorum.status import LocalController, LocalControllers, Process
-from klamm.local_cluster.processes.layout import ClusterLayout, NodeLayout, controller_name
+from klamm.common.quorum.status import LocalController, LocalControllers, Process, name_of
+from klamm.local_cluster.processes.layout import (
+    ClusterLayout,
+    NodeKind,
+    NodeLayout,
+    controller_id,
+    controller_name,
+)
 
 NAME = "cluster.json"
 
@@ -149,18 +155,12 @@ def read(directory: Path) -> ClusterFile:
 
 
 def controller_label(node_id: int, directory: Path | None) -> str:
-    """The name of a controller, for use in a sentence.
-
-    Without a directory it is `controller-ID`, as in the Compose file. In a local cluster, where
-    `controller-1` has the id 101, a controller that has joined from elsewhere is `controller ID`.
+    """The name of a controller, for use in a sentence; see `name_of`.
 
     Raises:
         CommandError: The local cluster does not exist any more.
     """
-    if directory is None:
-        return f"controller-{node_id}"
-    names = {row.node_id: row.name for row in read(directory).controllers}
-    return names.get(node_id, f"controller {node_id}")
+    return name_of(node_id, local_controllers(directory))
 
 
 def controller_labels(directory: Path | None) -> Callable[[int], str]:
@@ -190,7 +190,20 @@ def local_controllers(directory: Path | None) -> LocalControllers | None:
         LocalController(id=node.node_id, name=node.name, address=node.address, process=node.state)
         for node in cluster.controllers
     )
-    return LocalControllers(controllers, cluster.cut_links, cluster.cuts)
+    present = {controller.id for controller in controllers}
+    removed = {
+        node_id: controller_name(node_id)
+        for node_id in used_controller_ids(directory)
+        if node_id not in present
+    }
+    return LocalControllers(controllers, cluster.cut_links, cluster.cuts, removed)
+
+
+def used_controller_ids(directory: Path) -> set[int]:
+    """The ids of a local cluster's controllers, also of the removed ones, whose directories are
+    kept."""
+    ids = (controller_id(path.name) for path in directory.glob(f"{NodeKind.CONTROLLER.value}-*"))
+    return {node_id for node_id in ids if node_id is not None}
 
 
 def node_events(directory: Path | None) -> tuple[NodeEvent, ...]:

@@ -36,6 +36,14 @@ def controller_name(node_id: int) -> str:
     return f"{NodeKind.CONTROLLER.value}-{node_id - CONTROLLER_IDS_ABOVE}"
 
 
+def controller_id(name: str) -> int | None:
+    """The id of a local cluster's controller; None if `name` is not such a name."""
+    kind, _, number = name.partition("-")
+    if kind != NodeKind.CONTROLLER.value or not number.isdecimal() or not number.isascii():
+        return None
+    return CONTROLLER_IDS_ABOVE + int(number)
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeLayout:
     kind: NodeKind

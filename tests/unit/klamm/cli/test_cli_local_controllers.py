@@ -114,6 +114,17 @@ def test_controllers_can_be_removed_by_name_or_id(
     )
 
 
+def test_a_removed_controller_keeps_its_name(
+    cluster: SupervisedCluster, capsys: pytest.CaptureFixture[str]
+) -> None:
+    (cluster.directory / "controller-3").mkdir()
+    assert cluster_file.controller_label(103, cluster.directory) == "controller-3"
+    assert cluster_file.controller_label(104, cluster.directory) == "controller 104"
+    assert cluster.run("add", "--id", "controller-3") == 2
+    complaint = " ".join(capsys.readouterr().err.split())
+    assert "controller-3, which was removed from the local cluster. To add a new" in complaint
+
+
 def test_a_controller_without_a_vote_can_be_removed(cluster: SupervisedCluster) -> None:
     del cluster.controllers.quorum.voters[1]
     assert cluster.run("remove", "--id", "102") == 0

@@ -57,6 +57,12 @@ CASES = {
         Verdict.LEADER,
         "active, standby, no vote, observer",
     ),
+    "the leader still lists a controller that was removed and stopped": (
+        [leader(1, observers=(4,))],
+        replace(local("running running running"), removed={4: "c4"}),
+        Verdict.LEADER,
+        "active, standby, standby",
+    ),
     "a new disk follows": (
         [leader(1, hears=(2,), observers=(3,)), follower(3, 1, no_vote=NEW_DISK)],
         None,
