@@ -178,6 +178,8 @@ class History:
         self.outages = Outages(voters)
         self.is_current = False
         """Whether an active controller has confirmed that no decision is missing."""
+        self.is_log_unknown = False
+        """Whether the controllers that respond have applied none of the log since they started."""
         self.begins_at = Offset(0)
         """The log has nothing before this offset."""
         self._controller = controller
@@ -431,6 +433,8 @@ async def _parts(
 ) -> AsyncIterator[_Part]:
     """The log from its beginning; see `read`. `is_hopeless`: the majority seems to be missing.
 
+    Long because compactions and outages all resume the one loop that reads the log.
+
     Raises:
         UnreachableError: No controller responds in time; with `follow`, only if TLS fails.
     """
@@ -476,7 +480,8 @@ async def _parts(
             if not history.is_current:
                 yield _Part((), is_at_end=True)
             if not follow and isinstance(error, NoMetadataError):
-                return  # The controllers respond, but have no records to show.
+                history.is_log_unknown = not at
+                return
             if not follow:
                 raise
         is_hopeless = False

@@ -108,8 +108,10 @@ def why(
         of_nodes = partial(cluster_file.node_events, connection.target.directory)
         decisions = history.read(controllers, past, connection.timeout_ms, node_events=of_nodes)
         notices = [decision.outage async for decision in decisions if decision.outage]
-        if not past.is_current and topic is not None and not past.has_topic(topic):
-            raise UnreachableError(notices[-1].what)  # The topic may exist nevertheless.
+        # A topic that a stale log lacks may exist nevertheless.
+        is_topic_unknown = not past.is_current and topic is not None and not past.has_topic(topic)
+        if past.is_log_unknown or is_topic_unknown:
+            raise UnreachableError(notices[-1].what)
         if notices:
             at = output.clock(notices[-1].at_ms, datetime.now().astimezone())
             warning = "" if past.is_current else " These are the last known values."
@@ -222,6 +224,11 @@ async def _note_offline_reasons(
 
 
 def _note_begin(past: History) -> None:
+    if past.is_log_unknown:
+        output.note(
+            "The metadata log is not shown: the controllers that respond have restarted, and only "
+            "a leader can tell them which records are committed. `klamm status` says what to do."
+        )
     if past.begins_at:
         output.note(
             f"The log starts at offset {past.begins_at}. Earlier events are no longer available."

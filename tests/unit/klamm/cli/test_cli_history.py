@@ -8,10 +8,13 @@ import typer
 
 from klamm.cli.app import run
 from klamm.cli.history import begin_of
+from klamm.common.errors import NoMetadataError
 from klamm.common.ids import Offset
+from klamm.common.quorum.survey import Survey
 from klamm.v1 import metadata_pb2 as pb
 from klamm.v1 import records_pb2 as records
 from tests.unit.klamm.cli.fake_controllers import HEADER, FakeControllers
+from tests.unit.klamm.common.quorum.views import leaderless
 
 ID = bytes(range(16))
 NOW = datetime.fromisoformat("2026-12-24T18:03:00").astimezone()
@@ -135,6 +138,22 @@ def test_why_without_a_topic_explains_the_active_controller(
     }
     assert run(["why", "quorum", "--controller", "c:1"], controllers.network()) == 1
     assert "quorum does not exist" in capsys.readouterr().err
+
+
+def test_a_log_that_no_controller_has_applied_does_not_pass_for_empty(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def refuse(*_: object, **__: object) -> pb.DescribeClusterResponse:
+        raise NoMetadataError("it has applied no metadata")
+
+    monkeypatch.setattr(FakeControllers, "describe_cluster", refuse)
+    network = FakeControllers(survey=Survey((leaderless(1, 2, 3),))).network()
+    assert run(["events", "--controller", "c:1"], network) == 0
+    assert "The metadata log is not shown" in capsys.readouterr().err
+    assert run(["why", "--controller", "c:1"], network) == 3
+    out, error = capsys.readouterr()
+    assert not out
+    assert "The quorum has no majority" in error
 
 
 @pytest.mark.parametrize(
