@@ -195,6 +195,9 @@ def test_describe_topics(controllers: FakeControllers, capsys: pytest.CaptureFix
     controllers.topics[0].effective_configs[0].value = "2"
     succeed(controllers, "topics", "describe", "--under-min-isr-partitions")
     assert capsys.readouterr().out.splitlines()[1].split()[:2] == ["orders", "0"]
+    controllers.topics[0].effective_configs[0].value = "9"  # Partition 1 has all replicas in sync.
+    succeed(controllers, "topics", "describe", "--under-min-isr-partitions")
+    assert [row.split()[1] for row in capsys.readouterr().out.splitlines()[1:]] == ["0"]
     assert run(["topics", "describe", "nope", *HERE], controllers.network()) == 1
     said = capsys.readouterr()
     assert said.out == "", "an empty table was printed"
