@@ -217,8 +217,8 @@ def _write_summary(cluster: dict[str, Any]) -> None:
         )
     if cluster["under_replicated_partitions"]:
         typer.echo(
-            "Run `klamm topics describe --at-min-isr-partitions` to see where one more failure "
-            "would stop writes."
+            "Run `klamm topics describe --under-min-isr-partitions` to see where writes have "
+            "stopped, or `--at-min-isr-partitions` to see where one more failure would stop them."
         )
 
 

@@ -24,10 +24,14 @@ function state(process, word) {
   return element("span", shown, TONES[shown] ?? "bad");
 }
 
+function counted(number, noun) {
+  return `${number} ${noun}${number === 1 ? "" : "s"}`;
+}
+
 function summary(view) {
   if (!view.leader) return "No active controller is known";
-  return `${view.leader} leads epoch ${view.epoch} · ${view.topic_count} ${view.topic_count === 1 ? "topic" : "topics"} · ` +
-    (view.offline ? `${view.offline} partitions offline · ` : "") +
+  return `${view.leader} leads epoch ${view.epoch} · ${counted(view.topic_count, "topic")} · ` +
+    (view.offline ? `${counted(view.offline, "partition")} offline · ` : "") +
     (view.under_replicated ? `${view.under_replicated} under-replicated` : "all replicas in sync");
 }
 
