@@ -152,6 +152,10 @@ def _find(directory: Path | None, controller: str | None, bootstrap_server: str 
 
         if controllers := container.controllers(os.environ):
             return Target(controllers=controllers, is_of_container=True)
+        raise UnreachableError(
+            "No local cluster was found. Start one with `klamm up`, or select a cluster with "
+            "--dir, --controller or --bootstrap-server."
+        )
     return in_directory(find_directory(directory))
 
 
@@ -164,8 +168,8 @@ def find_directory(directory: Path | None) -> Path:
     found = directory or state.last_directory()
     if found is None:
         raise UnreachableError(
-            "No local cluster was found. Start one with `klamm up`, or select a cluster with "
-            "--dir, --controller or --bootstrap-server."
+            "No local cluster was found. Start one with `klamm up`, or select one with --dir. For "
+            "containers, use Docker's own commands, such as `docker kill` and `docker logs`."
         )
     return found.absolute()
 

@@ -134,7 +134,9 @@ def test_unreachable_controllers_exit_with_3(
     controllers: FakeControllers, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert run(["status"], controllers.network()) == 3
-    assert "No local cluster was found" in capsys.readouterr().err
+    assert "--dir, --controller or --bootstrap-server" in capsys.readouterr().err
+    assert run(["kill", "broker-1"], controllers.network()) == 3  # It has no --controller.
+    assert "select one with --dir. For containers, use Docker" in capsys.readouterr().err
     assert run(["status", "--dir", str(tmp_path)], controllers.network()) == 3
     assert "does not hold a cluster" in capsys.readouterr().err
     controllers.down = True
