@@ -64,6 +64,8 @@ x-broker: &broker
   KAFKA_PROCESS_ROLES: broker
   KAFKA_LISTENERS: PLAINTEXT://:19092,PLAINTEXT_HOST://:9092
   KAFKA_INTER_BROKER_LISTENER_NAME: PLAINTEXT
+  # A day, so that nodes can be started in any order. By default, a broker exits after a minute.
+  KAFKA_INITIAL_BROKER_REGISTRATION_TIMEOUT_MS: 86400000
   # They are created once all three brokers are there, so that each leads some partitions.
   KAFKA_CREATE_TOPICS: ${KAFKA_CREATE_TOPICS:-}
   KLAMM_CREATE_TOPICS_MIN_BROKERS: 3
