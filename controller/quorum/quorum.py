@@ -117,14 +117,18 @@ class Quorum:
         clock: Clock,
         rng: random.Random,
         transport: Transport | None = None,
+        resumed_ms: Callable[[], int | None] = lambda: None,
     ) -> "Quorum":
         """Recover from the disk. Must be called within the event loop.
+
+        Long because it builds all parts of a member, and passes each its settings.
 
         Args:
             config: Identity, peers, and where the log is.
             files: The disk.
             clock, rng: For timeouts and their random part.
             transport: Opens connections to the others; None for plain text.
+            resumed_ms: Returns `RunningClock.resumed_ms`, if `clock` stands still in pauses.
 
         Raises:
             StartError: The log or the vote is damaged, lost or unreadable.
@@ -158,6 +162,7 @@ class Quorum:
             clock=clock,
             rng=rng,
             has_static_voters=config.has_static_voters,
+            resumed_ms=resumed_ms,
         )
         return cls(
             config,

@@ -36,6 +36,9 @@ from klamm.common.quorum.events import (
     VoteRefusal,
 )
 
+BACKLOG_MS = 1_000
+"""A message that is read this soon after a pause of the process may have arrived during it."""
+
 
 class LastLeader(NamedTuple):
     """The last leader that this process has heard or lost, which may be this node."""
@@ -90,13 +93,22 @@ def narrate(
     return last, tuple(events)
 
 
-def cause(last: LastLeader, now_ms: int) -> ElectionCause:
-    """Why this node has stood for the election that it has just won, with the result of `narrate`
-    for that step."""
+def cause(last: LastLeader, now_ms: int, resumed_ms: int | None = None) -> ElectionCause:
+    """Why this node has stood for the election that it has just won.
+
+    Args:
+        last: The result of `narrate` for that step.
+        now_ms: The time of that step, on a clock that stands still while this process is paused.
+        resumed_ms: When its latest long pause ended, if it had one. It is unknown how long ago a
+            message from before or during that pause arrived.
+    """
+    heard_ms = last.heard_ms
+    if heard_ms is not None and resumed_ms is not None and heard_ms < resumed_ms + BACKLOG_MS:
+        heard_ms = None
     return ElectionCause(
         reason=last.loss,
         previous_leader=last.node_id,
-        last_heard_ms_ago=None if last.heard_ms is None else now_ms - last.heard_ms,
+        last_heard_ms_ago=None if heard_ms is None else now_ms - heard_ms,
     )
 
 

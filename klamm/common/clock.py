@@ -9,6 +9,9 @@ TICK_MS = 200
 PAUSE_MS_MIN = 50
 """A `RunningClock` ticks every TICK_MS, and stands still while a tick is later than this."""
 
+LONG_PAUSE_MS = 1_000
+"""A shorter pause is usually only a busy machine."""
+
 _WITH_SUSPEND = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 """The monotonic clock that goes on while the machine sleeps: on Linux, and on macOS."""
 
@@ -44,6 +47,8 @@ class RunningClock:
         self._machine = machine
         self._last_tick = machine.monotonic_ms(), 0
         """The machine's time then, and the sum of the pauses before. Threads read both at once."""
+        self.resumed_ms: int | None = None
+        """This clock's time at the end of the latest pause of more than LONG_PAUSE_MS, if any."""
 
     def monotonic_ms(self) -> int:
         tick_ms, paused_ms = self._last_tick
@@ -57,5 +62,8 @@ class RunningClock:
         while True:
             now_ms = self._machine.monotonic_ms()
             (tick_ms, paused_ms) = self._last_tick
-            self._last_tick = now_ms, paused_ms + max(0, now_ms - tick_ms - TICK_MS - PAUSE_MS_MIN)
+            pause_ms = max(0, now_ms - tick_ms - TICK_MS - PAUSE_MS_MIN)
+            self._last_tick = now_ms, paused_ms + pause_ms
+            if pause_ms > LONG_PAUSE_MS:
+                self.resumed_ms = self.monotonic_ms()
             await asyncio.sleep(TICK_MS / 1_000)

@@ -1266,8 +1266,8 @@ class LeaderChangeRecord(_message.Message):
     """The last leader that it knew, which may be itself; absent if it has known none since it started."""
     last_heard_ms_ago: _builtins.int
     """The time from the previous leader's last message to this election, on the new leader's
-    monotonic clock; absent if it has had no such message. That leader may have worked for up to
-    one fetch wait after its last message.
+    monotonic clock; absent if it has had no such message, or if its own process was paused around
+    then. That leader may have worked for up to one fetch wait after its last message.
     """
     @_builtins.property
     def voters(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:

@@ -217,3 +217,14 @@ def test_the_reason_of_a_resignation_replaces_a_refused_fetch() -> None:
     assert narration.cause(narrator.last[ME], NOW.now_ms + 30) == ElectionCause(
         reason=LossReason.SHUTDOWN, previous_leader=TWO, last_heard_ms_ago=30
     )
+
+
+@pytest.mark.parametrize(
+    ("resumed_ms", "ago_ms"), [(None, 400), (2_000, 400), (9_990, None), (10_200, None)]
+)
+def test_a_pause_around_the_last_message_makes_its_age_unknown(
+    resumed_ms: int | None, ago_ms: int | None
+) -> None:
+    """The clock has stood still, and a message that waited in a socket only seems to be new."""
+    last = LastLeader(TWO, EPOCH, heard_ms=10_000, loss=LossReason.FETCH_TIMEOUT)
+    assert narration.cause(last, 10_400, resumed_ms).last_heard_ms_ago == ago_ms

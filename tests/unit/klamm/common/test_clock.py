@@ -13,6 +13,7 @@ def test_a_pause_counts_as_one_tick_at_most_and_other_time_counts_in_full() -> N
         loop.spawn("node", clock.run())
         await asyncio.sleep(10)
         assert clock.monotonic_ms() == 10_000
+        resumed_before_ms = clock.resumed_ms
         loop.pause("node")
         await asyncio.sleep(60)
         paused_ms = clock.monotonic_ms()
@@ -20,5 +21,6 @@ def test_a_pause_counts_as_one_tick_at_most_and_other_time_counts_in_full() -> N
         loop.resume("node")
         await asyncio.sleep(10)
         assert clock.monotonic_ms() == paused_ms + 10_000
+        assert (resumed_before_ms, clock.resumed_ms) == (None, paused_ms)
 
     run(0, main)
