@@ -190,11 +190,13 @@ def _campaign(before: RaftState, event: Event, after: RaftState) -> Iterator[Raf
     """The steps of this node's own election."""
     granted = _granted(before, event)
     if _has_failed(before, event, after):
+        assert isinstance(before.role, Prospective | Candidate)
         yield RaftEvent(
             kind=EventKind.TOO_FEW_VOTES,
             epoch=before.epoch,
             pre_vote=isinstance(before.role, Prospective),
-            granting_voters=granted,
+            # A yes that ends the attempt has not counted: it is from another disk than the voter's.
+            granting_voters=tuple(sorted(before.role.granted)),
         )
     match after.role:
         case Prospective() if not isinstance(before.role, Prospective):

@@ -8,7 +8,13 @@ import pytest
 from controller.raft import effects as fx
 from controller.raft import events as ev
 from controller.raft import narration
-from controller.raft.messages import EndQuorumEpochRequest, FetchResponse, Refusal, VoteRequest
+from controller.raft.messages import (
+    EndQuorumEpochRequest,
+    FetchResponse,
+    Refusal,
+    VoteRequest,
+    VoteResponse,
+)
 from controller.raft.narration import LastLeader
 from controller.raft.state import Follower, Leader, RaftState, Recovering
 from controller.raft.step import step
@@ -228,3 +234,13 @@ def test_a_pause_around_the_last_message_makes_its_age_unknown(
     """The clock has stood still, and a message that waited in a socket only seems to be new."""
     last = LastLeader(TWO, EPOCH, heard_ms=10_000, loss=LossReason.FETCH_TIMEOUT)
     assert narration.cause(last, 10_400, resumed_ms).last_heard_ms_ago == ago_ms
+
+
+def test_a_pre_vote_from_another_disk_is_not_listed_as_granted() -> None:
+    state = voter(one.PROSPECTIVE).with_known_disk(key(3))
+    state, _ = step(state, ev.RequestFailed(TWO, PRE_VOTE), NOW)
+    response = VoteResponse(
+        epoch=EPOCH, leader=NO_NODE, vote_granted=True, directory_id=key(9).directory_id
+    )
+    (event,) = narrated(state, ev.ResponseReceived(THREE, PRE_VOTE, response))
+    assert (event.kind, event.granting_voters) == (EventKind.TOO_FEW_VOTES, (ME,))
