@@ -4,7 +4,7 @@ The first of these that applies is the verdict:
 
     LEADER              any controller names a leader that a majority has just confirmed
     NO_MAJORITY         no voter can reach a majority, by what is known of processes, cuts and
-                        votes; or all controllers that respond say that they cannot
+                        votes; or none of those that respond reaches enough voters with a vote
     NO_RESPONSE         no controller responds
     UNCONFIRMED_LEADER  a controller still names a leader
     NO_LEADER           an election may succeed, or something else is wrong; see `explainer`
@@ -166,10 +166,12 @@ class QuorumStatus:
     def explainer(self) -> OwnView | None:
         """The controller whose reason for knowing no leader says most about the quorum. One that
         reaches no majority comes last, because it may be cut off while the others elect."""
+
+        def rank(view: OwnView) -> tuple[bool, ...]:
+            return _lacks_majority(view), not _has_log(view), view.no_vote is not None
+
         leaderless = [view for view in self.survey.views if view.no_leader is not None]
-        return min(
-            leaderless, key=lambda view: (_lacks_majority(view), not _has_log(view)), default=None
-        )
+        return min(leaderless, key=rank, default=None)
 
 
 def majority_of(voter_count: int) -> int:
@@ -243,9 +245,10 @@ def combine(survey: Survey, local: LocalControllers | None = None) -> QuorumStat
                 no_vote=None if node_id in stopped else _no_vote(node_id, view, description),
             )
         )
-    candidates = _electable(controllers, survey, local)
+    voteless = _voteless(controllers, survey)
+    candidates = _electable(controllers, voteless, local)
     return QuorumStatus(
-        verdict=_verdict(survey, witness, is_electable=bool(candidates) or not voters),
+        verdict=_verdict(survey, witness, voteless, is_electable=bool(candidates) or not voters),
         controllers=tuple(controllers),
         epoch=None if witness is None else witness.epoch,
         leader_description=description,
@@ -255,7 +258,9 @@ def combine(survey: Survey, local: LocalControllers | None = None) -> QuorumStat
     )
 
 
-def _verdict(survey: Survey, witness: OwnView | None, *, is_electable: bool) -> Verdict:
+def _verdict(
+    survey: Survey, witness: OwnView | None, voteless: Collection[int], *, is_electable: bool
+) -> Verdict:
     if witness is not None:
         return Verdict.LEADER
     if not is_electable:
@@ -264,21 +269,31 @@ def _verdict(survey: Survey, witness: OwnView | None, *, is_electable: bool) -> 
         return Verdict.NO_RESPONSE
     if any(view.leader_id is not None for view in survey.views):
         return Verdict.UNCONFIRMED_LEADER
-    if all(_lacks_majority(view) for view in survey.views):
+    if all(_lacks_majority(view, voteless) for view in survey.views):
         return Verdict.NO_MAJORITY
     return Verdict.NO_LEADER
 
 
+def _voteless(controllers: Iterable[ControllerStatus], survey: Survey) -> set[int]:
+    """The ids of the voters that cannot take part in the next election, although they run. Only a
+    leader gives a vote back, unless all logs are empty, as in a new cluster."""
+    knows_leader = any(view.leader_id is not None for view in survey.views)
+    if knows_leader or not any(_has_log(view) for view in survey.views):
+        return set()
+    lost = (NoVoteReason.RECOVERING, NoVoteReason.NEW_DISK, NoVoteReason.JOINING)
+    return {
+        row.id for row in controllers if row.is_voter and row.no_vote and row.no_vote.reason in lost
+    }
+
+
 def _electable(
-    controllers: Iterable[ControllerStatus], survey: Survey, local: LocalControllers | None
+    controllers: Iterable[ControllerStatus],
+    voteless: Container[int],
+    local: LocalControllers | None,
 ) -> tuple[str, ...]:
     voters = [row for row in controllers if row.is_voter]
-    missing = [row.name for row in voters if row.standing in (Standing.PAUSED, Standing.DOWN)]
-    # Only a leader gives a vote back, unless all logs are empty, as in a new cluster.
-    knows_leader = any(view.leader_id is not None for view in survey.views)
-    if not knows_leader and any(_has_log(view) for view in survey.views):
-        lost = (NoVoteReason.RECOVERING, NoVoteReason.NEW_DISK, NoVoteReason.JOINING)
-        missing += [row.name for row in voters if row.no_vote and row.no_vote.reason in lost]
+    stopped = (Standing.PAUSED, Standing.DOWN)
+    missing = [row.name for row in voters if row.standing in stopped or row.id in voteless]
     return electable([row.name for row in voters], missing, local.cut_links if local else ())
 
 
@@ -365,8 +380,14 @@ def _progress(view: OwnView) -> tuple[int, int]:
     return view.epoch, log_end
 
 
-def _lacks_majority(view: OwnView) -> bool:
-    return view.no_leader is not None and view.no_leader.reason is NoLeaderReason.NO_MAJORITY
+def _lacks_majority(view: OwnView, voteless: Collection[int] = ()) -> bool:
+    """Whether a controller reaches too few voters, not counting those whose ids are `voteless`."""
+    why = view.no_leader
+    if why is None:
+        return False
+    if why.reason is NoLeaderReason.ELECTING:
+        return why.voter_count - len({*why.concerned, *voteless}) < majority_of(why.voter_count)
+    return why.reason is NoLeaderReason.NO_MAJORITY
 
 
 def _has_log(view: OwnView) -> bool:

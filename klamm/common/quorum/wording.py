@@ -39,6 +39,9 @@ LOGS_LOST = (
 """For a controller with an empty log that reaches all other voters. It takes a restart to begin
 anew, because until then each remembers the first disk that it has seen of every other voter."""
 
+_START_THEM = "Start them or repair the network"
+_IF_LOST = f"if they are lost permanently, {SEE_RECOVER}"
+
 _MISSING = {
     Standing.DOWN: ("is down", "are down"),
     Standing.PAUSED: ("is paused", "are paused"),
@@ -68,7 +71,14 @@ def problem(status: QuorumStatus, names: Names = NO_NAMES) -> str:
             return _too_few(status)
     if explainer is None or explainer.no_leader is None:
         return "the quorum has no leader"
-    return no_leader(explainer.id, explainer.no_leader, names)
+    why = explainer.no_leader
+    if status.verdict is Verdict.NO_MAJORITY and why.reason is NoLeaderReason.ELECTING:
+        # The controller itself does not know that some of the voters that it reaches have no vote.
+        return (
+            f"{_too_few(status)}, and {_name(explainer.id, names)} cannot reach "
+            f"{_concerned(why, names)}. {_START_THEM}; {_IF_LOST}"
+        )
+    return no_leader(explainer.id, why, names)
 
 
 def failures(status: QuorumStatus) -> str:
@@ -106,9 +116,7 @@ def _too_few(status: QuorumStatus) -> str:
 def no_leader(node_id: int, why: NoLeader, names: Names = NO_NAMES) -> str:
     """Why one controller knows no leader, and what to do."""
     me = _name(node_id, names)
-    concerned = ", ".join(
-        f"{_name(other, names)} at {address}" for other, address in why.concerned.items()
-    )
+    concerned = _concerned(why, names)
     match why.reason:
         case NoLeaderReason.NOT_ACCEPTED:
             leader = ", ".join(_name(other, names) for other in why.concerned)
@@ -128,10 +136,10 @@ def no_leader(node_id: int, why: NoLeader, names: Names = NO_NAMES) -> str:
                 "controllers with the same cluster id, or correct the addresses of the voters"
             )
         case NoLeaderReason.NO_MAJORITY:
-            advice = f"if they are lost permanently, {SEE_RECOVER}" if why.has_log else NOT_BEGUN
+            advice = _IF_LOST if why.has_log else NOT_BEGUN
             return (
                 f"{NO_MAJORITY}, as far as {me} can tell: {_needed(why.voter_count)}, and it "
-                f"cannot reach {concerned}. Start them or repair the network; {advice}"
+                f"cannot reach {concerned}. {_START_THEM}; {advice}"
             )
         case NoLeaderReason.EMPTY_LOG:
             advice = NOT_BEGUN if why.concerned else LOGS_LOST
@@ -145,8 +153,8 @@ def no_leader(node_id: int, why: NoLeader, names: Names = NO_NAMES) -> str:
             if not why.concerned:
                 return f"the quorum has not elected a leader yet: {advice}"
             return (
-                f"{me} knows no leader, and cannot reach {concerned}. If the leader is among them, "
-                f"repair the network or its advertised.listeners. To elect another one, {advice}"
+                f"{me} knows no leader, and cannot reach {concerned}. Start them, or repair "
+                f"the network or their advertised.listeners. To elect a leader, {advice}"
             )
     assert_never(why.reason)
 
@@ -238,6 +246,10 @@ def tolerance(voter_count: int, healthy_count: int) -> str:
     can_lose = healthy_count - majority_of(voter_count)
     counts = f"{voter_count} voter{'' if voter_count == 1 else 's'}, {healthy_count} healthy"
     return f"{counts}: no majority" if can_lose < 0 else f"{counts}: {can_lose} more can fail"
+
+
+def _concerned(why: NoLeader, names: Names) -> str:
+    return ", ".join(f"{_name(other, names)} at {at}" for other, at in why.concerned.items())
 
 
 def _needed(voter_count: int) -> str:

@@ -117,6 +117,18 @@ CASES = {
         Verdict.NO_MAJORITY,
         "leaderless, no vote, no vote",
     ),
+    "one has a new disk, and another one is gone": (
+        [leaderless(2, 1, no_vote=NEW_DISK), leaderless(3, 1)],
+        None,
+        Verdict.NO_MAJORITY,
+        "unreachable, no vote, leaderless",
+    ),
+    "one has a new disk, and the others elect": (
+        [leaderless(1), leaderless(2, no_vote=NEW_DISK), leaderless(3)],
+        None,
+        Verdict.NO_LEADER,
+        "leaderless, no vote, leaderless",
+    ),
     "a new cluster begins": (
         [leaderless(node, has_log=False, no_vote=RECOVERING) for node in (1, 2, 3)],
         None,
@@ -148,6 +160,14 @@ def test_a_controller_that_is_cut_off_gets_no_advice_about_the_quorum() -> None:
         "the network is cut: c1 c2; c1 c3",
         "c1 knows no leader: it cannot reach c2, c3",
     ]
+
+
+def test_the_voter_that_would_restore_the_majority_is_named() -> None:
+    status = combine(Survey((leaderless(2, 1, no_vote=NEW_DISK), leaderless(3, 1))))
+    assert wording.problem(status, status.names).startswith(
+        "the quorum has no majority: 2 of 3 voters are needed, but controller-2 has no vote, and "
+        "controller-3 cannot reach controller-1 at c1:9093. Start them"
+    )
 
 
 def test_a_caller_without_the_right_to_describe_learns_nothing_untrue() -> None:
