@@ -28,6 +28,13 @@ IdOption = Annotated[
 DryRunOption = Annotated[
     bool, typer.Option("--dry-run", help="Only show how many failures the quorum would tolerate.")
 ]
+ReadmitOption = Annotated[
+    bool,
+    typer.Option(
+        "--readmit",
+        help="Accept the controller even if its disk was previously removed from the voter set.",
+    ),
+]
 EndpointOption = Annotated[
     str | None,
     typer.Option("--endpoint", metavar="HOST:PORT", help="The new address."),
@@ -61,13 +68,7 @@ def add(
             ),
         ),
     ] = None,
-    readmit: Annotated[
-        bool,
-        typer.Option(
-            "--readmit",
-            help="Add the controller even if its disk was previously removed from the voter set.",
-        ),
-    ] = False,
+    readmit: ReadmitOption = False,
     dry_run: DryRunOption = False,
     format_: OutputOption = Output.TABLE,
 ) -> None:
@@ -133,6 +134,7 @@ def remove(
 def replace(
     connection: VoterConnection,
     id_: IdOption,
+    readmit: ReadmitOption = False,
     dry_run: DryRunOption = False,
     format_: OutputOption = Output.TABLE,
 ) -> None:
@@ -144,8 +146,8 @@ def replace(
     \b
     klamm quorum replace --id controller-2
     """
-    asked = _request("replace", connection.target.controller_id("--id", id_), dry_run)
-    _run(connection, format_, asked)
+    node_id = connection.target.controller_id("--id", id_)
+    _run(connection, format_, _request("replace", node_id, dry_run, readmit=readmit))
 
 
 @pass_connection

@@ -61,6 +61,13 @@ def test_a_refused_dry_run_shows_how_many_voters_would_be_left() -> None:
     ]
 
 
+@pytest.mark.parametrize("change", ["add", "replace"])
+def test_a_removed_disk_can_be_readmitted(controllers: FakeControllers, change: str) -> None:
+    assert run(["quorum", change, "--id", "4", "--readmit", *HERE], controllers.network()) == 0
+    assert controllers.asked[-2].readmit
+    assert controllers.asked[-2].HasField(change)
+
+
 def test_an_update_needs_an_address(controllers: FakeControllers) -> None:
     assert run(["quorum", "update", "--id", "4", *HERE], controllers.network()) == 2
     words = ["quorum", "update", "--id", "4", "--endpoint", "h:9093", *HERE]
