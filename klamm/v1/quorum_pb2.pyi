@@ -1068,6 +1068,7 @@ class ReplicaState(_message.Message):
     RECOVERING_FIELD_NUMBER: _builtins.int
     IS_READER_FIELD_NUMBER: _builtins.int
     ENDPOINT_FIELD_NUMBER: _builtins.int
+    IS_REMOVED_FIELD_NUMBER: _builtins.int
     node_id: _builtins.int
     """The node.id."""
     directory_id: _builtins.bytes
@@ -1084,6 +1085,8 @@ class ReplicaState(_message.Message):
     """
     is_reader: _builtins.bool
     """True for an observer that only reads committed records, such as a broker; false for controllers."""
+    is_removed: _builtins.bool
+    """For a controller that is not a voter: true if its directory id was removed from the voters."""
     @_builtins.property
     def endpoint(self) -> _records_pb2.Endpoint:
         """For a controller that is not a voter: its advertised address, if it has sent one."""
@@ -1099,10 +1102,11 @@ class ReplicaState(_message.Message):
         recovering: _builtins.bool = ...,
         is_reader: _builtins.bool = ...,
         endpoint: _records_pb2.Endpoint | None = ...,
+        is_removed: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["endpoint", b"endpoint"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["directory_id", b"directory_id", "endpoint", b"endpoint", "is_reader", b"is_reader", "last_caught_up_timestamp_ms", b"last_caught_up_timestamp_ms", "last_fetch_timestamp_ms", b"last_fetch_timestamp_ms", "log_end_offset", b"log_end_offset", "node_id", b"node_id", "recovering", b"recovering"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["directory_id", b"directory_id", "endpoint", b"endpoint", "is_reader", b"is_reader", "is_removed", b"is_removed", "last_caught_up_timestamp_ms", b"last_caught_up_timestamp_ms", "last_fetch_timestamp_ms", b"last_fetch_timestamp_ms", "log_end_offset", b"log_end_offset", "node_id", b"node_id", "recovering", b"recovering"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

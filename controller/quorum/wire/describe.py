@@ -44,7 +44,7 @@ def describe(
             _voter(state, voter.node_id, progress.get(voter.node_id), clock.wall_ms(), behind_ms)
             for voter in state.voters.voters
         ],
-        observers=[_learner(learner, endpoints, behind_ms) for learner in learners]
+        observers=[_learner(state, learner, endpoints, behind_ms) for learner in learners]
         + [
             pb.ReplicaState(
                 node_id=observer.key.node_id,
@@ -73,7 +73,9 @@ def describe(
     )
 
 
-def _learner(learner: Learner, endpoints: EndpointDirectory, behind_ms: int) -> pb.ReplicaState:
+def _learner(
+    state: RaftState, learner: Learner, endpoints: EndpointDirectory, behind_ms: int
+) -> pb.ReplicaState:
     disk = learner.key.directory_id
     seen = learner.progress
     endpoint = dict(endpoints.find(learner.key.node_id)).get(learner.key)
@@ -84,6 +86,7 @@ def _learner(learner: Learner, endpoints: EndpointDirectory, behind_ms: int) -> 
         last_fetch_timestamp_ms=seen.fetched_ms + behind_ms,
         last_caught_up_timestamp_ms=seen.caught_up_ms + behind_ms if seen.caught_up_ms >= 0 else -1,
         endpoint=None if endpoint is None else endpoint_to_wire(endpoint),
+        is_removed=learner.key in state.voters.removed,
     )
 
 

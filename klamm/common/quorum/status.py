@@ -339,9 +339,12 @@ def _no_vote(
     voter = heard_voters(description).get(node_id)
     if voter is not None:
         return NoVote(reason=NoVoteReason.RECOVERING) if voter.recovering else None
-    if node_id in observer_addresses(description):
-        return NoVote(reason=NoVoteReason.NEW_DISK if is_voter else NoVoteReason.OBSERVER)
-    return None
+    observer = _heard_observers(description).get(node_id)
+    if observer is None:
+        return None
+    if observer.is_removed:
+        return NoVote(reason=NoVoteReason.REMOVED, is_id_taken=is_voter)
+    return NoVote(reason=NoVoteReason.NEW_DISK if is_voter else NoVoteReason.OBSERVER)
 
 
 def _standing(
@@ -399,11 +402,18 @@ def observer_addresses(description: "DescribeQuorumResponse | None") -> dict[int
     addresses; empty where one is unknown. A leader still lists one that stopped minutes ago."""
     if description is None:
         return {}
-    oldest_ms = _now_ms(description) - FETCH_AGE_MS_MAX
     return {
-        row.node_id: format_address(row.endpoint.host, row.endpoint.port)
+        node_id: format_address(row.endpoint.host, row.endpoint.port)
         if row.HasField("endpoint")
         else ""
+        for node_id, row in _heard_observers(description).items()
+    }
+
+
+def _heard_observers(description: "DescribeQuorumResponse") -> "dict[int, ReplicaState]":
+    oldest_ms = _now_ms(description) - FETCH_AGE_MS_MAX
+    return {
+        row.node_id: row
         for row in description.observers
         if not row.is_reader and row.last_fetch_timestamp_ms >= oldest_ms
     }

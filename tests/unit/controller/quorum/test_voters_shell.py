@@ -140,6 +140,8 @@ async def test_the_leader_can_remove_itself(tmp_path: Path) -> None:
         second = await group.active(but=active.node_id)
         end = await group.write(second, b"without it")
         await active.machine.until(lambda: active.machine.end >= end)
+        (observer,) = (await second.node.describe(0)).observers
+        assert (observer.node_id, observer.is_removed) == (active.node_id, True)
 
 
 async def test_a_replacement_waits_for_the_new_disk(tmp_path: Path) -> None:

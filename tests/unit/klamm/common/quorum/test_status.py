@@ -170,6 +170,15 @@ def test_the_voter_that_would_restore_the_majority_is_named() -> None:
     )
 
 
+def test_the_leader_tells_a_removed_controller_from_a_new_one() -> None:
+    view = leader(1, observers=(4, 5))
+    assert view.description is not None
+    view.description.observers[0].is_removed = True
+    removed, new, _ = wording.notes(combine(Survey((view,))))
+    assert removed.startswith("controller-4 is not a voter: it was removed.")
+    assert new.startswith("controller-5 is not a voter: it is an observer.")
+
+
 def test_a_caller_without_the_right_to_describe_learns_nothing_untrue() -> None:
     views = (leader(1), follower(2, 1), follower(3, 1, no_vote=NEW_DISK), follower(4, 1))
     status = combine(Survey(tuple(replace(view, description=None) for view in views)))
