@@ -17,6 +17,7 @@ from pathlib import Path
 
 from klamm import server
 from klamm.common.config.broker import BrokerConfig
+from klamm.common.config.controller import controller_listeners
 from klamm.common.config.listeners import format_address, parse_voters
 from klamm.common.config.node import bootstrap_servers
 from klamm.common.config.settings import Problems, resolve
@@ -114,16 +115,27 @@ async def _run_node(
     if node.format_arguments:
         await asyncio.to_thread(_format, node)
     commands = server.commands(settings)
-    resolved = resolve(settings, Problems())
-    voters = parse_voters(resolved.members("controller.quorum.voters"))
     add_users = partial(_add_users, node.scram_users, settings) if node.scram_users else None
-    controllers = ",".join(bootstrap_servers(resolved, voters, Problems()))
+    controllers = describe_controllers(settings, has_controller="controller" in commands)
     with ExitStack() as files:
         files.enter_context(_announced(controllers_file(), controllers))
         if "broker" in commands:
             broker = describe_broker(BrokerConfig.from_sources(settings))
             files.enter_context(_announced(broker_file(), broker))
         return await server.run(commands, stop, node_environment(environment, settings), add_users)
+
+
+def describe_controllers(settings: tuple[Given, ...], *, has_controller: bool) -> str:
+    """The content of `controllers_file`. A controller that has joined a quorum is included, because
+    it may outlast all of its bootstrap servers."""
+    resolved = resolve(settings, Problems())
+    voters = parse_voters(resolved.members("controller.quorum.voters"))
+    addresses = list(bootstrap_servers(resolved, voters, Problems()))
+    if has_controller and not voters:
+        _, advertised = controller_listeners(resolved, Problems())
+        if advertised is not None:
+            addresses.append(format_address(advertised.host or "localhost", advertised.port))
+    return ",".join(dict.fromkeys(addresses))
 
 
 def describe_broker(config: BrokerConfig) -> str:

@@ -10,9 +10,10 @@ import pytest
 from klamm.cli import container, target
 from klamm.cli.app import run
 from klamm.common.config.broker import BrokerConfig
+from klamm.common.config.sources import from_environment
 from klamm.common.errors import UnreachableError
 from klamm.container.machine import broker_file, controllers_file
-from klamm.container.nodes import describe_broker
+from klamm.container.nodes import describe_broker, describe_controllers
 from tests.unit.klamm.cli.fake_controllers import FakeControllers
 
 
@@ -45,6 +46,17 @@ def test_the_running_node_says_where_its_controllers_are(
     controllers_file().write_text("zoo-1:2888,zoo-2:2888")
     assert run(["brokers", "list"], controllers.network()) == 0
     assert controllers.addresses == ["zoo-1:2888", "zoo-2:2888"]
+
+
+def test_a_controller_that_has_joined_is_asked_in_its_own_container() -> None:
+    variables = {
+        "KAFKA_CONTROLLER_QUORUM_BOOTSTRAP_SERVERS": "c-1:9093,c-2:9093",
+        "KAFKA_CONTROLLER_LISTENER_NAMES": "CONTROLLER",
+        "KAFKA_LISTENERS": "CONTROLLER://c-7:9093",
+    }
+    settings = tuple(from_environment(variables))
+    assert describe_controllers(settings, has_controller=True) == "c-1:9093,c-2:9093,c-7:9093"
+    assert describe_controllers(settings, has_controller=False) == "c-1:9093,c-2:9093"
 
 
 def test_the_brokers_are_found_without_controllers_while_the_own_one_listens(
