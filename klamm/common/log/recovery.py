@@ -377,8 +377,7 @@ class Recoverer:
                 str(segment.path),
                 damage.position,
                 f"{damage.reason}; complete batches follow from offset {followed_by}, so this is "
-                "not a torn write, and truncating the log would lose durable records. Restore the "
-                "file, or remove the directory so that the node fetches everything again",
+                "not a torn write, and truncating the log would lose durable records",
             )
         self._remove_from(at + 1)
         if damage.position == segment.size_bytes:
