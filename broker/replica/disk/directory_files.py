@@ -64,6 +64,9 @@ class DirectoryFiles:
             return self._call(self._files.open_existing, path)
         return None
 
+    def open_to_read(self, path: Path) -> File | None:
+        return self.open_existing(path)  # A broker may write all of its files.
+
     def open_later(self, path: Path, size: int) -> File:
         """The log closes such files before its directory is renamed."""
         return self._files.open_later(path, size)

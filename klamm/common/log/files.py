@@ -104,6 +104,10 @@ class Files(Protocol):
         """As `open`, but None if it does not exist, also if another thread has just deleted it."""
         ...
 
+    def open_to_read(self, path: Path) -> File | None:
+        """As `open_existing`, but it needs no permission to write, and must not be written."""
+        ...
+
     def open_later(self, path: Path, size: int) -> File:
         """As `open`, for a file that exists and has this size, but only when it is first needed: a
         broker has thousands of logs that nobody uses."""
@@ -265,22 +269,24 @@ class SystemFile:
 
     __slots__ = ("_descriptor", "_path", "_size")
 
-    def __init__(self, path: Path, size: int | None = None, *, creates: bool = True) -> None:
-        """Open the file at once, and create it if necessary unless `creates` is False. If `size` is
-        given, it exists, and is opened when it is first needed."""
+    def __init__(
+        self, path: Path, size: int | None = None, *, flags: int = os.O_RDWR | os.O_CREAT
+    ) -> None:
+        """Open the file at once, with the `flags` of `os.open`. If `size` is given, it exists, and
+        is opened for reading and writing when it is first needed."""
         self._path: Path | None = path
         """None once the file was opened, or closed."""
         self._descriptor: Descriptor | None = None
         self._size = size or 0
         if size is None:
-            self._open_once(os.O_CREAT if creates else 0)
+            self._open_once(flags)
             self._size = os.fstat(self._fd).st_size
 
-    def _open_once(self, flags: int = 0) -> None:
+    def _open_once(self, flags: int = os.O_RDWR) -> None:
         with _OPENING:  # Two threads may need the file at the same time.
             if self._path is not None:
                 # Without O_APPEND, with which Linux ignores the position that pwrite gets.
-                self._descriptor = Descriptor(os.open(self._path, os.O_RDWR | flags, 0o644))
+                self._descriptor = Descriptor(os.open(self._path, flags, 0o644))
                 self._path = None
 
     @property
@@ -373,7 +379,13 @@ class SystemFiles:
 
     def open_existing(self, path: Path) -> SystemFile | None:
         try:
-            return SystemFile(path, creates=False)
+            return SystemFile(path, flags=os.O_RDWR)
+        except FileNotFoundError:
+            return None
+
+    def open_to_read(self, path: Path) -> SystemFile | None:
+        try:
+            return SystemFile(path, flags=os.O_RDONLY)
         except FileNotFoundError:
             return None
 

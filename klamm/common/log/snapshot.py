@@ -187,7 +187,7 @@ def verify_file(files: Files, path: Path) -> None:
 
 def verifying_file(files: Files, path: Path) -> Iterator[int]:
     """As `verify_file`, batch by batch. Yields the number of bytes that were verified so far."""
-    file = files.open_existing(path)
+    file = files.open_to_read(path)
     if file is None:
         raise CorruptSnapshotError(f"{path} does not exist")
     try:

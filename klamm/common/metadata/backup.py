@@ -56,7 +56,9 @@ def read(files: Files, path: Path) -> Backup:
         OSError: The disk failed.
     """
     verify_file(files, path)
-    file = files.open(path)
+    file = files.open_to_read(path)
+    if file is None:
+        raise CorruptSnapshotError(f"{path} does not exist")
     try:
         data = file.read_at(0, file.size)
     finally:

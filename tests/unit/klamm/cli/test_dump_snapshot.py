@@ -1,6 +1,8 @@
 """`klamm metadata dump` shows the content of a snapshot."""
 
+import errno
 import json
+import os
 import random
 from pathlib import Path
 
@@ -9,7 +11,9 @@ from typer.testing import CliRunner
 
 from klamm.cli.app import app
 from klamm.common.data_format import FORMAT
+from klamm.common.log.files import SystemFiles
 from klamm.common.log.snapshot import format_name
+from klamm.common.metadata import backup
 from klamm.common.metadata.snapshot import records
 from tests.unit.klamm.common.metadata.files import snapshot_of
 from tests.unit.klamm.common.metadata.histories import history
@@ -30,6 +34,26 @@ def test_all_records_header_and_footer_are_shown(tmp_path: Path) -> None:
     assert [line["offset"] for line in lines] == list(range(len(lines)))
     table = CliRunner().invoke(app, ["metadata", "dump", "--log-dir", str(path), "-o", "table"])
     assert "snapshot_header" in table.output, table.output
+
+
+def test_a_snapshot_is_read_without_the_permission_to_write(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Root may write any file, so the refusal is imitated."""
+    _, image = history(random.Random(2), 10)
+    path = tmp_path / format_name(image.provenance)
+    path.write_bytes(snapshot_of(image))
+    really = os.open
+
+    def read_only(name: Path, flags: int, mode: int = 0o777) -> int:
+        if name == path and flags & os.O_ACCMODE != os.O_RDONLY:
+            raise PermissionError(errno.EACCES, os.strerror(errno.EACCES))
+        return really(name, flags, mode)
+
+    monkeypatch.setattr(os, "open", read_only)
+    shown = CliRunner().invoke(app, ["metadata", "dump", "--log-dir", str(path)])
+    assert shown.exit_code == 0, shown.output
+    assert backup.read(SystemFiles(), path).end == image.provenance
 
 
 def test_a_damaged_snapshot_is_reported(tmp_path: Path) -> None:
