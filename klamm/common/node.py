@@ -228,7 +228,7 @@ def _on_stdin(loop: asyncio.AbstractEventLoop, stop: asyncio.Event) -> None:
     if os.read(STDIN, 1):
         return
     loop.remove_reader(STDIN)
-    _log.info("shutting down: the parent process closed standard input")
+    _log.info("shutting down: the parent process has asked for it, or has ended")
     stop.set()
 
 
