@@ -209,11 +209,15 @@ def notes(status: QuorumStatus) -> list[str]:
         elif status.leader is not None and row.view is not None and row.view.no_leader is not None:
             found.append(_left_out(row.id, row.view.no_leader, names))
     working = (Standing.ACTIVE, Standing.STANDBY)
-    hidden = [row.name for row in status.controllers if row.standing in working and not row.view]
+    hidden = [row for row in status.controllers if row.standing in working and not row.view]
     if hidden and status.local is None:
+        seen = status.survey.failures
+        causes = [f"{row.address}: {seen[row.address]}" for row in hidden if row.address in seen]
+        why = f" ({'; '.join(causes)})" if causes else ""
         found.append(
-            f"the quorum hears {', '.join(hidden)}, but this client got no response there. From "
-            "outside a container network, give it the published ports of all controllers"
+            f"the quorum hears {listed([row.name for row in hidden])}, but this client got no "
+            f"response there{why}. From outside a container network, give it the published ports "
+            "of all controllers"
         )
     return found
 

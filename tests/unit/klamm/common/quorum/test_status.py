@@ -191,8 +191,10 @@ def test_a_healthy_quorum_has_no_notes() -> None:
 
 
 def test_a_controller_that_only_the_caller_cannot_reach_is_explained() -> None:
-    (note,) = wording.notes(combine(Survey((leader(1), follower(2, 1)))))
+    failures = {"c3:9093": "the host name does not resolve"}
+    (note,) = wording.notes(combine(Survey((leader(1), follower(2, 1)), failures)))
     assert note.startswith("the quorum hears controller-3, but this client got no response")
+    assert "(c3:9093: the host name does not resolve)" in note
 
 
 @pytest.mark.parametrize("reason", NoLeaderReason)
