@@ -237,6 +237,15 @@ def _write_nodes(cluster: dict[str, Any]) -> None:
     output.write_table(["NODE", "ID", *columns[1:], "PID"] if local else columns, rows)
     for note in cluster["notes"]:
         typer.echo(note)
+    if any(map(_is_behind, (*cluster["controllers"], *cluster["brokers"]))):
+        typer.echo("If a node's metadata stays behind, see its /readyz and its log for the reason.")
+
+
+def _is_behind(node: dict[str, Any]) -> bool:
+    """Whether a node takes part in the cluster, but lacks committed metadata."""
+    is_running = node.get("process", Process.RUNNING) is Process.RUNNING
+    takes_part = is_running and not node.get("offline") and node["state"] != "fenced"
+    return takes_part and bool(node["records_behind"])
 
 
 def _status_row(
@@ -245,7 +254,7 @@ def _status_row(
     standing = node["state"]
     if kind == "broker" and node.get("process", Process.RUNNING) is not Process.RUNNING:
         standing = node["process"]
-    elif node["records_behind"] and not node.get("offline") and standing != "fenced":
+    elif _is_behind(node):
         standing += f", metadata {node['records_behind']} records behind"
     if not local:
         return f"{kind}-{node['id']}", standing, address, leads

@@ -133,7 +133,8 @@ def no_leader(node_id: int, why: NoLeader, names: Names = NO_NAMES) -> str:
         case NoLeaderReason.OTHER_CLUSTER:
             return (
                 f"{me} finds another cluster id at {', '.join(why.concerned.values())}: format all "
-                "controllers with the same cluster id, or correct the addresses of the voters"
+                "controllers with the same cluster id, or correct the addresses of the voters. A "
+                "data directory keeps its cluster id until it is emptied"
             )
         case NoLeaderReason.NO_MAJORITY:
             advice = _IF_LOST if why.has_log else NOT_BEGUN
