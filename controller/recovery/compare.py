@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from controller.raft.voters import REMOVED_MAX, ReplicaKey, Voter, VoterSet
 from controller.recovery.inspection import Survivor
 from klamm.common.errors import StartError
-from klamm.common.ids import EPOCH_JUMP, EPOCH_MAX, Epoch, NodeId, Offset
+from klamm.common.ids import EPOCH_JUMP, EPOCH_MAX, LOG_START, Epoch, NodeId, Offset
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -80,8 +80,8 @@ def compare(survivors: Sequence[Survivor], voter: int | None) -> Comparison:
         voter: The node to choose; None: the one with the best log.
 
     Raises:
-        StartError: The directories belong to different clusters, two belong to one node, or another
-            node has a better log than `voter`.
+        StartError: The directories belong to different clusters, two belong to one node, another
+            node has a better log than `voter`, or the chosen log is empty.
     """
     clusters = sorted({survivor.meta.cluster_id for survivor in survivors})
     if len(clusters) > 1:
@@ -108,6 +108,13 @@ def compare(survivors: Sequence[Survivor], voter: int | None) -> Comparison:
                 f"{best.end_offset} in epoch {best.last_epoch}. Only the latter may have all "
                 "committed records."
             )
+    if chosen.intact and chosen.end_offset == LOG_START:
+        # The new quorum would make a controller that still has its log replace it with nothing.
+        raise StartError(
+            f"The metadata log in {chosen.path} is empty, so a recovery from it would lose all "
+            "topics. Nothing was changed. Recover from a controller whose log is intact. If there "
+            "is none, restore a backup with `klamm metadata restore`."
+        )
     if max(survivor.epoch for survivor in survivors) > EPOCH_MAX - EPOCH_JUMP:
         raise StartError("The survivors' epochs are too high: no higher epoch is available.")
     return Comparison(

@@ -11,12 +11,16 @@ from uuid import UUID
 
 import pytest
 
+from controller.quorum.disk.known_voters import peers_of
+from controller.quorum.disk.store import LogStore
 from controller.recovery.__main__ import main
 from controller.recovery.inspection import _format_control, _format_record
 from klamm.common.directory import LOCK, DataDirectory
 from klamm.common.ids import NodeId
 from klamm.common.log.files import SystemFiles
+from klamm.common.log.log import LogConfig
 from klamm.v1 import records_pb2 as pb
+from tests.clock import FakeClock
 from tests.unit.controller.recovery.directories import CLUSTER, SNAPSHOT, node, path
 
 Told = pytest.CaptureFixture[str]
@@ -60,6 +64,25 @@ def test_a_dry_run_changes_no_file_and_creates_no_lock(
     assert told["unknown_from_offset"] == 45
     assert everything(three) == before
     assert not (three[3] / LOCK).exists()
+
+
+@pytest.mark.parametrize("nodes", [(4,), (1, 4)], ids=["alone", "beside a damaged log"])
+def test_an_empty_log_is_refused(
+    three: dict[int, Path], tmp_path: Path, capsys: Told, nodes: tuple[int, ...]
+) -> None:
+    """An operator has named a new disk. The log of a survivor would be replaced by nothing."""
+    where = three | {4: path(4, tmp_path)}
+    DataDirectory.open(where[4], CLUSTER, NodeId(4)).close()
+    peers = peers_of(NodeId(4), configured=True)
+    LogStore.open(SystemFiles(), where[4], FakeClock(), LogConfig(), has_peers=peers).close()
+    (segment,) = where[1].rglob("*.log")
+    content = bytearray(segment.read_bytes())
+    content[len(content) // 2] ^= 1
+    segment.write_bytes(content)
+    before = everything(where)
+    assert main([*words(where, *nodes), "--yes"]) == 1
+    assert "is empty, so a recovery from it would lose all topics" in capsys.readouterr().err
+    assert everything(where).keys() == before.keys()
 
 
 async def test_a_survivor_that_is_no_voter_is_reported(tmp_path: Path, capsys: Told) -> None:
