@@ -29,6 +29,7 @@ from klamm.common.errors import (
     UnreachableError,
 )
 from klamm.common.log.records import Record
+from klamm.common.prose import listed
 
 POLL_S = 0.1
 TOPIC_TRIES = 10
@@ -37,6 +38,8 @@ CHECKED_ADDRESSES_MAX = 5
 """How many advertised addresses to check after a failure."""
 METADATA_TIMEOUT_S = 5.0
 """The timeout for getting these addresses."""
+NAMED_PARTITIONS_MAX = 5
+"""How many partitions an error names."""
 ANY_PARTITION = -1
 """librdkafka chooses the partition: by key, or in turn."""
 
@@ -265,6 +268,42 @@ def produce(
     return produced
 
 
+class _Progress:
+    """Tells a consumer that has read everything from one that cannot read."""
+
+    def __init__(self) -> None:
+        self._unread: set[int] | None = None
+        """The partitions whose ends it has not reached; None until it has an assignment."""
+
+    @property
+    def is_at_end(self) -> bool:
+        return self._unread is not None and not self._unread
+
+    def on_assign(self, _consumer: Consumer, partitions: list[TopicPartition]) -> None:
+        self._unread = {assigned.partition for assigned in partitions}
+
+    def on_message(self, message: Message) -> None:
+        """Note a record, or the end of a partition."""
+        partition = message.partition()
+        if self._unread is None or partition is None:
+            return
+        if message.error() is None:
+            self._unread.add(partition)
+        else:
+            self._unread.discard(partition)
+
+    def error(self, topic: str, timeout_s: float) -> UnreachableError:
+        if self._unread is None:
+            what = "The consumer could not join its group"
+        else:
+            names = [f"{topic}-{partition}" for partition in sorted(self._unread)]
+            what = f"{listed(names, at_most=NAMED_PARTITIONS_MAX)} could not be read to the end"
+        return UnreachableError(
+            f"{what} within {timeout_s:g} s, so there may be more records. Run `klamm status` to "
+            "see what is wrong, or `kafka-transactions list` to look for an open transaction."
+        )
+
+
 def consume(
     config: dict[str, Any],
     topic: str,
@@ -273,37 +312,67 @@ def consume(
     from_beginning: bool,
     timeout_s: float,
     group: str | None = None,
-) -> Iterator[Message | None]:
-    """Consume messages. Yields None now and then if there are none.
+    idle_s: float | None = None,
+) -> Iterator[Message]:
+    """Consume messages.
 
-    With a group, its members share the partitions, and start at the committed offsets.
+    Args:
+        timeout_s: How long to wait for a broker.
+        group: Its members share the partitions, and start at the committed offsets.
+        idle_s: End when all partitions are read, and no record has come for this time. None: never.
 
     Raises:
-        UnreachableError: No broker responds.
+        UnreachableError: No broker responds. Or, with `idle_s`: no record has come for either time,
+            although the end of some partition was not reached.
         CommandError: There is no such topic or partition.
     """
-    of_group = {
+    own_settings = {
         "group.id": group or "klamm-consume",
         "enable.auto.commit": group is not None,
         "auto.offset.reset": "earliest" if from_beginning else "latest",
+        "enable.partition.eof": True,
     }
-    consumer = Consumer({**config, **of_group})
+    consumer = Consumer({**config, **own_settings})
+    progress = _Progress()
     try:
         partitions = _known(consumer, topic, partition, timeout_s)
         if group is None:
             start = OFFSET_BEGINNING if from_beginning else OFFSET_END
-            consumer.assign([TopicPartition(topic, index, start) for index in partitions])
+            assigned = [TopicPartition(topic, index, start) for index in partitions]
+            consumer.assign(assigned)
+            progress.on_assign(consumer, assigned)
         else:
-            consumer.subscribe([topic])
+            consumer.subscribe([topic], on_assign=progress.on_assign)
+        last_record_s = time.monotonic()
         while True:
-            message = consumer.poll(POLL_S)
-            if message is not None and (error := message.error()) is not None:
-                no_matter = group is None and error.code() == KafkaError.GROUP_AUTHORIZATION_FAILED
-                if not (no_matter or error.retriable()):
-                    raise failure(error, consumer)
-                continue
-            yield message
+            message = _poll(consumer, has_group=group is not None)
+            if message is not None:
+                progress.on_message(message)
+            if message is not None and message.error() is None:
+                yield message
+                last_record_s = time.monotonic()
+            elif idle_s is not None and (waited_s := time.monotonic() - last_record_s) >= idle_s:
+                if progress.is_at_end:
+                    return
+                if waited_s >= timeout_s:
+                    raise progress.error(topic, max(idle_s, timeout_s))
     except KafkaException as error:
         raise failure(error.args[0], consumer) from error
     finally:
         consumer.close()
+
+
+def _poll(consumer: Consumer, *, has_group: bool) -> Message | None:
+    """A record, or the end of a partition; None if neither comes soon.
+
+    Raises:
+        KlammError: The consumer has an error that it does not retry.
+    """
+    message = consumer.poll(POLL_S)
+    error = None if message is None else message.error()
+    if error is None or error.code() == KafkaError._PARTITION_EOF:  # noqa: SLF001
+        return message
+    is_harmless = not has_group and error.code() == KafkaError.GROUP_AUTHORIZATION_FAILED
+    if is_harmless or error.retriable():
+        return None
+    raise failure(error, consumer)

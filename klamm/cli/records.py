@@ -13,7 +13,6 @@ from klamm.cli.options import (
     Output,
     OutputOption,
 )
-from klamm.common.clock import SystemClock
 
 if TYPE_CHECKING:
     from confluent_kafka import Message
@@ -171,6 +170,8 @@ def consume(
 ) -> None:
     """Consume records and print one per line, until Ctrl-C.
 
+    With --timeout, it exits with status 3 if it cannot read all partitions to their ends.
+
     \b
     klamm consume orders --from-beginning --max-messages 10
     klamm consume orders --from-beginning --timeout 2 -o json
@@ -178,35 +179,23 @@ def consume(
     """
     if group is not None and partition is not None:
         raise typer.BadParameter("--partition and --group are mutually exclusive")
-    servers, security = connection.for_librdkafka()
-
     from klamm.admin_client import producer_consumer
 
     messages = producer_consumer.consume(
-        producer_consumer.client_config(servers, security),
+        producer_consumer.client_config(*connection.for_librdkafka()),
         topic,
         partition,
         from_beginning=from_beginning,
-        timeout_s=connection.timeout_s if timeout_s is None else max(timeout_s, 1.0),
+        timeout_s=max(connection.timeout_s, timeout_s or 0),
         group=group,
+        idle_s=timeout_s,
     )
-    for count, message in enumerate(_until_idle(messages, timeout_s), start=1):
+    for count, message in enumerate(messages, start=1):
         if format_ is Output.JSON:
             output.write_json_line(_message_json(message))
         else:
             _write_line(message, key_separator)
         if count == max_messages:
-            return
-
-
-def _until_idle(messages: Iterable["Message | None"], idle_s: float | None) -> Iterator["Message"]:
-    clock = SystemClock()
-    last_ms = clock.monotonic_ms()
-    for message in messages:
-        if message is not None:
-            yield message
-            last_ms = clock.monotonic_ms()
-        elif idle_s is not None and clock.monotonic_ms() - last_ms >= idle_s * 1_000:
             return
 
 

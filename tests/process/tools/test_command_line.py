@@ -15,6 +15,8 @@ from unittest.mock import patch
 
 import pytest
 
+from klamm.admin_client import producer_consumer
+from klamm.common.errors import UnreachableError
 from klamm.local_cluster.processes import state
 from tests.deadline import PROCESSES_S, until
 from tests.process import doc_pages
@@ -157,6 +159,9 @@ def test_records_are_produced_and_consumed(terminal: Terminal) -> None:
     records = [json.loads(line) for line in some.splitlines()]
     assert {record["value"] for record in records} == {f"value {number}" for number in range(100)}
     assert "UNKNOWN_TOPIC" in terminal.type("consume", "nowhere", status=1).stderr
+    for group in ((), ("--group", "readers")):  # However short the timeout, nothing is left out.
+        words = ("consume", "letters", "--from-beginning", "--timeout", "0.1", *group)
+        assert len(terminal.type(*words).stdout.splitlines()) == 100
 
 
 def test_status_and_brokers(terminal: Terminal) -> None:
@@ -259,6 +264,22 @@ def test_a_node_is_paused_stopped_and_started(terminal: Terminal) -> None:
     terminal.type("start", "broker-3")
     assert "Unknown node broker-9" in terminal.type("kill", "broker-3", "broker-9", status=1).stderr
     assert terminal.type("start", "broker-3").stdout == "broker-3 is already running\n"
+
+
+def test_a_partition_without_a_leader_does_not_pass_for_empty(terminal: Terminal) -> None:
+    terminal.json("topics", "create", "lonely", "-p", "1", "-r", "1")
+    (topic,) = terminal.json("topics", "describe", "lonely")
+    leader = f"broker-{topic['partitions'][0]['leader_id']}"
+    config = producer_consumer.client_config(terminal.file["bootstrap_servers"])
+    terminal.type("kill", leader)
+    try:
+        messages = producer_consumer.consume(
+            config, "lonely", None, from_beginning=True, timeout_s=3, idle_s=0.1
+        )
+        with pytest.raises(UnreachableError, match="lonely-0 could not be read to the end"):
+            next(messages)
+    finally:
+        terminal.type("start", leader)
 
 
 def test_the_leadership_is_transferred(terminal: Terminal) -> None:

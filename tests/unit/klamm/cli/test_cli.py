@@ -5,7 +5,6 @@ import os
 import re
 import subprocess
 import sys
-from itertools import repeat
 from pathlib import Path
 from uuid import UUID
 
@@ -13,7 +12,6 @@ import pytest
 
 from klamm.cli import output
 from klamm.cli.app import COMMANDS, SECTIONS, run
-from klamm.common.config.security import PLAIN_TEXT
 from klamm.common.errors import ApiError, CommitUnknownError, ErrorCode
 from klamm.common.ids import format_uuid
 from klamm.common.quorum.survey import Survey
@@ -463,16 +461,3 @@ def test_stored_credentials_are_not_shown() -> None:
         "iterations": 4_096,
         **dict.fromkeys(kept, "[hidden]"),
     }
-
-
-def test_consume_ends_when_no_record_has_come_for_its_timeout(
-    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
-    monkeypatch.setattr(
-        "klamm.cli.connection.Connection.for_librdkafka", lambda *_: ("localhost:9", PLAIN_TEXT)
-    )
-    monkeypatch.setattr(
-        "klamm.admin_client.producer_consumer.consume", lambda *_, **__: repeat(None)
-    )
-    assert run(["consume", "orders", "--bootstrap-server", "localhost:9", "--timeout", "0.1"]) == 0
-    assert capsys.readouterr().out == ""
