@@ -65,11 +65,13 @@ def advise_without_leader(state: RaftState) -> str:
     return LOGS_LOST if state.others and responded.issuperset(state.others) else NOT_BEGUN
 
 
-def why_no_vote(state: RaftState) -> NoVote | None:
-    """Why a controller has no vote; None if it has one."""
+def why_no_vote(state: RaftState, now_ms: int) -> NoVote | None:
+    """Why a controller has no vote at this monotonic time; None if it has one."""
     me = state.config.me
     if state.recovering is not None:
         return NoVote(reason=NoVoteReason.RECOVERING, detail=state.recovering.reason)
+    if state.is_voter and state.others and now_ms < state.disk_full_until_ms:
+        return NoVote(reason=NoVoteReason.DISK_FULL)
     if state.is_voter:
         # Without a leader, a voter does not know what is committed.
         if state.leader == NO_NODE or (state.vote_counts(me) and state.was_named(me)):

@@ -353,7 +353,8 @@ class Quorum:
     @property
     def no_vote(self) -> NoVote | None:
         """Why this controller has no vote; None if it has one."""
-        return self.no_vote_while_joining() or why_no_vote(self._driver.state)
+        now_ms = self._clock.monotonic_ms()
+        return self.no_vote_while_joining() or why_no_vote(self._driver.state, now_ms)
 
     @property
     def no_vote_reason(self) -> str:

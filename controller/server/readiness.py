@@ -17,7 +17,7 @@ from controller.quorum.quorum import Quorum
 from controller.server.grpc_server import GrpcServer
 from klamm.common.ids import NO_NODE
 from klamm.common.not_ready import Awaited, NotReady
-from klamm.common.quorum.reasons import NoVote
+from klamm.common.quorum.reasons import NoVote, NoVoteReason
 from klamm.common.telemetry.logs import logger
 
 _log = logger(__name__)
@@ -51,13 +51,18 @@ class Readiness:
     def not_ready(self) -> list[NotReady]:
         """Why this controller is not ready; empty if it is."""
         reasons = []
-        if (no_vote := self._quorum.no_vote) is not None:
+        no_vote = self._quorum.no_vote
+        # A full disk alone leaves it ready, or it would take a broker in its pod out of service.
+        is_disk_full = no_vote is not None and no_vote.reason is NoVoteReason.DISK_FULL
+        if no_vote is not None and not is_disk_full:
             awaited = Awaited.ADMINISTRATOR if no_vote.reason.needs_administrator else Awaited.OTHER
             reasons.append(NotReady(self._quorum.no_vote_reason, awaited))
         if self._quorum.leader == NO_NODE:
             epoch = self._quorum.epoch
             reasons.append(NotReady(f"no active controller is known in epoch {epoch}"))
-            reasons.append(NotReady(self._quorum.no_leader_reason))
+            # A voter that cannot save a later epoch misses its leader, whatever the others do.
+            why = self._quorum.no_vote_reason if is_disk_full else self._quorum.no_leader_reason
+            reasons.append(NotReady(why))
         if not self._caught_up and not self._is_caught_up():
             applied = f"{self._metadata.image.provenance.offset} of {self._quorum.high_watermark}"
             reasons.append(NotReady(f"the metadata has not caught up: applied {applied}"))

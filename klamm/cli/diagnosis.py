@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 from klamm.admin_client.controllers import ControllerApi
 from klamm.cli.network import Network
 from klamm.common.errors import CommandError, NoMajorityError, UnreachableError
+from klamm.common.prose import listed
 from klamm.common.quorum import wording
 from klamm.common.quorum.status import (
     Process,
@@ -94,6 +95,8 @@ def error_of(status: QuorumStatus, directory: Path | None) -> UnreachableError:
         return _cluster_down(directory)
     problem = wording.sentence(wording.problem(status, status.names))
     advice = _advice(status) if directory is None else _local_advice(status, directory)
+    if full := [row.name for row in status.voters if row.has_full_disk]:
+        advice = f"Free some disk space for {listed(full)}. {advice}"
     kind = NoMajorityError if status.verdict is Verdict.NO_MAJORITY else UnreachableError
     return kind(f"{problem} {advice}".rstrip())
 
@@ -108,9 +111,16 @@ def _advice(status: QuorumStatus) -> str:
             )
         case Verdict.UNCONFIRMED_LEADER:
             return "An election may be under way. Try again, or increase --timeout."
-        case Verdict.NO_MAJORITY if not status.electable:
+        case Verdict.NO_MAJORITY if _may_be_lost(status):
             return _LOST
     return ""
+
+
+def _may_be_lost(status: QuorumStatus) -> bool:
+    """Whether the majority is missing, and lost disks may be a reason."""
+    lost = (Standing.DOWN, Standing.NO_VOTE)
+    suspects = (row for row in status.voters if row.standing in lost and not row.has_full_disk)
+    return not status.electable and any(suspects)
 
 
 def _local_advice(status: QuorumStatus, directory: Path) -> str:
@@ -127,8 +137,7 @@ def _local_advice(status: QuorumStatus, directory: Path) -> str:
         advice.append(f"To resume what is paused, run {resume}.")
     if start := command("start", Standing.DOWN):
         advice.append(f"To start what is down, run {start}.")
-    lost = (Standing.DOWN, Standing.NO_VOTE)
-    if not status.electable and any(row.standing in lost for row in status.voters):
+    if _may_be_lost(status):
         advice.append(_LOST)
     return " ".join(advice) or f"The logs may show why: {directory / 'logs'}."
 

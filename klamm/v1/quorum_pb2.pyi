@@ -284,6 +284,8 @@ class _NoVoteReasonEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_NoVoteRe
     """Its directory id was removed from the voters."""
     NO_VOTE_REASON_OBSERVER: _NoVoteReason.ValueType  # 6
     """No voter has its node.id."""
+    NO_VOTE_REASON_DISK_FULL: _NoVoteReason.ValueType  # 7
+    """It is one of several voters, and has just failed to write because its disk is full."""
 
 class NoVoteReason(_NoVoteReason, metaclass=_NoVoteReasonEnumTypeWrapper):
     """Why a controller has no vote."""
@@ -302,6 +304,8 @@ NO_VOTE_REASON_REMOVED: NoVoteReason.ValueType  # 5
 """Its directory id was removed from the voters."""
 NO_VOTE_REASON_OBSERVER: NoVoteReason.ValueType  # 6
 """No voter has its node.id."""
+NO_VOTE_REASON_DISK_FULL: NoVoteReason.ValueType  # 7
+"""It is one of several voters, and has just failed to write because its disk is full."""
 Global___NoVoteReason: _TypeAlias = NoVoteReason  # noqa: Y015
 
 @_typing.final

@@ -80,6 +80,8 @@ class NoVoteReason(Enum):
     """Its directory id was removed from the voters."""
     OBSERVER = auto()
     """No voter has its node id."""
+    DISK_FULL = auto()
+    """It is one of several voters, and has just failed to write, so no commit can rely on it."""
 
     @property
     def needs_administrator(self) -> bool:

@@ -99,6 +99,10 @@ class ControllerStatus:
     no_vote: NoVote | None
     """Why it has no vote, by its own word or else by the leader's."""
 
+    @property
+    def has_full_disk(self) -> bool:
+        return self.no_vote is not None and self.no_vote.reason is NoVoteReason.DISK_FULL
+
     def to_json(self) -> dict[str, Any]:
         """Its state, and what it says about itself. Null stands for unknown, and -1 for none."""
         own = None if self.view is None else self.view.description
@@ -275,12 +279,17 @@ def _verdict(
 
 
 def _voteless(controllers: Iterable[ControllerStatus], survey: Survey) -> set[int]:
-    """The ids of the voters that cannot take part in the next election, although they run. Only a
-    leader gives a vote back, unless all logs are empty, as in a new cluster."""
+    """The ids of the voters that cannot take part in the next election, although they run. A
+    lost vote does not come back by itself, unless all logs are empty, as in a new cluster."""
     knows_leader = any(view.leader_id is not None for view in survey.views)
     if knows_leader or not any(_has_log(view) for view in survey.views):
         return set()
-    lost = (NoVoteReason.RECOVERING, NoVoteReason.NEW_DISK, NoVoteReason.JOINING)
+    lost = (
+        NoVoteReason.RECOVERING,
+        NoVoteReason.NEW_DISK,
+        NoVoteReason.JOINING,
+        NoVoteReason.DISK_FULL,
+    )
     return {
         row.id for row in controllers if row.is_voter and row.no_vote and row.no_vote.reason in lost
     }

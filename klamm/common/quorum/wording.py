@@ -48,6 +48,7 @@ _MISSING = {
     Standing.NO_VOTE: ("has no vote", "have no vote"),
 }
 """What is said of one voter that cannot vote, and of several."""
+_FULL = ("has a full disk", "have full disks")
 
 
 def sentence(clause: str) -> str:
@@ -99,13 +100,16 @@ def _unconfirmed(status: QuorumStatus, names: Names) -> str:
 
 
 def _too_few(status: QuorumStatus) -> str:
-    causes = []
-    missing_count = 0
-    for standing, (of_one, of_several) in _MISSING.items():
-        missing = [voter.name for voter in status.voters if voter.standing is standing]
-        if missing:
-            causes.append(f"{listed(missing)} {of_one if len(missing) == 1 else of_several}")
-        missing_count += len(missing)
+    missing: dict[tuple[str, str], list[str]] = {}
+    for voter in status.voters:
+        if voter.standing in _MISSING:
+            words = _FULL if voter.has_full_disk else _MISSING[voter.standing]
+            missing.setdefault(words, []).append(voter.name)
+    causes = [
+        f"{listed(names)} {of_one if len(names) == 1 else of_several}"
+        for (of_one, of_several), names in missing.items()
+    ]
+    missing_count = sum(map(len, missing.values()))
     voter_count = len(status.voters)
     are_enough_left = voter_count - missing_count >= majority_of(voter_count)
     if status.local and status.local.cuts and are_enough_left:
@@ -170,6 +174,8 @@ def no_vote(node_id: int, why: NoVote, names: Names = NO_NAMES) -> str:
             return f"{me} has no vote until its log is complete again{detail}"
         case NoVoteReason.DISK_NOT_COMMITTED:
             return f"{me} has no vote until the leader has committed its directory id"
+        case NoVoteReason.DISK_FULL:
+            return f"{me} does not count for the majority while its disk is full: free some space"
         case NoVoteReason.JOINING:
             obstacle = why.detail or "it needs a leader and a copy of the log"
             return f"{me} cannot vote until auto-join has added it to the voter set: {obstacle}"

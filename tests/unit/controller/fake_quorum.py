@@ -26,6 +26,7 @@ from klamm.common.errors import (
 from klamm.common.ids import NO_NODE, Epoch, NodeId, Offset, OffsetAndEpoch
 from klamm.common.log.record_batch import build_batch, iter_batches
 from klamm.common.log.records import NewRecord
+from klamm.common.quorum.reasons import NoVote
 from klamm.common.rpc.status import CompactedError
 from klamm.v1 import quorum_pb2
 
@@ -49,7 +50,7 @@ class FakeQuorum(Quorum):
     damaged_snapshots: frozenset[OffsetAndEpoch] = frozenset()
     peers = PEERS
     voters = VoterSet(tuple(Voter(node_id=peer.node_id) for peer in PEERS))
-    no_vote = None
+    no_vote: NoVote | None = None
     unreachable: tuple[Peer, ...] = ()
     foreign: tuple[Peer, ...] = ()
     silent: tuple[Peer, ...] = ()

@@ -5,6 +5,7 @@ from controller.server.readiness import ADMIN, CONTROLLER, METADATA, NODE, QUORU
 from klamm.common.ids import NO_NODE, Epoch, NodeId, Offset
 from klamm.common.not_ready import NotReady
 from klamm.common.quorum import wording
+from klamm.common.quorum.reasons import NoVote, NoVoteReason
 from tests.unit.controller.fake_quorum import FakeQuorum
 from tests.unit.controller.server.fakes import FakeMetadata, an_image
 
@@ -95,6 +96,16 @@ async def test_a_removed_voter_in_a_later_epoch_says_why_it_is_not_ready() -> No
     assert any(reason.text.startswith(why) for reason in serving.not_ready())
     quorum.elect(3)
     assert not any(reason.text.startswith(why) for reason in serving.not_ready())
+
+
+async def test_a_full_disk_explains_a_missing_leader_but_is_no_reason_by_itself() -> None:
+    quorum = FakeQuorum()
+    quorum.no_vote = NoVote(reason=NoVoteReason.DISK_FULL)
+    serving = Readiness(quorum, FakeMetadata(), Health())
+    assert "while its disk is full" in str(serving.not_ready())
+    assert "recover" not in str(serving.not_ready())
+    quorum.elect(3)
+    assert "disk" not in str(serving.not_ready())
 
 
 async def test_unchanged_health_is_not_reported_again() -> None:

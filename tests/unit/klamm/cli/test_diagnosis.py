@@ -17,6 +17,7 @@ from klamm.common.config.security import PLAIN_TEXT, LinkSecurity, Login
 from klamm.common.errors import HandshakeError, UnreachableError
 from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.metadata import MetadataResponse
+from klamm.common.quorum.reasons import NoVoteReason
 from klamm.common.quorum.survey import OwnView, Survey
 from klamm.local_cluster.processes import cluster_file
 from klamm.local_cluster.processes.layout import new_layout
@@ -114,6 +115,12 @@ def test_a_leader_whose_address_is_unknown_outside_of_its_network(
     told = said(capsys, network(follower(1, 3)), "brokers", "list", "--controller", "a:1,b:2")
     assert "The leader, controller-3, cannot be reached at its advertised address" in told
     assert "set --controller to the addresses of all controllers" in told
+
+
+def test_full_disks_get_no_advice_to_recover(capsys: pytest.CaptureFixture[str]) -> None:
+    full = (leaderless(node, no_vote=NoVoteReason.DISK_FULL) for node in (2, 3))
+    told = said(capsys, network(leaderless(1), *full), "brokers", "list", "--controller", "a:1")
+    assert told.endswith("full disks. Free some disk space for controller-2 and controller-3.\n")
 
 
 def test_no_controller_responds(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:

@@ -170,6 +170,12 @@ def test_the_voter_that_would_restore_the_majority_is_named() -> None:
     )
 
 
+def test_a_full_disk_is_named_as_the_cause_of_a_missing_majority() -> None:
+    views = (leaderless(2, 1), leaderless(3, 1, no_vote=NoVoteReason.DISK_FULL))
+    status = combine(Survey(views), local("down running running"))
+    assert wording.problem(status, status.names).endswith("c1 is down, and c3 has a full disk")
+
+
 def test_the_leader_tells_a_removed_controller_from_a_new_one() -> None:
     view = leader(1, observers=(4, 5))
     assert view.description is not None
