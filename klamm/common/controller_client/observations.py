@@ -63,8 +63,10 @@ class Observations:
 def _describe(response: FindControllerResponse) -> str:
     header = response.header
     responder = f"controller {header.responder_id}"
-    if header.leader_id == NO_NODE:
-        return f"{responder} names no leader"
+    if header.leader_id == NO_NODE and response.HasField("no_leader"):
+        return f"{responder} knows no leader"
+    if header.leader_id == NO_NODE:  # It withholds one that is known to the client, or unconfirmed.
+        return f"{responder} names no new leader that a majority confirms"
     if header.leader_id == header.responder_id:
         return f"{responder} says that it is the leader"
     addresses = {controller.node_id: controller.grpc for controller in response.controllers}
