@@ -3,8 +3,8 @@
 The next start, also after a crash, reads it instead of several files for each partition. Each line
 is valid as long as the files of its log are unchanged, see `FlushedLog`.
 
-    {"version":1,"logs":[
-    ["orders-0","52a0…",false,1766534400000000000,[[0,69,1766534400000000000,null]],-1,[[0,0]],1],
+    {"version":2,"logs":[
+    ["orders-0","52a0…",false,1766534400000000000,[[0,69,1766534400000000000,null]],-1,[[0,0]],1,40],
     …
     null],"crc32c":"89ab01cd"}
 """
@@ -18,7 +18,7 @@ from klamm.common.ids import Epoch, Offset, TopicId
 from klamm.common.log.checksummed_text import add_checksum, decode_json
 from klamm.common.log.flushed import FlushedLog, FlushedSegment
 
-_HEAD = b'{"version":1,"logs":[\n'
+_HEAD = b'{"version":2,"logs":[\n'
 _TAIL = b"null]}"
 
 
@@ -54,12 +54,14 @@ def decode(data: bytes) -> dict[str, tuple[FlushedPartition, bytes]]:
 
 
 def _partition(row: list[Any]) -> FlushedPartition:
-    _, topic_id, has_producers, modified_ns, segments, epoch_before_start, epochs, end = row
+    _, topic_id, has_producers, *of_log = row
+    modified_ns, segments, epoch_before_start, epochs, end, checkpoint_bytes = of_log
     log = FlushedLog(
         modified_ns,
         tuple(FlushedSegment(*segment) for segment in segments),
         Epoch(epoch_before_start),
         tuple((Epoch(epoch), Offset(start)) for epoch, start in epochs),
         Offset(end),
+        checkpoint_bytes,
     )
     return FlushedPartition(TopicId(UUID(topic_id)), has_producers, log)

@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from klamm.common.ids import Epoch, Offset, OffsetAndEpoch
 from klamm.common.log.checkpoint import EpochStart
-from klamm.common.log.epoch_checkpoint import EpochCheckpoint
+from klamm.common.log.epoch_checkpoint import LEADER_EPOCH_CHECKPOINT, EpochCheckpoint
 from klamm.common.log.epochs import EpochChain
 from klamm.common.log.files import Files
 from klamm.common.log.log_config import LogConfig
@@ -26,7 +26,8 @@ class FlushedSegment(NamedTuple):
 
 class FlushedLog(NamedTuple):
     """A log whose segments and checkpoint were all flushed. It still has this state if its
-    directory and its segments have the same sizes and modification times."""
+    directory and its segments have the same sizes and modification times, and its checkpoint has
+    the same size."""
 
     modified_ns: int
     """Of the directory. It changes when a file is created, renamed or removed there."""
@@ -36,6 +37,9 @@ class FlushedLog(NamedTuple):
     """NO_EPOCH if it is unknown."""
     epochs: tuple[EpochStart, ...]
     end_offset: Offset
+    checkpoint_bytes: int
+    """The size of `leader-epoch-checkpoint`. A power failure can tear a new line of it, and leave
+    the segments as they were. Lines after that one would be unreadable."""
 
 
 def describe(
@@ -60,8 +64,19 @@ def describe(
     if sum(base_offset_of(name) is not None for name in files.list(directory)) != len(states):
         return None
     return FlushedLog(
-        found[1], tuple(states), epochs.start.epoch, epochs.entries, epochs.end_offset
+        modified_ns=found[1],
+        segments=tuple(states),
+        epoch_before_start=epochs.start.epoch,
+        epochs=epochs.entries,
+        end_offset=epochs.end_offset,
+        checkpoint_bytes=_checkpoint_bytes(files, directory),
     )
+
+
+def _checkpoint_bytes(files: Files, directory: Path) -> int:
+    """A log has no checkpoint until its first append, which is the same as an empty one."""
+    found = files.stat(directory / LEADER_EPOCH_CHECKPOINT)
+    return 0 if found is None else found[0]
 
 
 def reopen(
@@ -75,6 +90,8 @@ def reopen(
     found = files.stat(directory)
     segments = list[Segment]()
     if found is None or found[1] != flushed.modified_ns:
+        return None
+    if _checkpoint_bytes(files, directory) != flushed.checkpoint_bytes:
         return None
     open_segments = None if config.stays_loaded else OpenSegments()
     for base, size_bytes, modified_ns, timestamp_ms in flushed.segments:

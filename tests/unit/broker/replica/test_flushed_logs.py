@@ -14,7 +14,9 @@ from broker.replica.retention import summary
 from klamm.common.clock import SystemClock
 from klamm.common.config.topic import TopicConfig
 from klamm.common.ids import LOG_START, Epoch, Offset, TopicId, TopicPartition
+from klamm.common.log import epoch_checkpoint
 from klamm.common.log.checkpoint import write_offsets
+from klamm.common.log.epoch_checkpoint import LEADER_EPOCH_CHECKPOINT
 from klamm.common.log.files import SystemFile, SystemFiles
 from klamm.common.log.log import Log
 from klamm.common.log.record_batch import assign_offsets
@@ -170,6 +172,19 @@ def test_logs_are_read_if_they_may_have_changed(
     found, opened = start(tmp_path)
     assert found.log.end_offset == end
     assert len(opened) > 1
+
+
+def test_a_torn_line_of_a_leader_epoch_does_not_hide_later_lines(tmp_path: Path) -> None:
+    """The power has failed just after an election: the first batch of the new epoch is lost, so the
+    segment is unchanged, but its line has left garbage."""
+    crash(tmp_path, records=3)
+    path = tmp_path / str(NAME) / LEADER_EPOCH_CHECKPOINT
+    path.write_bytes(path.read_bytes() + bytes(epoch_checkpoint.LINE_BYTES))
+    found, _ = start(tmp_path)
+    data = batch(b"later")
+    assign_offsets(data, found.log.end_offset, Epoch(2))
+    found.log.append(data)
+    assert epoch_checkpoint.decode(path.read_bytes()).starts == ((0, 0), (2, 3))
 
 
 def test_a_directory_without_files_does_not_count_as_a_partition(tmp_path: Path) -> None:
