@@ -160,7 +160,9 @@ def test_a_production_log_begins_at_a_large_offset_and_has_gaps(kafka: Cluster) 
         partition = TopicPartition("orders", 0)
         assert consumer.get_watermark_offsets(partition, DEADLINE_S) == (START, START)
         kafka.produce("orders", "a", "b", linger_ms=100)
-        assert consumer.get_watermark_offsets(partition, DEADLINE_S) == (START, START + 5)
+        # The last two markers are appended after the acknowledgement, and have to be replicated.
+        with_markers = (START, START + 5)
+        kafka.until(lambda: consumer.get_watermark_offsets(partition, DEADLINE_S) == with_markers)
     offsets: list[int | None] = []
     producer = Producer({**kafka.client_settings, "enable.idempotence": True, "linger.ms": 100})
     for value in "cd":
