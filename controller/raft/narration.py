@@ -195,7 +195,7 @@ def _campaign(before: RaftState, event: Event, after: RaftState) -> Iterator[Raf
             kind=EventKind.TOO_FEW_VOTES,
             epoch=before.epoch,
             pre_vote=isinstance(before.role, Prospective),
-            # A yes that ends the attempt has not counted: it is from another disk than the voter's.
+            # Not `granted`: a vote that ends the attempt has not counted, such as a new disk's.
             granting_voters=tuple(sorted(before.role.granted)),
         )
     match after.role:
