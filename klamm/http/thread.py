@@ -14,13 +14,14 @@ from klamm.common.controller_client.current_client import CurrentClient
 from klamm.http.listening import HttpListener, listen
 from klamm.local_cluster.harness import Harness
 
-STOP_S = 2.0
-"""The time for open requests at the end. Some may wait for the cluster."""
+STOP_S = 15.0
+"""The time for the thread to end. It drops open requests, but cannot interrupt its imports."""
 
 
 @contextmanager
 def serving(listener: HttpListener, harness: Harness) -> Iterator[str]:
-    """Serve the page and the API during the block, which gets the page's address.
+    """Serve the page and the API during the block, which gets the page's address. Afterwards, the
+    listener is closed.
 
     End the block after the cluster is closed: gRPC still calls the event loop of a thread that has
     ended.
@@ -29,7 +30,7 @@ def serving(listener: HttpListener, harness: Harness) -> Iterator[str]:
     task = loop.create_task(_serve(listener, harness))
 
     def run() -> None:
-        with suppress(asyncio.CancelledError):
+        with listener.socket, suppress(asyncio.CancelledError):
             loop.run_until_complete(task)
         loop.close()
 

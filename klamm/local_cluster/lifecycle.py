@@ -108,9 +108,12 @@ async def _run(request: Request, say: Say, serve_http: ServeHttp | None) -> None
         if request.announces_brokers and layout.kind is NodeKind.BROKER:
             say(f"[KafkaServer id={layout.node_id}] Kafka Server started: {layout.address}")
 
-    with ends:
-        await supervisor.run(on_ready, on_up)
-    say("The cluster is down.")
+    # `klamm down` returns when the directory is unlocked. By then, the next `klamm up` must be able
+    # to use the HTTP port and the supervisor's log.
+    with cluster.kept_locked():
+        with ends:
+            await supervisor.run(on_ready, on_up)
+        say("The cluster is down.")
 
 
 def describe(cluster: LocalCluster) -> Iterator[str]:

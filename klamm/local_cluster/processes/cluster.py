@@ -17,8 +17,8 @@ import os
 import shlex
 import time
 from collections import deque
-from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
-from contextlib import ExitStack
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from pathlib import Path
 from types import TracebackType
@@ -352,6 +352,15 @@ class LocalCluster:
         await self.faults.close()
         await self.network.close()
         self._held.close()
+
+    @contextmanager
+    def kept_locked(self) -> Iterator[None]:
+        """Keep the directory locked until the block ends, even if `close` is called in it."""
+        lock = os.dup(self._lock)
+        try:
+            yield
+        finally:
+            os.close(lock)
 
     async def __aenter__(self) -> Self:
         return self

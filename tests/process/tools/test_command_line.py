@@ -7,7 +7,9 @@ import shutil
 import subprocess
 import sys
 import time
+import urllib.request
 from collections.abc import Iterator
+from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -17,11 +19,13 @@ import pytest
 
 from klamm.admin_client import producer_consumer
 from klamm.common.errors import UnreachableError
+from klamm.local_cluster import lifecycle
 from klamm.local_cluster.processes import state
+from klamm.local_cluster.processes.ports import bindable
 from tests.deadline import PROCESSES_S, until
 from tests.process import doc_pages
 from tests.process.commands import klamm
-from tests.process.running import ask_page, free_address
+from tests.process.running import ask_page, free_address, free_port
 
 pytestmark = pytest.mark.process
 
@@ -361,6 +365,26 @@ def test_a_cluster_remembers_its_http_address_until_it_is_turned_off(tmp_path: P
     assert "console" not in said
     assert said.count("Kafka Server started") == 1
     assert state.http_address(tmp_path / "dir") is None
+
+
+@pytest.mark.parametrize("has_open_console", [False, True], ids=["at-once", "open-console"])
+def test_down_returns_when_the_cluster_can_start_again(
+    tmp_path: Path, has_open_console: bool
+) -> None:
+    terminal = Terminal(tmp_path / "dir")
+    port = free_port()
+    options = ("--base-port=0", "--controllers=1", "--brokers=1", f"--http-listen=127.0.0.1:{port}")
+    terminal.type("up", "--detach", *options)
+    with ExitStack() as console:
+        if has_open_console:
+            url = f"http://127.0.0.1:{port}/events"
+            console.enter_context(urllib.request.urlopen(url, timeout=PROCESSES_S)).readline()
+        # In this process, because the end of another one would give the supervisor time.
+        assert lifecycle.stop(terminal.directory)
+        assert bindable(port)
+    # The next `klamm up --detach` prints what is appended to this file.
+    output = (terminal.directory / "logs" / "supervisor.log").read_text()
+    assert output.endswith(f":{port}/\nThe cluster is down.\n")
 
 
 def test_two_sides_are_separated_and_healed(tmp_path: Path) -> None:
