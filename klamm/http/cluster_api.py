@@ -9,7 +9,6 @@ The routes call operations of `klamm.local_cluster`, which run in the cluster's 
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from enum import StrEnum
 from itertools import count
 from typing import Annotated, Any, Generic, Self, TypeVar
@@ -417,12 +416,16 @@ def _test_routes(harness: Harness, injected: Numbered[ActiveFault]) -> APIRouter
         if condition.leader_not is not None:
             check_known("leader_not", condition.leader_not, harness.brokers)
         timeout_s = condition.timeout_s + harness.extra_wait_s
+
+        async def is_known_to_be_true() -> bool:
+            try:
+                return await _is_true(harness, condition, fault)
+            except KlammError:  # No node responds.
+                return False
+
         try:
             async with asyncio.timeout(timeout_s):
-                while True:
-                    with suppress(KlammError):  # The condition is false if no node responds.
-                        if await harness.call(_is_true(harness, condition, fault)):
-                            return
+                while not await harness.call(is_known_to_be_true()):  # noqa: ASYNC110 - no Event
                     await asyncio.sleep(status.POLL_S)
         except TimeoutError:
             what = condition.model_dump(exclude_unset=True)

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from klamm.common.controller_client.current_client import CurrentClient
+from klamm.common.errors import DefiniteError, IndefiniteError
 from klamm.local_cluster.processes import credentials
 from klamm.local_cluster.processes.application import ApplicationProcess
 from klamm.local_cluster.processes.cluster import LocalCluster
@@ -74,6 +75,7 @@ class Harness:
         """The last known state of each group that a test has asked about, for error messages."""
         self.after_close = ExitStack()
         """What `close` cleans up after the nodes have stopped."""
+        self._operations: set[asyncio.Task[Any]] = set()
         self._closing: asyncio.Task[None] | None = None
         self._queries = CurrentClient(self.new_client)
         local.faults.interrupt_applications = self._interrupt_applications
@@ -103,10 +105,27 @@ class Harness:
         """Run an operation from any event loop, and await its result.
 
         Raises:
+            DefiniteError: `close` was called before, so the operation did not run.
+            IndefiniteError: `close` has cancelled the operation.
             TimeoutError: The operation took longer than `OPERATION_TIMEOUT_S`, and was cancelled.
         """
         async with time_limit(OPERATION_TIMEOUT_S, "the cluster to finish an operation"):
-            return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(work, self.loop))
+            result = asyncio.run_coroutine_threadsafe(self._run_unless_closed(work), self.loop)
+            return await asyncio.wrap_future(result)
+
+    async def _run_unless_closed(self, work: Coroutine[Any, Any, Result]) -> Result:
+        if self._closing is not None:
+            work.close()
+            raise DefiniteError("The cluster is shutting down.")
+        operation = asyncio.create_task(work)
+        self._operations.add(operation)
+        operation.add_done_callback(self._operations.discard)
+        try:
+            return await operation
+        except asyncio.CancelledError:
+            if self._closing is None:
+                raise
+            raise IndefiniteError("The cluster was shut down during the operation.") from None
 
     def new_client(self) -> "ControllerClient":
         """A gRPC client of the controllers. It must be used in one event loop, and closed."""
@@ -132,13 +151,18 @@ class Harness:
         return self._queries.get()
 
     async def close(self) -> None:
-        """End all applications, stop all nodes, and unlock the cluster's directory. That goes on if
-        the caller is cancelled, and another call then waits for it."""
+        """Cancel the operations of `call`, end all applications, stop all nodes, and unlock the
+        cluster's directory. That goes on if the caller is cancelled, and another call then waits
+        for it."""
         self._closing = self._closing or asyncio.create_task(self._close(), name="close")
         await asyncio.shield(self._closing)
 
     async def _close(self) -> None:
         with self.after_close:
+            for operation in self._operations:
+                operation.cancel()
+            if self._operations:
+                await asyncio.wait(self._operations, timeout=TIMEOUT_S)
             await asyncio.gather(*(application.close() for application in self.applications))
             await self._queries.aclose()
             await self.local.close()

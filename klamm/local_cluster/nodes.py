@@ -39,8 +39,7 @@ async def start_node(harness: Harness, node: str) -> None:
 async def start_and_report(harness: Harness, node: str, say: Say) -> None:
     """Like `start_node`. `say` gets a line whenever the node has to wait for something."""
     obstacle = partial(majority.obstacle, harness, node)
-    # A start that is cancelled halfway could leave a process that the cluster does not know.
-    await asyncio.shield(harness.local.start_node(node, say=say, obstacle=obstacle))
+    await harness.local.start_node(node, say=say, obstacle=obstacle)
     harness.note(f"{node} started")
     await finish_starts(harness)
 

@@ -253,7 +253,8 @@ class LocalCluster:
         """
         node = self.node(name)
         await self.faults.start()
-        await node.start()
+        # A start that is cancelled halfway could leave a process that the cluster does not know.
+        await asyncio.shield(node.start())
         await node.wait_ready(timeout_s, say, obstacle)
 
     async def add_controller(self, node_id: int, timeout_s: float = START_TIMEOUT_S) -> None:

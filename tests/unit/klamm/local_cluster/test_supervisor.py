@@ -8,10 +8,15 @@ import signal
 from collections.abc import AsyncIterator
 from functools import partial
 from pathlib import Path
+from unittest.mock import Mock
 
+import httpx
 import pytest
 
 from klamm.common.errors import CommandError, StartError
+from klamm.http.cluster_api import cluster_routes
+from klamm.http.listening import listen
+from klamm.http.server import application
 from klamm.local_cluster import lifecycle
 from klamm.local_cluster.processes import cluster_file
 from klamm.local_cluster.processes.cluster import LocalCluster
@@ -22,7 +27,7 @@ from klamm.local_cluster.supervisor import (
     Supervisor,
     send_command,
 )
-from tests.deadline import wait_until
+from tests.deadline import DEADLINE_S, wait_until
 
 pytestmark = pytest.mark.slow  # Each test starts processes.
 
@@ -181,6 +186,28 @@ async def test_a_stop_during_the_start(directory: Path, fake: NodeCommand) -> No
     supervisor.stop()
     await supervisor.run(lambda _: None, never)
     assert not any(node.running for node in cluster.nodes.values())
+
+
+async def test_a_shutdown_ends_running_requests_and_refuses_new_ones(
+    supervisor: Supervisor, directory: Path
+) -> None:
+    await asked(directory, "kill", "broker-1")
+    (directory / "broker-1" / "NOT-READY").write_text("it waits for the test")
+    listener = listen(port=0)
+    with listener.socket:
+        app = application(Mock(), cluster_routes(supervisor.harness), listener)
+    transport = httpx.ASGITransport(app)
+    async with httpx.AsyncClient(transport=transport, base_url="http://localhost") as client:
+        start = asyncio.create_task(client.post("/api/nodes/broker-1/start"))
+        await wait_until(lambda: supervisor.cluster.node("broker-1").running)
+        supervisor.stop()
+        response = await asyncio.wait_for(start, DEADLINE_S)
+        assert response.status_code == 504
+        assert response.json() == {"detail": "The cluster was shut down during the operation."}
+        for path in ("/api/nodes/controller-1/start", "/api/wait"):
+            response = await client.post(path, json={"topic": "orders"})
+            assert response.status_code == 409
+            assert response.json() == {"detail": "The cluster is shutting down."}
 
 
 async def test_an_error_after_the_start_stops_the_cluster(
