@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from broker.groups.group_partition import GroupPartition
 from broker.groups.offset_topics import Place
-from broker.peers import Link, tcp_connector
+from broker.peers import Connect, Link
 from broker.replica.manager import ReplicaManager
 from klamm.common.config.broker import BrokerConfig
 from klamm.common.errors import ErrorCode
@@ -51,9 +51,10 @@ class Log(NamedTuple):
 class LagGauges:
     """Updates the gauges. It remembers the last values, so that only changed ones are set."""
 
-    def __init__(self, config: BrokerConfig, replicas: ReplicaManager) -> None:
+    def __init__(self, config: BrokerConfig, replicas: ReplicaManager, connect: Connect) -> None:
         self._config = config
         self._replicas = replicas
+        self._connect = connect
         self._shown: dict[tuple[str, str, str], int] = {}
         self._is_cut = False
         self._turns = Turns()
@@ -61,7 +62,8 @@ class LagGauges:
     async def show(self, partitions: Iterable[GroupPartition]) -> None:
         """Show these values, and remove all others."""
         committed = await self._committed(partitions)
-        logs = await logs_of({place for _, place in committed}, self._config, self._replicas)
+        places = {place for _, place in committed}
+        logs = await logs_of(places, self._config, self._replicas, self._connect)
         now = {
             (group_id, place[0], str(place[1])): max(0, log.end - max(offset, log.start))
             for (group_id, place), offset in committed.items()
@@ -99,7 +101,7 @@ class LagGauges:
 
 
 async def logs_of(
-    places: Iterable[Place], config: BrokerConfig, replicas: ReplicaManager
+    places: Iterable[Place], config: BrokerConfig, replicas: ReplicaManager, connect: Connect
 ) -> dict[Place, Log]:
     """The logs of these partitions, as far as they are known."""
     logs: dict[Place, Log] = {}
@@ -112,14 +114,20 @@ async def logs_of(
             logs[place] = Log(partition.log_start_offset, partition.high_watermark)
         elif topic is not None and place[1] < len(topic.partitions):
             elsewhere.setdefault(topic.partitions[place[1]].leader, []).append(place)
-    requests = [_ask(leader, theirs, config, image) for leader, theirs in elsewhere.items()]
+    requests = [
+        _ask(leader, theirs, config, image, connect) for leader, theirs in elsewhere.items()
+    ]
     for answer in await asyncio.gather(*requests):
         logs |= answer
     return logs
 
 
 async def _ask(
-    leader: NodeId, places: list[Place], config: BrokerConfig, image: MetadataImage
+    leader: NodeId,
+    places: list[Place],
+    config: BrokerConfig,
+    image: MetadataImage,
+    connect: Connect,
 ) -> dict[Place, Log]:
     broker = image.brokers.get(leader)
     endpoint = None if broker is None else broker.endpoint(config.inter_broker_listener_name)
@@ -127,7 +135,7 @@ async def _ask(
         return {}
     try:
         async with asyncio.timeout(ASK_TIMEOUT_MS / 1_000):
-            link = await tcp_connector(config, "lag")(endpoint.host, endpoint.port)
+            link = await connect(endpoint.host, endpoint.port)
         try:
             starts, ends = [await _offsets(link, spec, places) for spec in (EARLIEST, LATEST)]
         finally:

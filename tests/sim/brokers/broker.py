@@ -329,7 +329,7 @@ class SimBroker:
         """Create the other parts of the broker. Returns the work of all."""
         world = self._world
         clock = AdvancedClock(self.running_clock)
-        groups = self.groups = GroupCoordinator(config, replicas, clock)
+        groups = self.groups = GroupCoordinator(config, replicas, clock, self._connect)
         transactions = Transactions(config, replicas, groups, world, clock, connect=self._connect)
         find_offset = partial(offset_for_consumer, LongWork())
         shares = self._shares = SharePartitions(
