@@ -1,9 +1,9 @@
 """A scenario of a share group (KIP-932), whose members take records from the leaders of partitions
 and acknowledge them. The logs have every kind of batch; see `share_writers`.
 
-Only records are acquired. Every record must be accepted or rejected, and none comes again after
-that is confirmed. While a leader is in office, no record is with two members. Rejected records
-become dead letters, and the group reaches the end of each partition.
+Only records are acquired. Every record that compaction must keep is accepted or rejected, and none
+comes again after that is confirmed. While a leader is in office, no record is with two members.
+Rejected records become dead letters, and the group reaches the end of each partition.
 """
 
 import asyncio
@@ -124,7 +124,9 @@ class Shares(GroupScenario):
     def _judge_records(self, index: int, offsets: range, kept: Mapping[int, bytes]) -> None:
         """Compare the deliveries with what a consumer reads."""
         history = self.histories[index]
-        lost = sorted(kept.keys() - history.accepting - history.rejecting - history.given_up)
+        # Each replica compacts by itself, so a former leader may have removed the other records.
+        unique = {offset for offset, value in kept.items() if value.startswith(UNIQUE)}
+        lost = sorted(unique - history.accepting - history.rejecting - history.given_up)
         assert not lost, f"nobody has acknowledged the records {lost} of partition {index}"
         for offset, value in history.values.items():
             name = f"record {offset} of partition {index}"
