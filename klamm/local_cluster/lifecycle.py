@@ -91,7 +91,6 @@ async def _run(request: Request, say: Say, serve_http: ServeHttp | None) -> None
         can_cut=serve_http is not None,
     )
     supervisor = Supervisor(cluster)
-    ends = contextlib.ExitStack()
 
     async def on_up() -> None:
         state.remember(request.directory)
@@ -99,7 +98,9 @@ async def _run(request: Request, say: Say, serve_http: ServeHttp | None) -> None
         for line in describe(cluster):
             say(line)
         if serve_http is not None:
-            say(f"  console, HTTP API  {ends.enter_context(serve_http(supervisor.harness))}")
+            harness = supervisor.harness
+            url = harness.after_close.enter_context(serve_http(harness))
+            say(f"  console, HTTP API  {url}")
         if sys.stdout.isatty():
             say("Press Ctrl-C to stop it.")
 
@@ -111,8 +112,7 @@ async def _run(request: Request, say: Say, serve_http: ServeHttp | None) -> None
     # `klamm down` returns when the directory is unlocked. By then, the next `klamm up` must be able
     # to use the HTTP port and the supervisor's log.
     with cluster.kept_locked():
-        with ends:
-            await supervisor.run(on_ready, on_up)
+        await supervisor.run(on_ready, on_up)
         say("The cluster is down.")
 
 
