@@ -11,6 +11,10 @@ Comments in the page, which readers do not see, say the rest:
 
     <!-- not run: it needs Java -->         the next block is not run, and why
     <!-- in another terminal -->            the next block runs in the background
+    <!-- in another terminal, until Ctrl-C -->   the next block is one command that runs in a
+                                            pseudo-terminal. The file `$SCREEN` collects its output
+    <!-- after Ctrl-C -->                   presses Ctrl-C there. The command must succeed, and have
+                                            printed the next block, apart from its numbers
     <!-- run: klamm up --detach -->         more commands
     <!-- until: klamm status -->            more commands, repeated until they succeed
     <!-- long: it sends for an hour -->     `make sim` runs the page, `make test-system` does not
@@ -21,6 +25,7 @@ Comments in the page, which readers do not see, say the rest:
 
 import os
 import re
+import shlex
 import subprocess
 import sys
 import textwrap
@@ -43,6 +48,8 @@ PAGES = sorted(
 
 NOT_RUN = "not run: "
 IN_BACKGROUND = "in another terminal"
+UNTIL_CTRL_C = "in another terminal, until Ctrl-C"
+AFTER_CTRL_C = "after Ctrl-C"
 RUN = "run:"
 UNTIL = "until:"
 LONG = "long: "
@@ -58,6 +65,10 @@ _TEST = re.compile(r"^(async )?def test_", re.MULTILINE)
 _ID = re.compile(r"(?<![\w-])[\w-]{22}(?![\w-])")
 _NUMBER = re.compile(r"^\d+$|(?<!\S)\d+(?= [a-z])|(\d+)")
 """The group has numbers that may differ."""
+_ANY_NUMBER = re.compile(r"\d+(,\d{3})*")
+_TERMINAL_CODE = re.compile(r"\x1b\[[\d;]*[A-Za-z]")
+
+SCREEN = "terminal-screen.txt"
 
 COMMANDS = os.environ.get("COMMANDS") or str(Path(sys.executable).parent)
 LONG_S = 1_800.0
@@ -80,6 +91,8 @@ class Block:
 
     @property
     def runs(self) -> bool:
+        if self.comment == AFTER_CTRL_C:
+            return True
         return self.language != "text" and not self.comment.startswith(NOT_RUN)
 
     @property
@@ -92,6 +105,8 @@ class Block:
 
     def mistake(self) -> str:
         """Why it is unknown what to do with this block; or empty."""
+        if self.comment in (UNTIL_CTRL_C, AFTER_CTRL_C):
+            return ""
         if self.comment not in ("", IN_BACKGROUND) and not re.match(f"{NOT_RUN}.", self.comment):
             return f"there is no comment {self.comment!r}"
         if self.runs and self.language not in ("", "python") and not self.file:
@@ -115,6 +130,15 @@ class Block:
         if self.comment == IN_BACKGROUND:
             output = f"$HERE/terminal-{self.line}.txt"
             return f"{{ {self.code}}} > {output} 2>&1 || echo line {self.line} >> $HERE/failed &\n"
+        if self.comment == UNTIL_CTRL_C:
+            command = shlex.quote(f"exec {self.code}")
+            return (
+                f"SCREEN=$HERE/{SCREEN}; mkfifo $HERE/keyboard; exec 9<> $HERE/keyboard\n"
+                f"script --quiet --return --command {command} /dev/null <&9 > $SCREEN 2>&1 "
+                f"|| echo line {self.line} >> $HERE/failed &\nTERMINAL=$!\n"
+            )
+        if self.comment == AFTER_CTRL_C:
+            return "printf '\\003' >&9; wait $TERMINAL\n"
         if not self.code.startswith("$ "):
             return self.code
         return "".join(
@@ -267,3 +291,8 @@ def check_page(text: str, tmp_path: Path, alone: tuple[str, ...], before: str = 
         if shown
         for line in missing(shown, (here / file).read_text())
     ] == [], done.stdout
+    for block in blocks(text):
+        if block.comment == AFTER_CTRL_C:
+            screen = _TERMINAL_CODE.sub("", (here / SCREEN).read_text())
+            shown = _ANY_NUMBER.sub("N", block.code)
+            assert missing(shown, _ANY_NUMBER.sub("N", screen)) == [], screen
