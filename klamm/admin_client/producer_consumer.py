@@ -76,7 +76,7 @@ class Produced:
 
 
 class Producer(cimpl.Producer):  # A test may have replaced `confluent_kafka.Producer` by a mock.
-    """The producer of `klamm produce`, the fixture, the REST API and the tour. It chooses the same
+    """The producer of the `klamm` commands, the fixture and the REST API. It chooses the same
     partition for a key as Java's producer, has batches of the same size, and waits while its queue
     is full."""
 
@@ -123,15 +123,26 @@ class Producer(cimpl.Producer):  # A test may have replaced `confluent_kafka.Pro
             finally:
                 left = self.flush(timeout_s)
         except (KafkaException, SystemError) as error:
-            # A fatal error, for example because the producer got no id. librdkafka raises it from
-            # any method; in a callback, Python converts it to a SystemError.
-            cause = error.__cause__ if isinstance(error, SystemError) else error
-            if not isinstance(cause, KafkaException):
-                raise
-            produced.first_error = cause.args[0]
+            produced.first_error = kafka_error(error)
             left = self.flush(timeout_s)
         produced.failed += left
         return produced
+
+
+def kafka_error(error: KafkaException | SystemError) -> KafkaError:
+    """Extract librdkafka's error from an exception that a producer raised.
+
+    Any method can raise a fatal error, for example because the producer got no id. If that happens
+    around a callback, Python wraps it in a SystemError.
+
+    Raises:
+        SystemError: `error` itself, if it has another cause.
+    """
+    cause = error.__cause__ if isinstance(error, SystemError) else error
+    if not isinstance(cause, KafkaException):
+        raise error
+    reason: KafkaError = cause.args[0]
+    return reason
 
 
 def _fields(record: tuple[str | bytes | None, str | bytes | None] | Record) -> dict[str, Any]:

@@ -11,9 +11,10 @@
         ├─ records    produce, consume             ╮
         ├─ reassign   plans with `moves`           ┴─▶ klamm.admin_client ─▶ Kafka's protocol
         ├─ console    serves klamm.http
+        ├─ verify     runs klamm.verify; verify_session shows its progress
         ├─ sweep      runs klamm.sweep with a command
         ├─ config     reference
-        └─ tour       a demonstration, with tour_script and tour_traffic
+        └─ tour       a demonstration, with tour_script and tour_group
 
     container    finds the cluster of a container, for `docker exec`
     network      interfaces for network access, which tests replace

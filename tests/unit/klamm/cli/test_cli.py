@@ -85,7 +85,8 @@ def test_help_and_up_import_no_large_libraries(module: str) -> None:
     "command",
     [
         "", "up", "down", "status", "kill", "stop", "pause", "resume", "start", "produce",
-        "consume", "console", "tour", "topics", "topics create", "topics list", "topics describe",
+        "consume", "console", "tour", "verify",
+        "topics", "topics create", "topics list", "topics describe",
         "topics alter",
         "topics delete", "reassign",
         "brokers list", "quorum describe", "quorum transfer",

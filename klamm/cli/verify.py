@@ -1,0 +1,169 @@
+"""`klamm verify`: its options, its setup and cleanup, and its exit status."""
+
+import asyncio
+import secrets
+from collections.abc import Sequence
+from contextlib import AsyncExitStack
+from datetime import UTC, datetime
+from functools import partial
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from klamm.admin_client.controllers import ControllerApi
+from klamm.cli import output
+from klamm.cli.connection import Connection, pass_connection
+from klamm.cli.options import Output, OutputOption
+from klamm.common.errors import KlammError, UnreachableError
+from klamm.common.net import lookups
+from klamm.verify import report
+from klamm.verify.verdict import Acks, Verdict
+
+if TYPE_CHECKING:  # Kafka's messages take a moment to import.
+    from klamm.verify.check import Options
+    from klamm.verify.topic import Topic
+
+TOPIC_PREFIX = "klamm-verify-"
+
+SEND_INTERVAL_S = 0.02
+"""About 300 records per second in six partitions, which leaves a laptop enough CPU to fail over."""
+
+EXIT_STATUS = {Verdict.PASSED: 0, Verdict.FAILED: 4, Verdict.INCONCLUSIVE: 5}
+"""Statuses 1 to 3 keep their usual meanings, so a script cannot mistake a typo for data loss."""
+
+_COLOURS = {Verdict.PASSED: "green", Verdict.FAILED: "red", Verdict.INCONCLUSIVE: "yellow"}
+
+
+def add_to(app: typer.Typer) -> None:
+    """Add the command to the top level."""
+    app.command("verify")(verify)
+
+
+@pass_connection
+def verify(
+    connection: Connection,
+    duration_s: Annotated[
+        float | None,
+        typer.Option(
+            "--duration",
+            min=0.1,
+            help="Send records for this many seconds. [default: until Ctrl-C]",
+        ),
+    ] = None,
+    acks: Annotated[
+        Acks,
+        typer.Option("--acks", help="The acknowledgements to wait for. `all` uses idempotence."),
+    ] = Acks.ALL,
+    recovery_timeout_s: Annotated[
+        float,
+        typer.Option(
+            "--recovery-timeout",
+            min=1,
+            help="How many seconds to wait at the end for a partition to recover.",
+        ),
+    ] = 60,
+    format_: OutputOption = Output.TABLE,
+) -> None:
+    """Check that no record is lost while you kill, pause or disconnect nodes.
+
+    This command produces and consumes numbered records in a new topic, and reports every
+    interruption. At the end, it rereads the topic and looks for lost, duplicated and reordered
+    records. It deletes the topic only if the check passed. It also works against Apache Kafka.
+
+    Exit status: 0 passed, 4 failed, 5 inconclusive; 1, 2 or 3 if the check could not start.
+
+    \b
+    klamm verify
+    klamm verify --duration 60 -o json
+    klamm verify --acks 1 --bootstrap-server localhost:9092
+    """
+    from klamm.verify.check import Options
+
+    topic = _create_topic(connection)
+    options = Options(
+        acks=acks, send_interval_s=SEND_INTERVAL_S, recovery_timeout_s=recovery_timeout_s
+    )
+    result = connection.network.run(_run(connection, topic, options, duration_s))
+    # The verdict comes first, so that neither a slow cleanup nor another Ctrl-C can withhold it.
+    if format_ is Output.JSON:
+        output.write_json(report.as_json(result))
+    else:
+        *details, verdict = report.summary(result)
+        typer.echo("\n".join(details))
+        typer.secho(verdict, fg=_COLOURS[result.verdict], bold=True)
+    if result.verdict is Verdict.PASSED:
+        _delete_topic(topic, connection.timeout_s)
+    else:
+        output.note(f"Topic {topic.name} was kept so that you can inspect it.")
+    raise typer.Exit(EXIT_STATUS[result.verdict])
+
+
+def _create_topic(connection: Connection) -> "Topic":
+    from klamm.verify.topic import create_topic
+
+    connection.check_majority()
+    _, security = connection.for_librdkafka()  # This rejects brokers of another cluster.
+    name = f"{TOPIC_PREFIX}{datetime.now(UTC):%Y%m%d-%H%M%S}-{secrets.token_hex(2)}"
+    topic = connection.request(partial(create_topic, name=name, security=security))
+    shape = f"{topic.partitions} partitions, {output.count(topic.replication_factor, 'replica')}"
+    if topic.min_insync_replicas is not None:
+        shape += f", min.insync.replicas={topic.min_insync_replicas}"
+    output.note(f"Created topic {name}: {shape}.")
+    return topic
+
+
+async def _run(
+    connection: Connection, topic: "Topic", options: "Options", duration_s: float | None
+) -> report.Report:
+    from klamm.cli.verify_session import Session
+    from klamm.verify.check import Check
+
+    async with AsyncExitStack() as cleanup:
+        try:
+            controllers = await _connect_to_controllers(connection, topic, cleanup)
+        except KlammError as error:
+            output.note(f"Quorum outages will not be timed. {error}")
+            controllers = None
+        check = Check(topic, options, controllers)
+        return await Session(check, duration_s, start_timeout_s=connection.timeout_s).run()
+
+
+async def _connect_to_controllers(
+    connection: Connection, topic: "Topic", cleanup: AsyncExitStack
+) -> ControllerApi:
+    """Return a client that has just completed a linearizable read.
+
+    Raises:
+        KlammError: The controllers cannot be reached, reject the user, or are not Klamm's.
+    """
+    from klamm.verify.quorum_probe import read_leader
+
+    brokers = topic.brokers
+    if not brokers.identity.cluster_uid:  # Apache Kafka has none.
+        raise UnreachableError("That needs Klamm's controllers.")
+    network = connection.network.to(brokers.security, brokers.identity)
+    addresses: Sequence[str] = connection.target.controllers
+    if not addresses:
+        find = partial(network.find_controllers, brokers.servers, connection.timeout_s)
+        addresses, _ = await asyncio.wrap_future(lookups.in_thread(find))
+    controllers = network.connect(addresses)
+    cleanup.push_async_callback(controllers.close)
+    await read_leader(controllers, topic.name, connection.timeout_ms)
+    return controllers
+
+
+def _delete_topic(topic: "Topic", timeout_s: float) -> None:
+    from klamm.admin_client import topics
+    from klamm.admin_client.kafka_client import KafkaClient
+
+    brokers = topic.brokers
+    delete = partial(topics.delete, topics=[topic.name])
+    advice = f"If the topic still exists, run `klamm topics delete {topic.name}`."
+    try:
+        KafkaClient.run(
+            brokers.servers, timeout_s, brokers.security, delete, identity=brokers.identity
+        )
+    except KlammError as error:
+        output.note(f"The cleanup did not finish: {str(error).rstrip('.')}. {advice}")
+    except KeyboardInterrupt:
+        output.note(f"The cleanup was interrupted. {advice}")

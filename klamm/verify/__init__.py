@@ -1,0 +1,20 @@
+"""Checks that a running cluster keeps its records while somebody breaks it.
+
+`klamm verify` and `klamm tour` both use this package. Except for the optional quorum probe, it
+needs only Kafka's protocol, so it also works against Apache Kafka.
+
+    check           runs everything below, for all partitions of one topic
+    topic           creates that topic, and defines the format of its records
+    producer        writes numbered records to one partition, with librdkafka
+    reader          consumes one partition during the run, and rereads it at the end
+    quorum_probe    times quorum outages with linearizable reads
+
+These modules are pure:
+
+    verdict         compares the final read with what was acknowledged or consumed
+    availability    derives interruptions from the times of successful requests
+    number_set      stores record numbers as ranges
+    report          words the results, as text and as JSON
+
+docs/how-to/verify-a-failover.md explains the rules to users.
+"""

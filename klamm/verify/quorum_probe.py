@@ -1,0 +1,56 @@
+"""Times the outages of the controller quorum.
+
+A linearizable read succeeds only if a majority confirms the leader (Raft dissertation, section
+6.4). Unlike a write, it adds nothing to the metadata log.
+"""
+
+import asyncio
+from collections.abc import Callable
+
+from klamm.admin_client.controllers import ControllerApi
+from klamm.common.errors import KlammError
+from klamm.common.ids import NO_NODE
+from klamm.v1 import metadata_pb2 as metadata
+from klamm.verify.availability import Availability
+
+INTERVAL_S = 0.05
+READ_TIMEOUT_MS = 5_000
+
+THRESHOLD_MS = 1_000
+"""A shorter pause counts only if the leader changed. The client needs about half of this time to
+get past a frozen standby, which is not an outage."""
+
+
+async def read_leader(controllers: ControllerApi, topic: str, timeout_ms: int) -> int:
+    """Describe `topic` with a linearizable read, and return the id of the active controller.
+
+    Raises:
+        KlammError: The read failed.
+    """
+    consistency = metadata.Consistency(level=metadata.CONSISTENCY_LEVEL_LINEARIZABLE)
+    request = metadata.DescribeTopicsRequest(names=[topic], consistency=consistency)
+    response = await controllers.describe_topics(request, timeout_ms)
+    return response.header.leader_id
+
+
+async def probe(
+    controllers: ControllerApi,
+    topic: str,
+    availability: Availability,
+    now_ms: Callable[[], int],
+    stop: asyncio.Event,
+) -> None:
+    """Read repeatedly and update `availability`, until a read succeeds after `stop` is set."""
+    while True:
+        try:
+            leader_id = await read_leader(controllers, topic, READ_TIMEOUT_MS)
+        except KlammError:
+            pass  # It is reported as a pause.
+        else:
+            if leader_id != NO_NODE:
+                availability.on_leader(leader_id)
+            availability.on_success(now_ms())
+            if stop.is_set():
+                availability.on_finished()
+                return
+        await asyncio.sleep(INTERVAL_S)
