@@ -6,23 +6,25 @@ import shutil
 import sys
 from collections import Counter
 from collections.abc import Callable
+from contextlib import AsyncExitStack
+from functools import partial
 from pathlib import Path
 
-from confluent_kafka import KafkaException
-from confluent_kafka.admin import (
-    AdminClient,
-    NewTopic,
-)
 from rich.console import Console
 from tenacity import AsyncRetrying, retry_if_exception_type, stop_after_delay
 
-from klamm.admin_client import producer_consumer
+from klamm.admin_client.kafka_client import KafkaClient
 from klamm.cli import output
-from klamm.cli.tour_traffic import GROUP, MEMBERS, Traffic
+from klamm.cli.tour_group import GROUP, MEMBERS, ConsumerGroup
 from klamm.common.clock import SystemClock
 from klamm.common.controller_client.client import ControllerClient
-from klamm.common.errors import CommandError, CommitUnknownError, UnreachableError
-from klamm.local_cluster import lifecycle, nodes, status, topics
+from klamm.common.errors import (
+    CommandError,
+    CommitUnknownError,
+    NotControllerError,
+    UnreachableError,
+)
+from klamm.local_cluster import lifecycle, nodes, status
 from klamm.local_cluster.harness import Harness
 from klamm.local_cluster.processes import state
 from klamm.local_cluster.processes.cluster import LocalCluster
@@ -31,17 +33,26 @@ from klamm.local_cluster.supervisor import Supervisor
 from klamm.v1 import admin_pb2 as admin
 from klamm.v1 import metadata_pb2 as metadata
 from klamm.v1 import records_pb2 as records
+from klamm.verify import report
+from klamm.verify.check import Check, Options
+from klamm.verify.topic import Topic, create_topic
+from klamm.verify.verdict import Acks, PartitionResult, Verdict
 
 TOPIC = "orders"
-SECOND_TOPIC = "invoices"
-PARTITIONS = 6
-REPLICATION_FACTOR = 3
-STEP_TIMEOUT_S = 60.0
-CALL_TIMEOUT_MS = 10_000
+REFUSED_TOPIC = "invoices"
+
+STEP_TIMEOUT_S = 300.0
+STEP_TIMEOUT_MS = round(STEP_TIMEOUT_S * 1_000)
+"""The deadline of every request and wait. It only ends a tour that is stuck, so it is generous."""
+
 REFUSED_TIMEOUT_MS = 1_000
-WARM_UP_RECORDS = 600
-BEFORE_NEXT_KILL_RECORDS = 1_200
+"""How long a client looks for an active controller while there cannot be one."""
+
+RECORDS_BETWEEN_FAULTS = 1_200
 POLL_S = 0.005
+
+TRAFFIC = Options(acks=Acks.ALL, send_interval_s=0.005, recovery_timeout_s=STEP_TIMEOUT_S)
+"""About a thousand records per second, which does not overload a laptop."""
 
 
 class Tour:
@@ -86,53 +97,51 @@ class Tour:
         self._console.print("The cluster is down.")
 
     async def _show(self, harness: Harness) -> None:
-        cluster = harness.local
-        controllers = harness.new_client()
-        traffic = Traffic(cluster.bootstrap_servers, TOPIC, PARTITIONS, self._clock)
-        try:
-            await self._create_topic(cluster.bootstrap_servers)
-            traffic.start()
-            await self._until(
-                lambda: (
-                    traffic.deliveries.consumed_count >= WARM_UP_RECORDS and traffic.is_shared()
-                ),
-                "the first records to be produced and consumed",
-            )
+        topic = await self._create_topic(harness)
+        check = Check(topic, TRAFFIC)
+        group = ConsumerGroup(topic)
+        async with AsyncExitStack() as cleanup:
+            controllers = await cleanup.enter_async_context(harness.client())
+            group.start()
+            cleanup.push_async_callback(asyncio.to_thread, group.stop)
+            checking = asyncio.create_task(check.run())
+            cleanup.push_async_callback(asyncio.wait, [checking])
+            cleanup.callback(checking.cancel)
+
+            await self._until_writable(check)
+            await self._until(group.is_balanced, "the consumers to join their group")
             self._say(
-                f"A producer (acks=all, idempotent) and a group of {MEMBERS} consumers are "
-                f"running: {traffic.deliveries.acknowledged_count:,} acknowledged."
+                f"Producers (acks=all, idempotent) and a group of {MEMBERS} consumers are "
+                f"running: {check.acknowledged_count:,} records acknowledged."
             )
-            self._show_group(traffic)
+            self._show_group(group)
             await self._show_leaders(controllers)
             dead_controller = await self._kill_controller(harness, controllers)
-            await self._more_records(traffic)
-            dead_broker = await self._lose_broker(harness, controllers, traffic, freeze=False)
-            await self._more_records(traffic)
-            self._show_group(traffic)
+            await self._more_records(check)
+            dead_broker = await self._lose_broker(harness, controllers, check, freeze=False)
+            await self._more_records(check)
+            self._show_group(group)
             await self._bring_back(harness, (dead_controller, dead_broker))
-            await self._more_records(traffic)
-            frozen_broker = await self._lose_broker(harness, controllers, traffic, freeze=True)
+            await self._more_records(check)
+            frozen_broker = await self._lose_broker(harness, controllers, check, freeze=True)
             await self._bring_back(harness, (frozen_broker,))
-            await self._more_records(traffic)
-            await self._lose_majority(harness, controllers, traffic)
-            await self._check_records(traffic)
-        finally:
-            await asyncio.to_thread(traffic.stop)
-            await controllers.close()
+            await self._more_records(check)
+            await self._lose_majority(harness, controllers, check)
+            check.stop.set()
+            await checking
+            await self._show_verdict(check, group)
 
-    async def _create_topic(self, bootstrap_servers: str) -> None:
-        client = AdminClient(producer_consumer.client_config(bootstrap_servers))
-        topic = NewTopic(TOPIC, PARTITIONS, REPLICATION_FACTOR, config={"min.insync.replicas": "2"})
+    async def _create_topic(self, harness: Harness) -> Topic:
         began_ms = self._clock.monotonic_ms()
-        try:
-            made = client.create_topics([topic], operation_timeout=10)[TOPIC]
-            await asyncio.wrap_future(made)
-        except KafkaException as error:
-            raise producer_consumer.failure(error.args[0]) from error
+        create = partial(create_topic, name=TOPIC, security=harness.security)
+        servers = harness.local.bootstrap_servers
+        topic = await KafkaClient.call(servers, STEP_TIMEOUT_S, harness.security, create)
         self._say(
-            f"Topic {TOPIC}: {PARTITIONS} partitions, {REPLICATION_FACTOR} replicas, "
-            f"min.insync.replicas=2; created in {self._clock.monotonic_ms() - began_ms} ms."
+            f"Topic {TOPIC}: {topic.partitions} partitions, {topic.replication_factor} replicas, "
+            f"min.insync.replicas={topic.min_insync_replicas}; "
+            f"created in {self._clock.monotonic_ms() - began_ms:,} ms."
         )
+        return topic
 
     async def _show_leaders(self, controllers: ControllerClient) -> None:
         cluster = await self._cluster(controllers)
@@ -150,12 +159,12 @@ class Tour:
         ]
         output.write_table(("PARTITION", "LEADER", "REPLICAS", "IN SYNC"), rows)
 
-    def _show_group(self, traffic: Traffic) -> None:
+    def _show_group(self, group: ConsumerGroup) -> None:
         """Show the partitions of each member. The group's coordinator may have been on the killed
         broker."""
         shares = (
             f"consumer {number} reads {TOPIC}-{', '.join(map(str, sorted(owned)))}"
-            for number, owned in enumerate(traffic.owned, 1)
+            for number, owned in enumerate(group.owned, 1)
         )
         self._say(f"Group {GROUP}: {'; '.join(shares)}.")
 
@@ -177,41 +186,41 @@ class Tour:
         return victim
 
     async def _lose_majority(
-        self, harness: Harness, controllers: ControllerClient, traffic: Traffic
+        self, harness: Harness, controllers: ControllerClient, check: Check
     ) -> None:
         """Kill two controllers, show what works without them, and start them again."""
         active = controller_name((await self._cluster(controllers)).header.leader_id)
         standby = next(name for name in harness.controllers if name != active)
         victims = sorted((active, standby))
         await asyncio.gather(*(nodes.kill(harness, victim) for victim in victims))
-        before = traffic.deliveries.acknowledged_count
+        before = check.acknowledged_count
         await self._check_change_is_refused(harness)
-        await self._more_records(traffic)
+        await self._more_records(check)
         self._say(
             f"kill -9 {' and '.join(victims)}, the majority: a new topic was refused, but "
-            f"[bold]{traffic.deliveries.acknowledged_count - before:,} more records[/bold] were "
+            f"[bold]{check.acknowledged_count - before:,} more records[/bold] were "
             "acknowledged."
         )
         began_ms = self._clock.monotonic_ms()
         await asyncio.gather(*(nodes.start_node(harness, victim) for victim in victims))
-        await topics.create_topic(harness, SECOND_TOPIC)
+        await self._commit_something(controllers)
         self._say(
-            f"{' and '.join(victims)} came back, and the quorum had created that topic after "
+            f"{' and '.join(victims)} came back, and the quorum accepted changes again after "
             f"{self._clock.monotonic_ms() - began_ms:,} ms."
         )
 
     async def _check_change_is_refused(self, harness: Harness) -> None:
-        request = admin.CreateTopicsRequest(topics=[admin.NewTopic(name=SECOND_TOPIC)])
+        request = admin.CreateTopicsRequest(topics=[admin.NewTopic(name=REFUSED_TOPIC)])
         async with harness.client() as client:
             try:
                 await client.create_topics(request, REFUSED_TIMEOUT_MS)
-            except UnreachableError:
+            except (UnreachableError, NotControllerError):
                 return
-        raise CommandError("A controller has accepted a change without a majority.")
+        raise CommandError("A controller accepted a change without a majority.")
 
     async def _commit_something(self, controllers: ControllerClient) -> None:
         alteration = admin.AlterConfig(
-            key="retention.ms",
+            key="segment.ms",
             operation=admin.ALTER_CONFIG_OPERATION_SET,
             value=str(604_800_000 + self._clock.monotonic_ms() % 1_000),
         )
@@ -220,41 +229,40 @@ class Tour:
             resource_name=TOPIC,
             alterations=[alteration],
         )
-        request = admin.IncrementalAlterConfigsRequest(
-            resources=[resource], timeout_ms=CALL_TIMEOUT_MS
-        )
+        request = admin.IncrementalAlterConfigsRequest(resources=[resource])
         # Nobody else sets this config, so the request can be sent again if its response is lost.
         retrying = AsyncRetrying(
             retry=retry_if_exception_type(CommitUnknownError),
-            stop=stop_after_delay(CALL_TIMEOUT_MS / 1_000),
+            stop=stop_after_delay(STEP_TIMEOUT_S),
             reraise=True,
         )
-        answer: admin.IncrementalAlterConfigsResponse = await retrying(
-            controllers.incremental_alter_configs, request, CALL_TIMEOUT_MS
+        response: admin.IncrementalAlterConfigsResponse = await retrying(
+            controllers.incremental_alter_configs, request, STEP_TIMEOUT_MS
         )
-        if answer.results[0].error_code:
-            raise CommandError(f"{TOPIC} could not be altered: {answer.results[0].error_message}.")
+        if response.results[0].error_code:
+            raise CommandError(
+                f"{TOPIC} could not be altered: {response.results[0].error_message}."
+            )
 
     async def _lose_broker(
-        self, harness: Harness, controllers: ControllerClient, traffic: Traffic, *, freeze: bool
+        self, harness: Harness, controllers: ControllerClient, check: Check, *, freeze: bool
     ) -> str:
         """Kill or freeze the broker with the most leaders, and measure the time until all
         partitions accept records."""
         topic = await self._topic(controllers)
         leading = Counter(partition.leader_id for partition in topic.partitions)
-        leader, count = leading.most_common(1)[0]
+        leader = max(topic.partitions[0].replicas, key=lambda broker_id: leading[broker_id])
+        count = leading[leader]
         victim = f"broker-{leader}"
         killed_ms = self._clock.monotonic_ms()
         await (nodes.pause if freeze else nodes.kill)(harness, victim)
-        await self._until(
-            lambda: traffic.writable_since(killed_ms), "every partition to accept writes again"
-        )
-        took_ms = max(traffic.deliveries.acked_at_ms.values()) - killed_ms
+        await self._until_writable(check)
+        took_ms = self._clock.monotonic_ms() - killed_ms
         how = f"kill -STOP {victim}" if freeze else f"kill -9 {victim}"
         why = " Its connections stayed open, so the producer had to wait for its 1 s timeout."
         self._say(
-            f"{how}, leader of {count} partitions: all {PARTITIONS} partitions had acknowledged a "
-            f"new record [bold]{took_ms:,} ms[/bold] later.{why if freeze else ''}"
+            f"{how}, leader of {count} partitions: all {len(topic.partitions)} partitions had "
+            f"acknowledged a new record [bold]{took_ms:,} ms[/bold] later.{why if freeze else ''}"
         )
         return victim
 
@@ -269,40 +277,55 @@ class Tour:
             f"{self._clock.monotonic_ms() - began_ms:,} ms."
         )
 
-    async def _check_records(self, traffic: Traffic) -> None:
-        await asyncio.to_thread(traffic.stop_producing, STEP_TIMEOUT_S)
-        deliveries = traffic.deliveries
-        await self._until(
-            lambda: not deliveries.missing(), "the acknowledged records to be consumed"
-        )
-        if wrong := deliveries.errors():
-            raise CommandError(
-                "The cluster has lost or reordered records: " + "; ".join(wrong) + "."
-            )
+    async def _show_verdict(self, check: Check, group: ConsumerGroup) -> None:
+        """Judge the topic's log, and then, by the same rules, what the consumer group received."""
+        result = check.report()
+        if result.verdict is not Verdict.PASSED:
+            raise CommandError("\n".join(report.summary(result)))
+        for partition in result.partitions:
+            await self._check_group(group, partition)
         self._say(
-            f"[bold green]Verified[/bold green]: all {deliveries.acknowledged_count:,} "
+            f"[bold green]Verified[/bold green]: all {check.acknowledged_count:,} "
             "acknowledged records were consumed once, in order within each partition."
         )
 
-    async def _more_records(self, traffic: Traffic) -> None:
-        """Wait for more records, so that there is something to lose."""
-        wanted = traffic.deliveries.acknowledged_count + BEFORE_NEXT_KILL_RECORDS
+    async def _check_group(self, group: ConsumerGroup, result: PartitionResult) -> None:
+        findings = partial(group.findings, result.partition, result.history)
+        name = f"{TOPIC}-{result.partition}"
+        await self._until(lambda: not findings().lost, f"the group to consume all of {name}")
+        if anomalies := report.describe_findings(findings()):
+            raise CommandError(f"The group received the wrong records from {name}: {anomalies}.")
+
+    async def _until_writable(self, check: Check) -> None:
+        """Wait until every partition has acknowledged a record that is sent from now on."""
+        unsent = [(each.history.acknowledged, each.history.sent) for each in check.partitions]
         await self._until(
-            lambda: traffic.deliveries.acknowledged_count >= wanted,
+            lambda: all(
+                any(span.stop > number for span in acknowledged.ranges)
+                for acknowledged, number in unsent
+            ),
+            "every partition to accept writes",
+        )
+
+    async def _more_records(self, check: Check) -> None:
+        """Wait for more records, so that there is something to lose."""
+        wanted = check.acknowledged_count + RECORDS_BETWEEN_FAULTS
+        await self._until(
+            lambda: check.acknowledged_count >= wanted,
             "more records to be acknowledged",
         )
 
     async def _cluster(self, controllers: ControllerClient) -> metadata.DescribeClusterResponse:
         return await controllers.describe_cluster(
-            metadata.DescribeClusterRequest(), timeout_ms=CALL_TIMEOUT_MS
+            metadata.DescribeClusterRequest(), timeout_ms=STEP_TIMEOUT_MS
         )
 
     async def _topic(self, controllers: ControllerClient) -> metadata.Topic:
         request = metadata.DescribeTopicsRequest(names=[TOPIC])
-        answer = await controllers.describe_topics(request, timeout_ms=CALL_TIMEOUT_MS)
-        if not answer.topics:
+        response = await controllers.describe_topics(request, timeout_ms=STEP_TIMEOUT_MS)
+        if not response.topics:
             raise CommandError(f"Topic {TOPIC} is gone.")
-        return answer.topics[0]
+        return response.topics[0]
 
     async def _until(self, condition: Callable[[], bool], what: str) -> None:
         try:
