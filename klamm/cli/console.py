@@ -1,13 +1,14 @@
 """`klamm console`: the command."""
 
 import asyncio
+import time
 from contextlib import aclosing
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
 from klamm.cli import target
-from klamm.cli.network import network_of
+from klamm.cli.network import Network, network_of
 from klamm.cli.options import (
     TIMEOUT_S,
     ControllerOption,
@@ -15,12 +16,17 @@ from klamm.cli.options import (
     TimeoutOption,
 )
 from klamm.common.controller_client.current_client import CurrentClient
+from klamm.common.errors import UnreachableError
 from klamm.local_cluster.processes import cluster_file
 
 if TYPE_CHECKING:  # These imports take a second.
     from pathlib import Path
 
     from fastapi import APIRouter
+
+    from klamm.admin_client.same_cluster import Brokers
+
+RETRY_INTERVAL_S = 1.0
 
 
 def add_to(app: typer.Typer) -> None:
@@ -58,7 +64,7 @@ def console(
     from klamm.http import listening
 
     where = target.find(directory, controller, None)
-    brokers = target.brokers(network_of(context), where, timeout, may_be_empty=True)
+    brokers = _find_brokers(network_of(context), where, timeout)
     listener = listening.listen(host, port, may_only_show=where.directory is None)
 
     def connect() -> ControllerClient:
@@ -75,6 +81,23 @@ def console(
             await server.serve(view, _routes(where.directory), listener)
 
     network_of(context).run(show())
+
+
+def _find_brokers(network: Network, where: target.Target, timeout_s: float) -> "Brokers":
+    """Find the cluster's brokers. If the cluster comes from a container's configuration, wait for
+    its controllers, because containers start in any order.
+
+    Raises:
+        UnreachableError: The cluster was selected in another way, and is down.
+    """
+    while True:
+        try:
+            return target.brokers(network, where, timeout_s, may_be_empty=True)
+        except UnreachableError as error:
+            if not where.is_of_container:
+                raise
+            typer.echo(f"Waiting for the controllers. {error}")
+            time.sleep(RETRY_INTERVAL_S)
 
 
 def _routes(directory: "Path | None") -> "APIRouter":

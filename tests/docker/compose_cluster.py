@@ -18,7 +18,7 @@ from confluent_kafka import (
 from klamm.v1 import metadata_pb2, metadata_pb2_grpc
 from tests.deadline import PROCESSES_S
 
-ON_THE_HOST = "localhost:19492,localhost:19592,localhost:19692"
+ON_THE_HOST = "127.0.0.1:19492,127.0.0.1:19592,127.0.0.1:19692"
 SEND_EVERY_S = 0.01
 
 

@@ -57,7 +57,7 @@ def run_step(commands: str) -> None:
 
 
 def remove_cluster() -> None:
-    run_step("docker compose -f deploy/docker-compose.yml --profile console down -v -t 0")
+    run_step("docker compose -f deploy/docker-compose.yml down -v -t 0")
 
 
 def shows(page: webdriver.Chrome, patterns: dict[str, str]) -> bool:

@@ -6,6 +6,7 @@ Skipped if there is no Docker engine.
 
 import json
 import os
+import signal
 import subprocess
 import sys
 import urllib.request
@@ -31,14 +32,12 @@ ROOT = Path(__file__).resolve().parents[2]
 FILE = ROOT / "deploy" / "docker-compose.yml"
 CONTROLLERS = ("klamm-controller-1", "klamm-controller-2", "klamm-controller-3")
 NODES = (*CONTROLLERS, "klamm-broker-4", "klamm-broker-5", "klamm-broker-6")
+CONSOLE = "klamm-console"
 IN_THE_NETWORK = "broker-4:19092,broker-5:19092,broker-6:19092"
 FAILURES = {
     "kill": ("kill klamm-{0}", "start klamm-{0}"),
     "pause": ("pause klamm-{0}", "unpause klamm-{0}"),
-    "disconnect": (
-        "network disconnect klamm klamm-{0}",
-        "network connect --alias {0} klamm klamm-{0}",
-    ),
+    "disconnect": ("network disconnect klamm klamm-{0}", "network connect klamm klamm-{0}"),
 }
 """For each failure of a node, the arguments of `docker` that cause it, and those that repair it."""
 
@@ -53,7 +52,7 @@ def cluster() -> Iterator[None]:
 
     def run(*arguments: str) -> None:
         done = subprocess.run(
-            [*compose, "-f", str(FILE), "--profile", "console", *arguments],
+            [*compose, "-f", str(FILE), *arguments],
             capture_output=True,
             text=True,
             timeout=600,
@@ -97,6 +96,19 @@ def test_the_console_shows_the_cluster(cluster: None) -> None:
             return False
 
     until(told, "the console")
+
+
+def test_commands_in_the_console_container_need_no_options(cluster: None) -> None:
+    assert json.loads(klamm("status", "-o", "json", on=CONSOLE))["leader_id"] in (1, 2, 3)
+    assert "bills" in klamm("topics", "list", on=CONSOLE)
+
+
+def test_the_console_stops_on_sigterm_even_during_startup(cluster: None) -> None:
+    for _ in range(2):  # The second stop arrives right after a start.
+        docker("stop", "-t", "30", CONSOLE)
+        exit_code = int(docker("inspect", "-f", "{{.State.ExitCode}}", CONSOLE))
+        docker("start", CONSOLE)
+        assert exit_code != 128 + signal.SIGKILL
 
 
 def test_nodes_do_not_run_as_root(cluster: None) -> None:
@@ -163,6 +175,7 @@ def test_a_lost_leader_loses_no_record(cluster: None, failure: str, kind: str) -
         finally:
             docker(*repair)
         until(lambda: is_whole(topic), f"{kind}-{lost} to be back")
+        docker("exec", CONSOLE, "getent", "hosts", f"{kind}-{lost}")
         wait_for_more_records()
     assert consume(topic) == acknowledged
 
@@ -183,3 +196,17 @@ def test_a_node_that_is_not_ready_is_unhealthy(cluster: None) -> None:
     for number in (1, 3):
         docker("start", f"klamm-controller-{number}")
     until(lambda: all(health(node) == "healthy" for node in NODES), "six healthy nodes")
+
+
+def test_the_console_waits_for_the_controllers(cluster: None) -> None:
+    def waits() -> int:
+        return docker("logs", CONSOLE).count("Waiting for the controllers")
+
+    docker("kill", CONSOLE, *CONTROLLERS)
+    before = waits()
+    try:
+        docker("start", CONSOLE)
+        until(lambda: waits() > before, "the console to find no controller")
+    finally:
+        docker("start", *CONTROLLERS)
+    until(lambda: all(health(name) == "healthy" for name in (*NODES, CONSOLE)), "a healthy cluster")
