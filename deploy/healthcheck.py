@@ -1,4 +1,7 @@
-"""Ends with 0 if each role of this container's node is ready; else says why, with status 1."""
+"""Exits with 0 if each role of this container's node is ready; otherwise says why and exits with 1.
+
+With KLAMM_BROKERS, one ready broker is enough, because tests kill the others on purpose.
+"""
 
 import os
 import socket
@@ -11,7 +14,7 @@ FIRST_BROKER_PORT = 9_644
 
 def main() -> int:
     if os.environ.get("KLAMM_BROKERS"):
-        return 0 if _is_ready(FIRST_BROKER_PORT) else 1
+        return 0 if any(map(_is_ready, _broker_ports())) else 1
     port = int(os.environ.get("KAFKA_KLAMM_HTTP_PORT", "9464"))
     roles = os.environ.get("KAFKA_PROCESS_ROLES", "")
     # A controller has the next port if the node has both roles, or is in ZooKeeper's place. Without
@@ -23,6 +26,13 @@ def main() -> int:
     if not answers:
         sys.stdout.write(f"no node listens on port {port} or {port + 1}\n")
     return 0 if answers == {True} else 1
+
+
+def _broker_ports() -> list[int]:
+    """The brokers' health ports. `klamm up` assigns ports to brokers and controllers in turn."""
+    brokers = int(os.environ["KLAMM_BROKERS"])
+    controllers = int(os.environ.get("KLAMM_CONTROLLERS") or 3)
+    return [FIRST_BROKER_PORT + index + min(index, controllers) for index in range(brokers)]
 
 
 def _only_waits() -> bool:

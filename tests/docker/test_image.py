@@ -238,5 +238,8 @@ def test_one_container_with_several_nodes() -> None:
         assert api.post(f"/nodes/{leader}/kill").json()["state"] == "down"
         producer.produce("orders", "two")
         assert producer.flush(30) == 0, "another broker leads"
+        api.post(f"/nodes/{leader}/start").raise_for_status()
+        api.post("/nodes/broker-1/kill").raise_for_status()
+        docker("exec", NAME, "python", "-S", "/opt/klamm/share/healthcheck.py")
     docker("stop", "-t", "30", NAME)
     assert docker("inspect", "-f", "{{.State.ExitCode}}", NAME).strip() == "0"

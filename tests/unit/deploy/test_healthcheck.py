@@ -1,6 +1,7 @@
 """The image's health check asks each role of the node."""
 
 import asyncio
+import runpy
 import sys
 from collections.abc import Sequence
 from pathlib import Path
@@ -10,6 +11,7 @@ import pytest
 from klamm.common.errors import StartError
 from klamm.common.net.health import HealthServer, Pages
 from klamm.common.not_ready import NotReady
+from klamm.local_cluster.processes import layout
 
 SCRIPT = Path(__file__).parents[3] / "deploy" / "healthcheck.py"
 NO_VOTE = ["no vote"]
@@ -69,3 +71,23 @@ async def test_a_node_with_both_roles_is_healthy_only_if_its_controller_is(
     await controller.close()
     assert check.returncode == status, said
     assert (b"no vote" in said) == bool(status and controller_says)
+
+
+@pytest.mark.parametrize(("brokers", "controllers"), [(1, 3), (3, 3), (3, 1), (5, 3)])
+def test_a_container_with_several_nodes_is_healthy_while_any_broker_is_ready(
+    brokers: int, controllers: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("KLAMM_BROKERS", str(brokers))
+    monkeypatch.setenv("KLAMM_CONTROLLERS", str(controllers))
+    count = brokers + controllers
+    cluster = layout.new_layout(
+        directory=tmp_path,
+        cluster_id="one",
+        controllers=controllers,
+        ports=(*range(9092, 9092 + count), *range(9644, 9644 + count)),
+        overrides={},
+    )
+    main = runpy.run_path(str(SCRIPT))["main"]
+    for survivor in cluster.nodes:
+        main.__globals__["_is_ready"] = lambda port, ready=survivor.http_port: port == ready
+        assert main() == (0 if survivor in cluster.brokers else 1), survivor.name
