@@ -30,7 +30,7 @@ class Arguments:
     file: Path | None = None
     overrides: tuple[str, ...] = ()
     end_with_stdin: bool = False
-    """Whether to stop when standard input is closed."""
+    """Whether to exit immediately when standard input is closed."""
     signals_to_parent: bool = False
     """Whether to pass SIGTERM and SIGINT on to the parent process, instead of stopping."""
 
@@ -58,7 +58,7 @@ def parse_arguments(argv: Sequence[str]) -> Arguments:
     parser.add_argument(
         "--end-with-stdin",
         action="store_true",
-        help="shut down when standard input is closed, which happens when the parent process exits",
+        help="exit immediately when standard input is closed, as when the parent process dies",
     )
     # Only for the child processes of `klamm.server`.
     parser.add_argument("--signals-to-parent", action="store_true", help=argparse.SUPPRESS)

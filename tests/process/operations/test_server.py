@@ -55,6 +55,13 @@ offsets.topic.replication.factor=1
     def nodes(self) -> set[int]:
         return nodes_with(self.file)
 
+    def pid(self, role: str) -> int:
+        return next(
+            pid
+            for pid in self.nodes()
+            if role.encode() in Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")
+        )
+
 
 def nodes_with(file: Path) -> set[int]:
     """Nodes whose configuration is `file`."""
@@ -172,18 +179,33 @@ def test_the_error_names_an_advertised_host_that_does_not_resolve(lost_server: S
     assert (status, "kafka.invalid:9092" in complaint) == (3, True), complaint
 
 
-@pytest.mark.parametrize("victim", ["controller", "broker", "klamm.server"])
+@pytest.mark.parametrize("victim", ["controller", "broker"])
 def test_both_processes_end_together(server: Server, victim: str) -> None:
     process = server.start()
     until(lambda: "RUNNING" in server.log.read_text(), "it to serve")
-    if victim == "klamm.server":
-        process.kill()
-    else:
-        for node in server.nodes():
-            if victim.encode() in Path(f"/proc/{node}/cmdline").read_bytes().split(b"\0"):
-                os.kill(node, 9)
-        assert process.wait(PROCESSES_S) == 1
+    os.kill(server.pid(victim), 9)
+    assert process.wait(PROCESSES_S) == 1
     until(lambda: not server.nodes(), "its nodes to end")
+
+
+def test_killing_the_parent_crashes_both_roles(server: Server) -> None:
+    process = server.start()
+    until(lambda: "RUNNING" in server.log.read_text(), "it to serve")
+    process.kill()
+    until(lambda: not server.nodes(), "its nodes to end")
+    assert "shutting down" not in server.log.read_text()
+    assert not (server.file.parent / "data/broker/.kafka_cleanshutdown").exists()
+
+
+def test_killing_the_parent_aborts_a_controlled_shutdown(server: Server) -> None:
+    process = server.start()
+    until(lambda: "RUNNING" in server.log.read_text(), "it to serve")
+    os.kill(server.pid("controller"), signal.SIGSTOP)  # So the controlled shutdown has to wait.
+    process.terminate()
+    until(lambda: "shutting down" in server.log.read_text(), "the shutdown to start")
+    process.kill()
+    until(lambda: not server.nodes(), "its nodes to end")
+    assert not (server.file.parent / "data/broker/.kafka_cleanshutdown").exists()
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP], ids=lambda number: number.name)
@@ -199,12 +221,18 @@ def test_a_signal_to_all_processes_stops_the_broker_first(server: Server, number
     assert "leadership moved to other brokers" in broker_stops
 
 
+def test_sigterm_stops_a_paused_broker_gracefully(server: Server) -> None:
+    process = server.start()
+    until(lambda: "RUNNING" in server.log.read_text(), "it to serve")
+    os.kill(server.pid("broker"), signal.SIGSTOP)
+    process.terminate()
+    assert process.wait(PROCESSES_S) == 0, server.log.read_text()
+
+
 def test_a_second_ctrl_c_kills_both_processes(server: Server) -> None:
     process = server.start()
     until(lambda: "RUNNING" in server.log.read_text(), "it to serve")
-    for pid in server.nodes():
-        if b"controller" in Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0"):
-            os.kill(pid, signal.SIGSTOP)  # So the controlled shutdown has to wait.
+    os.kill(server.pid("controller"), signal.SIGSTOP)  # So the controlled shutdown has to wait.
     process.send_signal(signal.SIGINT)
     until(
         lambda: "shutting down: the parent" in server.log.read_text(),
@@ -219,9 +247,7 @@ def test_a_second_ctrl_c_kills_both_processes(server: Server) -> None:
 def test_a_node_says_which_half_has_ended(server: Server) -> None:
     process = server.start()
     until(lambda: "RUNNING" in server.log.read_text(), "it to serve")
-    for pid in server.nodes():
-        if b"broker" in Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0"):
-            os.kill(pid, signal.SIGKILL)
+    os.kill(server.pid("broker"), signal.SIGKILL)
     assert process.wait(PROCESSES_S) == 1
     assert "the broker was killed by SIGKILL" in server.log.read_text()
 
@@ -246,8 +272,9 @@ def test_a_daemon_runs_until_kafka_server_stop(server: Server) -> None:
     assert (server.file.parent / "data/broker/.kafka_cleanshutdown").exists()
 
 
-def test_nodes_end_with_the_process_that_started_them(tmp_path: Path) -> None:
-    """So a killed test run leaves no processes."""
+def test_killing_klamm_up_crashes_its_nodes(tmp_path: Path) -> None:
+    """A killed test run must leave no processes. With KLAMM_BROKERS, `klamm up` is also the process
+    that `docker kill` hits first."""
     command = [sys.executable, "-m", "klamm.cli", "up", "--dir", str(tmp_path / "dir")]
     command += ["--controllers", "1", "--brokers", "1", "--base-port", "0"]
     environment = {**os.environ, "KLAMM_STATE_DIR": str(tmp_path)}
@@ -258,11 +285,15 @@ def test_nodes_end_with_the_process_that_started_them(tmp_path: Path) -> None:
         cluster = cluster_file.read(tmp_path / "dir")
         return [node.pid for node in (*cluster.controllers, *cluster.brokers)]
 
+    def logs() -> str:
+        return "".join(path.read_text() for path in tmp_path.glob("dir/*/*.log"))
+
     try:
-        until(lambda: (tmp_path / "dir" / "cluster.json").exists() and all(pids()), "both nodes")
+        until(lambda: "RUNNING" in logs() and all(pids()), "both nodes")
         fork_servers = {Path(f"/proc/{parent_of(pid)}") for pid in filter(None, pids())}
     finally:
         owner.kill()
         owner.wait()
     until(lambda: not any(pids()), "them to end")
     until(lambda: not any(map(Path.exists, fork_servers)), "their parent to end")
+    assert "shutting down" not in logs()
