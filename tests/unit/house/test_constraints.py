@@ -46,3 +46,11 @@ def test_make_lock_has_pinned_every_requirement() -> None:
 def test_pins_have_only_names_and_versions() -> None:
     """A URL or an index would tie the project to the machine that generated the file."""
     assert [pin for pin in PINS if not re.fullmatch(r"[\w.-]+==[\w.]+( ; [^/@]+)?", pin)] == []
+
+
+def test_groups_that_contradict_the_pins_are_declared_to_uv() -> None:
+    """Otherwise uv resolves them together with `dev`, and every `uv run` fails."""
+    conflicts = [{item["group"] for item in items} for items in PROJECT["tool"]["uv"]["conflicts"]]
+    for name in PROJECT["dependency-groups"]:
+        if not all(is_pinned(Requirement(text)) for text in group(name)):
+            assert any({name, "dev"} <= groups for groups in conflicts), name
