@@ -182,6 +182,16 @@ unstable.feature.versions.enable boolean
 """
 """Name, type, and the default if there is one. Lists are empty by default."""
 
+REMOVED_KEYS = frozenset(
+    {
+        "controlled.shutdown.max.retries",
+        "controlled.shutdown.retry.backoff.ms",
+        "inter.broker.protocol.version",
+        "log.message.format.version",
+    }
+)
+"""The keys above that Kafka 4.0 removed. Older configuration files still set them."""
+
 
 def _key(row: str) -> ConfigKey:
     name, kind, *default = row.split()
