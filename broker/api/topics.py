@@ -72,7 +72,7 @@ async def create(
         request_id=request_id(context),
         charge=charge(context, strict=context.api_version >= STRICT_CREATE_VERSION),
     )
-    if services.config.forward_topic_defaults:
+    if services.config.zookeeper_compatibility:
         for new in (new for new in wire.topics if not new.assignments):
             if new.num_partitions == -1:
                 new.num_partitions = services.config.num_partitions

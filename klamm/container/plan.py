@@ -178,7 +178,7 @@ def joined(node: Node, response: Response, address: str) -> tuple[Given, ...]:
     config = Configuration(node.settings)
     origin = node.connect.given.origin
     config.set("cluster.id", response.cluster_id, origin)
-    config.set_default("klamm.forward.topic.defaults", "true")
+    config.set_default("klamm.zookeeper.compatibility", "true")
     config.set_default("node.id", str(response.broker_id), origin)
     servers = dict.fromkeys((address, *response.controllers))
     config.set("controller.quorum.bootstrap.servers", ",".join(servers), origin)

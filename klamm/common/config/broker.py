@@ -67,7 +67,7 @@ class BrokerConfig:
     auto_create_topics_enable: bool
     create_topics: tuple[InitialTopic, ...]
     create_topics_min_brokers: int
-    forward_topic_defaults: bool
+    zookeeper_compatibility: bool
     num_partitions: int
     default_replication_factor: int
 

@@ -73,10 +73,11 @@ BROKER_KEYS: KeyTable = table(
         "default.replication.factor", 1, "The default number of replicas per partition.", low=1
     ),
     _broker.flag(
-        "klamm.forward.topic.defaults",
+        "klamm.zookeeper.compatibility",
         False,
-        "Whether CreateTopics takes num.partitions and default.replication.factor from this "
-        "broker, as it does with ZooKeeper, rather than from the active controller. The Docker "
+        "Whether to create topics as Kafka does with ZooKeeper: CreateTopics takes num.partitions "
+        "and default.replication.factor from this broker instead of the active controller, and "
+        "Metadata returns LEADER_NOT_AVAILABLE for a topic that is being auto-created. The Docker "
         "image sets it for brokers that have zookeeper.connect.",
     ),
     # The listener and its limits.

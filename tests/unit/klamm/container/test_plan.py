@@ -215,6 +215,10 @@ def test_a_node_gets_its_settings(variables: str, files: dict[str, str], expecte
     assert {key: settings.get(key, "") for key in pairs(expected)} == pairs(expected)
 
 
+def test_zookeeper_connect_turns_on_zookeeper_compatibility() -> None:
+    assert started(planned(ZK))["klamm.zookeeper.compatibility"] == "true"
+
+
 def test_zookeepers_image_shows_whose_defaults_an_ambiguous_broker_has() -> None:
     node = planned(f"{ZK} {TWO} KAFKA_LISTENERS=IN://:19092,OUT://:9092")
     assert started(node)["offsets.topic.replication.factor"] == "1"
