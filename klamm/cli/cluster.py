@@ -155,6 +155,8 @@ def up(
     )
     serve_http = None
     if address is not None and (lifecycle.FORKS_ARE_SAFE or not detach):
+        if state.is_running(where):  # Otherwise the error would be about its HTTP port.
+            raise state.already_running(where)
         serve_http = _http(address, is_remembered=is_remembered)
     if detach:
         lifecycle.start_detached(request, typer.echo, serve_http)

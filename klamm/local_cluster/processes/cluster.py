@@ -53,7 +53,7 @@ from klamm.local_cluster.processes.node_process import (
     Say,
     python_module,
 )
-from klamm.local_cluster.processes.state import LOCK_NAME, is_node_running, socket_path
+from klamm.local_cluster.processes.state import LOCK_NAME, already_running, is_node_running, socket_path
 from klamm.local_cluster.processes.time_limit import time_limit
 
 START_TIMEOUT_S = 30.0
@@ -470,10 +470,7 @@ def _lock_directory(directory: Path) -> int:
         fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except OSError as error:
         os.close(lock)
-        raise StartError(
-            f"A cluster is already running in {directory}; stop it with `klamm down --dir "
-            f"{directory}`."
-        ) from error
+        raise already_running(directory) from error
     return lock
 
 

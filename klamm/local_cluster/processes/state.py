@@ -101,6 +101,13 @@ def is_running(directory: Path) -> bool:
     return False
 
 
+def already_running(directory: Path) -> StartError:
+    """The error for an attempt to start a cluster that is running."""
+    return StartError(
+        f"A cluster is already running in {directory}; stop it with `klamm down --dir {directory}`."
+    )
+
+
 def is_node_running(directory: Path, node: RunningNode) -> bool:
     """Whether a node runs although the supervisor of its cluster was killed: it has locked its data
     directory. Its pid alone proves nothing, since another process may have it by now."""

@@ -367,6 +367,17 @@ def test_a_cluster_remembers_its_http_address_until_it_is_turned_off(tmp_path: P
     assert state.http_address(tmp_path / "dir") is None
 
 
+def test_a_second_up_reports_the_running_cluster_and_not_its_http_port(tmp_path: Path) -> None:
+    terminal = Terminal(tmp_path / "dir")
+    listen = f"--http-listen={free_address()}"
+    terminal.type("up", "--detach", "--base-port=0", "--controllers=1", "--brokers=1", listen)
+    try:
+        for options in ((), ("--detach", listen)):
+            assert "is already running in" in terminal.type("up", *options, status=1).stderr
+    finally:
+        terminal.type("down")
+
+
 @pytest.mark.parametrize("has_open_console", [False, True], ids=["at-once", "open-console"])
 def test_down_returns_when_the_cluster_can_start_again(
     tmp_path: Path, has_open_console: bool
