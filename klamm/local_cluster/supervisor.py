@@ -17,7 +17,9 @@ import json
 import os
 import signal
 import socket
-from collections.abc import Awaitable, Callable
+import sys
+import threading
+from collections.abc import Awaitable, Callable, Iterator
 from dataclasses import asdict
 from functools import partial
 from pathlib import Path
@@ -26,7 +28,7 @@ from typing import Any
 from klamm.common.errors import CommandError, KlammError
 from klamm.local_cluster import cuts, log_rotation, nodes
 from klamm.local_cluster.harness import Harness
-from klamm.local_cluster.processes.cluster import LocalCluster, OnReady
+from klamm.local_cluster.processes.cluster import START_TIMEOUT_S, LocalCluster, OnReady
 from klamm.local_cluster.processes.cluster_file import replace_file
 from klamm.local_cluster.processes.layout import controller_id
 from klamm.local_cluster.processes.node_process import Say
@@ -37,6 +39,8 @@ REQUEST_BYTES_MAX = 4_096
 REQUEST_TIMEOUT_S = 60.0
 DIRECTORY_CHECK_S = 0.25
 """How often the supervisor checks that the cluster's directory still exists."""
+SLOW_START_S = 10.0
+"""How long a start may take before the user is told that it is still in progress."""
 
 
 class Supervisor:
@@ -64,18 +68,21 @@ class Supervisor:
         for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
             loop.add_signal_handler(number, self.stop)
         try:
-            if await self._unless_stopped(self.cluster.start(on_ready=on_ready)):
-                async with await asyncio.start_unix_server(
-                    self._serve, self._socket_path, limit=REQUEST_BYTES_MAX
-                ):
-                    self._write_file(up=False)
-                    if await self._unless_stopped(on_up()):
-                        self._write_file(up=True)
-                    rotating = asyncio.create_task(self._rotate_logs())
-                    try:
-                        await self._unless_stopped(self._until_deleted())
-                    finally:
-                        rotating.cancel()
+            # Accept commands from the beginning, so that `klamm down` can cancel a slow start.
+            async with await asyncio.start_unix_server(
+                self._serve, self._socket_path, limit=REQUEST_BYTES_MAX
+            ):
+                self._write_file(up=False)
+                with slow_start_notice(self.cluster.layout.directory):
+                    if not await self._unless_stopped(self.cluster.start(on_ready=on_ready)):
+                        return
+                if await self._unless_stopped(on_up()):
+                    self._write_file(up=True)
+                rotating = asyncio.create_task(self._rotate_logs())
+                try:
+                    await self._unless_stopped(self._until_deleted())
+                finally:
+                    rotating.cancel()
         finally:
             self._remove_files()
             await self.harness.close()
@@ -181,6 +188,22 @@ class Supervisor:
             case _:
                 raise CommandError(f"Unknown command {command!r}.")
         return None
+
+
+@contextlib.contextmanager
+def slow_start_notice(directory: Path) -> Iterator[None]:
+    """If the block takes long, tell a user at a terminal that the cluster is still starting."""
+    notice = (
+        f"The cluster is still starting, and has up to {START_TIMEOUT_S:.0f} s to do so. "
+        f"Its logs are in {directory / 'logs'}.\n"
+    )
+    timer = threading.Timer(SLOW_START_S, sys.stderr.write, [notice])
+    if sys.stderr.isatty():
+        timer.start()
+    try:
+        yield
+    finally:
+        timer.cancel()
 
 
 def _write(writer: asyncio.StreamWriter, answer: dict[str, object]) -> None:

@@ -36,7 +36,7 @@ BROKER_KEYS: KeyTable = table(
     _broker.integer(
         "initial.broker.registration.timeout.ms",
         60_000,
-        "A broker that cannot register within this time shuts down.",
+        "A broker that cannot register within this time shuts down. `klamm up` sets 300000.",
         low=1,
     ),
     _broker.flag(

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from klamm.common.errors import StartError
-from klamm.local_cluster.harness import Harness
+from klamm.local_cluster.harness import OPERATION_TIMEOUT_S, TIMEOUT_S, Harness
 from klamm.local_cluster.processes.cluster import LocalCluster
 from klamm.local_cluster.processes.layout import ClusterLayout
 
@@ -59,7 +59,8 @@ async def start(harness: Harness) -> ClusterLayout:
     Raises:
         StartError: A node does not start.
     """
-    await harness.local.start()
+    # Leave time to stop the nodes and report the reason before the test's call times out.
+    await harness.local.start(OPERATION_TIMEOUT_S - TIMEOUT_S)
     return harness.local.layout
 
 

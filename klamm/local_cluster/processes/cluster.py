@@ -53,10 +53,21 @@ from klamm.local_cluster.processes.node_process import (
     Say,
     python_module,
 )
-from klamm.local_cluster.processes.state import LOCK_NAME, already_running, is_node_running, socket_path
+from klamm.local_cluster.processes.state import (
+    LOCK_NAME,
+    already_running,
+    is_node_running,
+    socket_path,
+)
 from klamm.local_cluster.processes.time_limit import time_limit
 
-START_TIMEOUT_S = 30.0
+START_TIMEOUT_S = 300.0
+"""How long a whole cluster may take to start. It usually takes two seconds, but over a minute under
+an emulator. A node that exits is reported immediately."""
+
+NODE_START_TIMEOUT_S = 30.0
+"""How long one node of a running cluster may take to become ready."""
+
 LAYOUT_NAME = "layout.json"
 
 EVENTS_KEPT = 100
@@ -213,6 +224,12 @@ class LocalCluster:
         Raises:
             StartError: A node did not start, so all nodes were stopped.
         """
+        started_at = asyncio.get_running_loop().time()
+
+        async def wait_ready(node: NodeProcess) -> None:
+            await node.wait_ready(timeout_s, started_at=started_at)
+            on_ready(node)
+
         await self.faults.start()
         if self._can_cut:
             await self.network.start()
@@ -223,10 +240,16 @@ class LocalCluster:
         }
         try:
             for node in self.nodes.values():
-                await node.start(variables)
+                async with asyncio.timeout_at(started_at + timeout_s):
+                    await node.start(variables)
             async with asyncio.TaskGroup() as waits:
                 for node in self.nodes.values():
-                    waits.create_task(self._wait_ready(node, timeout_s, on_ready))
+                    waits.create_task(wait_ready(node))
+        except TimeoutError:
+            await self.stop()
+            raise StartError(
+                f"{node.name} was not ready after {timeout_s:.0f} s: its process had not started."
+            ) from None
         except ExceptionGroup as errors:
             await self.stop()
             raise _first_start_error(errors) from None
@@ -235,14 +258,10 @@ class LocalCluster:
         controllers = self.layout.controllers
         await self.network.name({controller.address: controller.name for controller in controllers})
 
-    async def _wait_ready(self, node: NodeProcess, timeout_s: float, on_ready: OnReady) -> None:
-        await node.wait_ready(timeout_s)
-        on_ready(node)
-
     async def start_node(
         self,
         name: str,
-        timeout_s: float = START_TIMEOUT_S,
+        timeout_s: float = NODE_START_TIMEOUT_S,
         say: Say = lambda _: None,
         obstacle: Obstacle = str,
     ) -> None:
@@ -257,7 +276,7 @@ class LocalCluster:
         await asyncio.shield(node.start())
         await node.wait_ready(timeout_s, say, obstacle)
 
-    async def add_controller(self, node_id: int, timeout_s: float = START_TIMEOUT_S) -> None:
+    async def add_controller(self, node_id: int, timeout_s: float = NODE_START_TIMEOUT_S) -> None:
         """Add and start a controller. It follows the quorum without a vote.
 
         Raises:

@@ -39,8 +39,9 @@ COMMON = (
 )
 """Most of what controllers and brokers both import."""
 
-ANSWER_S = 60.0
-"""The imports take half a second, and much longer on a busy machine."""
+ANSWER_S = 300.0
+"""The imports take half a second, and much longer on a busy machine. Giving up starts them over, so
+this is no shorter than the cluster's startup deadline."""
 ANSWER_BYTES_MAX = 32
 REQUEST_BYTES_MAX = 1024 * 1024
 """The kernel has a lower limit for such a message."""

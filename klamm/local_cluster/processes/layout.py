@@ -139,6 +139,8 @@ class ClusterLayout:
             "transaction.state.log.replication.factor": str(min(3, len(self.brokers))),
             "transaction.state.log.min.isr": str(min(2, len(self.brokers))),
             "transaction.abort.timed.out.transaction.cleanup.interval.ms": "1000",
+            # Brokers must not give up before the cluster's startup deadline.
+            "initial.broker.registration.timeout.ms": "300000",
             "group.initial.rebalance.delay.ms": "0",
             "group.min.session.timeout.ms": "100",  # For quick tests of timeouts.
             # Many clients may connect at once; those that find the queue full retry after 1 s.

@@ -154,29 +154,30 @@ class NodeProcess:
             )
 
     async def wait_ready(
-        self, timeout_s: float, say: Say = lambda _: None, obstacle: Obstacle = str
+        self,
+        timeout_s: float,
+        say: Say = lambda _: None,
+        obstacle: Obstacle = str,
+        started_at: float | None = None,
     ) -> None:
         """Wait until the node is ready, and report from time to time why it is not. While a broker
         checks its logs, the timeout begins again with each progress. For a controller that only
         waits to be added to the voters, report that and return. Do not wait until a broker is in
         sync. If there is an obstacle, report it, and return as soon as the node responds.
+        The timeout counts from `started_at` on the event loop's clock, or else from now.
 
         Raises:
-            StartError: The node has ended, or is not ready in time. The message has the node's
-                reason.
+            StartError: The node exited, or is not ready in time. The message includes its reason.
         """
         reasons: tuple[NotReady, ...] = (NotReady("it did not respond"),)
         loop = asyncio.get_running_loop()
         pause_s = FIRST_POLL_S
         say_at = loop.time() + SAY_S
         reported = reasons
-        tls = (
-            credentials.tls_without_identity(self._cluster.directory)
-            if self._cluster.secure
-            else None
-        )
+        cluster = self._cluster
+        tls = credentials.tls_without_identity(cluster.directory) if cluster.secure else None
         try:
-            async with asyncio.timeout(timeout_s) as limit:
+            async with asyncio.timeout_at((started_at or loop.time()) + timeout_s) as limit:
                 while reasons:
                     if not self.running:
                         raise StartError(

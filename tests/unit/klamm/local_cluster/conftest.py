@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from klamm.local_cluster.processes.cluster import START_TIMEOUT_S, LocalCluster
+from klamm.local_cluster.processes.cluster import NODE_START_TIMEOUT_S, LocalCluster
 from klamm.local_cluster.processes.layout import NodeLayout
 from tests.deadline import PROCESSES_S
 
@@ -20,8 +20,10 @@ def state_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 @pytest.fixture(autouse=True)
 def patient(monkeypatch: pytest.MonkeyPatch) -> None:
     """Nodes may take longer to start on a busy machine."""
-    for method in (LocalCluster.start, LocalCluster.start_node, LocalCluster.add_controller):
-        patient = [PROCESSES_S if at == START_TIMEOUT_S else at for at in method.__defaults__ or ()]
+    for method in (LocalCluster.start_node, LocalCluster.add_controller):
+        patient = [
+            PROCESSES_S if at == NODE_START_TIMEOUT_S else at for at in method.__defaults__ or ()
+        ]
         monkeypatch.setattr(method, "__defaults__", tuple(patient))
 
 

@@ -26,6 +26,7 @@ from klamm.local_cluster.supervisor import (
     NoSupervisorError,
     Supervisor,
     send_command,
+    slow_start_notice,
 )
 from tests.deadline import DEADLINE_S, wait_until
 
@@ -235,3 +236,14 @@ async def test_a_directory_whose_path_is_too_long_for_a_socket(
         supervisor.stop()
 
     await supervisor.run(lambda _: None, on_up)
+
+
+async def test_a_slow_start_is_announced_on_a_terminal(
+    directory: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    written: list[str] = []
+    monkeypatch.setattr("sys.stderr", Mock(isatty=lambda: True, write=written.append))
+    monkeypatch.setattr("klamm.local_cluster.supervisor.SLOW_START_S", 0.0)
+    with slow_start_notice(directory):
+        await wait_until(lambda: written)
+    assert "still starting" in written[0]

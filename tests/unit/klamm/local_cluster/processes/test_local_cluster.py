@@ -11,9 +11,11 @@ from typing import Any
 
 import pytest
 
+from klamm.common.config.broker import BrokerConfig
+from klamm.common.config.sources import from_file
 from klamm.common.errors import CommandError, StartError
-from klamm.local_cluster.processes import cluster_file
-from klamm.local_cluster.processes.cluster import LocalCluster
+from klamm.local_cluster.processes import cluster_file, fork_server, forked_process
+from klamm.local_cluster.processes.cluster import START_TIMEOUT_S, LocalCluster
 from klamm.local_cluster.processes.health import NO_RESPONSE, not_ready
 from klamm.local_cluster.processes.layout import NodeLayout, controller_name
 from klamm.local_cluster.processes.node_process import NodeCommand, NodeProcess
@@ -254,6 +256,25 @@ async def test_if_a_node_does_not_start_its_reason_is_shown_and_all_are_stopped(
         ):
             await cluster.start()
         assert not any(node.running for node in cluster.nodes.values())
+
+
+async def test_the_startup_deadline_covers_launching_the_processes(
+    directory: Path, fake: NodeCommand, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(forked_process, "start", lambda *_: asyncio.Event().wait())
+    async with LocalCluster.open(directory, base_port=0, command=fake) as cluster:
+        with pytest.raises(StartError, match=r"controller-1 .* its process had not started"):
+            await asyncio.wait_for(cluster.start(timeout_s=0.01), DEADLINE_S)
+
+
+async def test_no_other_timeout_expires_before_the_startup_deadline(
+    directory: Path, fake: NodeCommand
+) -> None:
+    async with LocalCluster.open(directory, base_port=0, command=fake) as cluster:
+        properties = cluster.layout.properties(cluster.layout.brokers[0])
+    config = BrokerConfig.from_sources(from_file("server.properties", properties))
+    assert config.initial_broker_registration_timeout_ms >= START_TIMEOUT_S * 1_000
+    assert fork_server.ANSWER_S >= START_TIMEOUT_S
 
 
 def test_a_missing_program_is_reported(directory: Path) -> None:
