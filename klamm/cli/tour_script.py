@@ -202,7 +202,7 @@ class Tour:
             "acknowledged."
         )
         began_ms = self._clock.monotonic_ms()
-        await asyncio.gather(*(nodes.start_node(harness, victim) for victim in victims))
+        await asyncio.gather(*(_start(harness, victim) for victim in victims))
         await self._commit_something(controllers)
         self._say(
             f"{' and '.join(victims)} came back, and the quorum accepted changes again after "
@@ -268,7 +268,7 @@ class Tour:
 
     async def _bring_back(self, harness: Harness, victims: tuple[str, ...]) -> None:
         began_ms = self._clock.monotonic_ms()
-        bring_back = {"down": nodes.start_node, "paused": nodes.resume}
+        bring_back = {"down": _start, "paused": nodes.resume}
         await asyncio.gather(*(bring_back[harness.nodes[node]](harness, node) for node in victims))
         what = "every replica to be in sync"
         await status.until(harness, lambda: status.in_sync(harness, TOPIC), what, STEP_TIMEOUT_S)
@@ -355,6 +355,11 @@ class Tour:
             f"  {klamm} kill broker-1    and then: {klamm} topics describe orders",
             soft_wrap=True,
         )
+
+
+async def _start(harness: Harness, node: str) -> None:
+    """Start a node with the tour's deadline, which is longer than the default."""
+    await harness.local.start_node(node, STEP_TIMEOUT_S)
 
 
 def _command() -> str:
