@@ -36,7 +36,7 @@ EXPECTED = {
 
 def main() -> None:
     section = (ROOT / "README.md").read_text().partition(HEADING)[2]
-    start, kill, *_ = re.findall(r"(?ms)^```\n(.*?)^```", section)
+    start, _verify, kill, *_ = re.findall(r"(?ms)^```\n(.*?)^```", section)
     remove_cluster()
     try:
         run_step(start)
