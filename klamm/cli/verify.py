@@ -25,8 +25,8 @@ if TYPE_CHECKING:  # Kafka's messages take a moment to import.
 
 TOPIC_PREFIX = "klamm-verify-"
 
-SEND_INTERVAL_S = 0.02
-"""About 300 records per second in six partitions, which leaves a laptop enough CPU to fail over."""
+SEND_INTERVAL_S = 0.04
+"""About 150 records per second in six partitions, so that two cores have room for a failover."""
 
 EXIT_STATUS = {Verdict.PASSED: 0, Verdict.FAILED: 4, Verdict.INCONCLUSIVE: 5}
 """Statuses 1 to 3 keep their usual meanings, so a script cannot mistake a typo for data loss."""

@@ -49,8 +49,10 @@ class Availability:
         """The longest pause since the leader was last confirmed."""
         self._ended: list[Interruption] = []
 
-    def on_success(self, now_ms: int) -> None:
-        """Record that a request has succeeded."""
+    def on_success(self, now_ms: int, leader_id: int | None = None) -> None:
+        """Record that a request has succeeded. Pass `leader_id` if its response named one."""
+        if leader_id is not None:
+            self.on_leader(leader_id)
         if self._last_success_ms is None:
             self._change = None
         else:
@@ -63,6 +65,8 @@ class Availability:
         if self._change is not None:
             self._report(self._change)
             self._change = None
+        elif leader_id is not None:
+            self._flush()
 
     def on_leader(self, leader_id: int) -> None:
         """Record that this node has just acted as the leader."""

@@ -13,7 +13,7 @@ from klamm.common.ids import NO_NODE
 from klamm.v1 import metadata_pb2 as metadata
 from klamm.verify.availability import Availability
 
-INTERVAL_S = 0.05
+INTERVAL_S = 0.1
 READ_TIMEOUT_MS = 5_000
 
 THRESHOLD_MS = 1_000
@@ -47,9 +47,7 @@ async def probe(
         except KlammError:
             pass  # It is reported as a pause.
         else:
-            if leader_id != NO_NODE:
-                availability.on_leader(leader_id)
-            availability.on_success(now_ms())
+            availability.on_success(now_ms(), None if leader_id == NO_NODE else leader_id)
             if stop.is_set():
                 availability.on_finished()
                 return

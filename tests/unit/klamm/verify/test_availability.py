@@ -48,6 +48,16 @@ def test_interruptions_that_ended(events: str, expected: list[object]) -> None:
     assert availability.take_ended() == []
 
 
+@pytest.mark.parametrize(("leader_id", "change"), [(1, None), (2, (1, 2))])
+def test_a_response_that_names_the_leader_is_reported_immediately(
+    leader_id: int, change: object
+) -> None:
+    availability = replay("0 L1")
+    availability.on_success(700, leader_id)
+    (ended,) = availability.take_ended()
+    assert (ended.duration_ms, ended.leader_change) == (700, change)
+
+
 def test_a_pause_counts_before_it_has_ended() -> None:
     availability = replay("0 100")
     assert availability.ongoing(599) is None
