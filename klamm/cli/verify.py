@@ -58,7 +58,7 @@ def verify(
         float,
         typer.Option(
             "--recovery-timeout",
-            min=1,
+            min=5,
             help="How many seconds to wait at the end for a partition to recover.",
         ),
     ] = 60,
@@ -136,7 +136,7 @@ async def _connect_to_controllers(
     Raises:
         KlammError: The controllers cannot be reached, reject the user, or are not Klamm's.
     """
-    from klamm.verify.quorum_probe import read_leader
+    from klamm.verify import quorum_probe
 
     brokers = topic.brokers
     if not brokers.identity.cluster_uid:  # Apache Kafka has none.
@@ -148,7 +148,7 @@ async def _connect_to_controllers(
         addresses, _ = await asyncio.wrap_future(lookups.in_thread(find))
     controllers = network.connect(addresses)
     cleanup.push_async_callback(controllers.close)
-    await read_leader(controllers, topic.name, connection.timeout_ms)
+    await quorum_probe.read(controllers, topic.name, connection.timeout_ms)
     return controllers
 
 

@@ -7,6 +7,7 @@ needs only Kafka's protocol, so it also works against Apache Kafka.
     topic           creates that topic, and defines the format of its records
     producer        writes numbered records to one partition, with librdkafka
     reader          consumes one partition during the run, and rereads it at the end
+    epochs          asks all nodes whether the leader of that final read has been replaced
     quorum_probe    times quorum outages with linearizable reads
 
 These modules are pure:

@@ -35,12 +35,17 @@ class PartitionCheck:
     """The traffic and the final read of one partition."""
 
     def __init__(
-        self, topic: Topic, partition: int, options: Options, now_ms: Callable[[], int]
+        self,
+        topic: Topic,
+        partition: int,
+        options: Options,
+        controllers: ControllerApi | None,
+        now_ms: Callable[[], int],
     ) -> None:
         self.partition = partition
         self.history = History()
         self.availability = Availability(WRITE_THRESHOLD_MS)
-        self.reader = PartitionReader(topic, partition, self.history)
+        self.reader = PartitionReader(topic, partition, self.history, controllers)
         self.producer_errors: list[str] = []
         """Why the producer had to be replaced, since `Check.take_producer_errors` was called."""
         self.outcome: Findings | NotJudged | None = None
@@ -107,7 +112,7 @@ class Check:
         self._start_ms = self._clock.monotonic_ms()
         self._incidents = deque[Incident](maxlen=INCIDENTS_MAX)
         self.partitions = [
-            PartitionCheck(topic, partition, options, self.elapsed_ms)
+            PartitionCheck(topic, partition, options, controllers, self.elapsed_ms)
             for partition in range(topic.partitions)
         ]
         self._availability: dict[Subject, Availability] = {

@@ -21,16 +21,17 @@ THRESHOLD_MS = 1_000
 get past a frozen standby, which is not an outage."""
 
 
-async def read_leader(controllers: ControllerApi, topic: str, timeout_ms: int) -> int:
-    """Describe `topic` with a linearizable read, and return the id of the active controller.
+async def read(
+    controllers: ControllerApi, topic: str, timeout_ms: int
+) -> metadata.DescribeTopicsResponse:
+    """Describe `topic` with a linearizable read.
 
     Raises:
         KlammError: The read failed.
     """
     consistency = metadata.Consistency(level=metadata.CONSISTENCY_LEVEL_LINEARIZABLE)
     request = metadata.DescribeTopicsRequest(names=[topic], consistency=consistency)
-    response = await controllers.describe_topics(request, timeout_ms)
-    return response.header.leader_id
+    return await controllers.describe_topics(request, timeout_ms)
 
 
 async def probe(
@@ -43,7 +44,7 @@ async def probe(
     """Read repeatedly and update `availability`, until a read succeeds after `stop` is set."""
     while True:
         try:
-            leader_id = await read_leader(controllers, topic, READ_TIMEOUT_MS)
+            leader_id = (await read(controllers, topic, READ_TIMEOUT_MS)).header.leader_id
         except KlammError:
             pass  # It is reported as a pause.
         else:
