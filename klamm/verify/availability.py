@@ -53,20 +53,19 @@ class Availability:
         """Record that a request has succeeded. Pass `leader_id` if its response named one."""
         if leader_id is not None:
             self.on_leader(leader_id)
-        if self._last_success_ms is None:
-            self._change = None
-        else:
+        if self._last_success_ms is not None:
             pause = range(self._last_success_ms, now_ms)
             if min(len(pause), len(self._pause)) >= self._threshold_ms:
-                self._flush()  # Otherwise the longer pause would hide the shorter one.
+                self.flush()  # Otherwise the longer pause would hide the shorter one.
             self._pause = max(pause, self._pause, key=len)
             self._longest_ended_ms = max(self._longest_ended_ms, len(pause))
         self._last_success_ms = now_ms
         if self._change is not None:
-            self._report(self._change)
+            if self._pause:  # Before the first success, there was nothing to interrupt.
+                self._report(self._change)
             self._change = None
         elif leader_id is not None:
-            self._flush()
+            self.flush()
 
     def on_leader(self, leader_id: int) -> None:
         """Record that this node has just acted as the leader."""
@@ -74,12 +73,11 @@ class Availability:
             old_id = self._leader_id if self._change is None else self._change.old_id
             self._change = None if leader_id == old_id else LeaderChange(old_id, leader_id)
         elif self._change is None:
-            self._flush()
+            self.flush()
         self._leader_id = leader_id
 
     def on_finished(self) -> None:
         """Record that no request is waiting and none will follow, so silence is not a pause."""
-        self._flush()
         self._last_success_ms = None
 
     def take_ended(self) -> list[Interruption]:
@@ -100,7 +98,8 @@ class Availability:
         ongoing = self.ongoing(now_ms)
         return max(self._longest_ended_ms, 0 if ongoing is None else ongoing.duration_ms)
 
-    def _flush(self) -> None:
+    def flush(self) -> None:
+        """Report the last pause if it was long, without waiting for a leader change."""
         if len(self._pause) >= self._threshold_ms:
             self._report(None)
         self._pause = range(0)

@@ -80,8 +80,8 @@ class PartitionCheck:
             await self._producer.close()
         self.outcome = await self.reader.reread(self._options.recovery_timeout_s, self._on_marker)
 
-    def _on_marker(self) -> None:
-        self.availability.on_success(self._now_ms())
+    def _on_marker(self, broker_id: int) -> None:
+        self.availability.on_success(self._now_ms(), broker_id)
         self.availability.on_finished()
 
     def result(self, now_ms: int) -> PartitionResult:
@@ -175,6 +175,8 @@ class Check:
 
     def report(self) -> Report:
         """The result. Call this right after `run` has ended, since ongoing pauses keep growing."""
+        for availability in self._availability.values():
+            availability.flush()
         self.take_ended()
         now_ms = self.elapsed_ms()
         quorum = self._availability.get(QUORUM)

@@ -33,6 +33,8 @@ def replay(events: str) -> Availability:
         # A fast failover is one, whether the consumer or the producer finds the new leader first.
         ("0 L4 20 L5 90 110 L5", [(20, 70, (4, 5))]),
         ("0 L4 20 90 110 L5 130", [(20, 70, (4, 5))]),
+        # The new leader may be found only after the last request.
+        ("0 L4 20 90 end L5 3000", [(20, 70, (4, 5))]),
         # An earlier hiccup is not blamed on the failover.
         ("0 300 L4 320 L5 390", [(320, 70, (4, 5))]),
         # A slow failover is reported once, even with several elections.
@@ -43,6 +45,7 @@ def replay(events: str) -> Availability:
 )
 def test_interruptions_that_ended(events: str, expected: list[object]) -> None:
     availability = replay(events)
+    availability.flush()
     ended = availability.take_ended()
     assert [(each.start_ms, each.duration_ms, each.leader_change) for each in ended] == expected
     assert availability.take_ended() == []
