@@ -1,9 +1,11 @@
 """Writes results to standard output, as a table or JSON."""
 
 import json
-from collections.abc import MutableSequence, Sequence
+import os
+from collections.abc import Callable, Iterator, MutableSequence, Sequence
+from contextlib import contextmanager
 from datetime import datetime
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TextIO
 from uuid import UUID
 
 import typer
@@ -49,6 +51,20 @@ def write_table(columns: Sequence[str], rows: Sequence[Sequence[object]]) -> Non
 def note(sentence: str) -> None:
     """Write a message to standard error."""
     typer.echo(sentence, err=True)
+
+
+@contextmanager
+def tolerating_closed(
+    stream: TextIO, on_closed: Callable[[], None] = lambda: None
+) -> Iterator[None]:
+    """If the block finds that nobody reads `stream` any more, discard all further output to it, and
+    call `on_closed`. For example, Ctrl-C also ends the `tee` that a command is piped into."""
+    try:
+        yield
+    except BrokenPipeError:
+        with open(os.devnull, "wb") as nowhere:
+            os.dup2(nowhere.fileno(), stream.fileno())
+        on_closed()
 
 
 def count(number: int, noun: str) -> str:

@@ -2,6 +2,7 @@
 
 import asyncio
 import secrets
+import sys
 from collections.abc import Sequence
 from contextlib import AsyncExitStack
 from datetime import UTC, datetime
@@ -84,18 +85,23 @@ def verify(
         acks=acks, send_interval_s=SEND_INTERVAL_S, recovery_timeout_s=recovery_timeout_s
     )
     result = connection.network.run(_run(connection, topic, options, duration_s))
-    # The verdict comes first, so that neither a slow cleanup nor another Ctrl-C can withhold it.
+    with output.tolerating_closed(sys.stdout):
+        _write_report(result, format_)
+    with output.tolerating_closed(sys.stderr):
+        if result.verdict is Verdict.PASSED:
+            _delete_topic(topic, connection.timeout_s)
+        else:
+            output.note(f"Not deleting topic {topic.name}, so that you can inspect it.")
+    raise typer.Exit(EXIT_STATUS[result.verdict])
+
+
+def _write_report(result: report.Report, format_: Output) -> None:
     if format_ is Output.JSON:
         output.write_json(report.as_json(result))
     else:
         *details, verdict = report.summary(result)
         typer.echo("\n".join(details))
         typer.secho(verdict, fg=_COLOURS[result.verdict], bold=True)
-    if result.verdict is Verdict.PASSED:
-        _delete_topic(topic, connection.timeout_s)
-    else:
-        output.note(f"Topic {topic.name} was kept so that you can inspect it.")
-    raise typer.Exit(EXIT_STATUS[result.verdict])
 
 
 def _create_topic(connection: Connection) -> "Topic":
@@ -158,12 +164,9 @@ def _delete_topic(topic: "Topic", timeout_s: float) -> None:
 
     brokers = topic.brokers
     delete = partial(topics.delete, topics=[topic.name])
-    advice = f"If the topic still exists, run `klamm topics delete {topic.name}`."
     try:
         KafkaClient.run(
             brokers.servers, timeout_s, brokers.security, delete, identity=brokers.identity
         )
     except KlammError as error:
-        output.note(f"The cleanup did not finish: {str(error).rstrip('.')}. {advice}")
-    except KeyboardInterrupt:
-        output.note(f"The cleanup was interrupted. {advice}")
+        output.note(f"Topic {topic.name} may still exist, so delete it yourself. {error}")
