@@ -92,7 +92,8 @@ class NumberedProducer:
                 await asyncio.sleep(interval_s)
                 self._poll()
             if self._error is not None:
-                self._on_error(self._error.str())
+                # The generic text for the code, because librdkafka's own can fill five lines.
+                self._on_error(KafkaError(self._error.code()).str())
                 await self.close()
                 await asyncio.sleep(RESTART_BACKOFF_S)
         deadline_s = time.monotonic() + DRAIN_S
