@@ -50,6 +50,7 @@ class Supervisor:
         """Create the supervisor in the event loop that will run the cluster."""
         self.cluster = cluster
         self.harness = Harness(cluster, asyncio.get_running_loop(), cluster.initial_topics)
+        self._started = asyncio.Event()
         self._stopping = asyncio.Event()
         self._socket_path = self.harness.after_close.enter_context(
             socket_path(cluster.layout.directory, "control.sock")
@@ -76,6 +77,7 @@ class Supervisor:
                 with slow_start_notice(self.cluster.layout.directory):
                     if not await self._unless_stopped(self.cluster.start(on_ready=on_ready)):
                         return
+                self._started.set()
                 if await self._unless_stopped(on_up()):
                     self._write_file(up=True)
                 rotating = asyncio.create_task(self._rotate_logs())
@@ -160,6 +162,8 @@ class Supervisor:
         """Execute a command, and return its result; None if it has none."""
         command = str(request["command"])
         node = str(request.get("node", ""))
+        if command not in ("down", "look") and not self._started.is_set():
+            raise CommandError("The cluster is still starting. Try again when it is up.")
         match command:
             case "start":
                 await nodes.start_and_report(self.harness, node, say)

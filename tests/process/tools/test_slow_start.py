@@ -11,9 +11,10 @@ from pathlib import Path
 
 import pytest
 
+from klamm.common.errors import CommandError
 from klamm.local_cluster import lifecycle
 from klamm.local_cluster.processes import state
-from klamm.local_cluster.supervisor import SUPERVISOR_FILE
+from klamm.local_cluster.supervisor import SUPERVISOR_FILE, send_command
 from tests.deadline import PROCESSES_S, until
 
 pytestmark = [
@@ -74,8 +75,10 @@ def test_a_killed_supervisor_is_reported(tmp_path: Path) -> None:
         assert "was killed by signal 9" in error_of(up)
 
 
-def test_down_cancels_the_start(tmp_path: Path) -> None:
+def test_only_down_is_accepted_during_the_start(tmp_path: Path) -> None:
     with starting(tmp_path) as up:
         supervisor_pid(tmp_path)
+        with pytest.raises(CommandError, match="still starting"):
+            send_command(tmp_path, "kill", "broker-1")
         assert lifecycle.stop(tmp_path)
         assert "was stopped before it finished starting" in error_of(up)
