@@ -71,6 +71,8 @@ _TERMINAL_CODE = re.compile(r"\x1b\[[\d;]*[A-Za-z]")
 SCREEN = "terminal-screen.txt"
 
 COMMANDS = os.environ.get("COMMANDS") or str(Path(sys.executable).parent)
+PAGE_S = 2 * PROCESSES_S
+"""The time limit of a page. It may have to build the image before it starts a cluster."""
 LONG_S = 1_800.0
 """The time limit of a page that says that it takes long."""
 ALONE = ("unshare", "--map-root-user", "--pid", "--fork", "--kill-child", "--mount-proc")
@@ -262,7 +264,7 @@ def check_page(text: str, tmp_path: Path, alone: tuple[str, ...], before: str = 
     path = tmp_path / "page.sh"
     path.write_text(before + script(text))
     is_long = any(comment.startswith(LONG) for comment in comments(text))
-    limit_s = LONG_S if is_long else PROCESSES_S
+    limit_s = LONG_S if is_long else PAGE_S
     done = subprocess.run(
         ["timeout", "-s", "KILL", str(limit_s), *alone, "bash", "-evo", "pipefail", path],
         cwd=here,
