@@ -19,12 +19,8 @@ import pytest
 
 from klamm.common.clock import SystemClock
 from tests.sim.brokers.replay import PROFILES as BROKERS_PROFILES
-from tests.sim.driver.failovers import FAILOVERS
-from tests.sim.driver.fault_schedule import PROFILES as DRIVER_PROFILES
 from tests.sim.driver.lasting import LASTING
-from tests.sim.driver.lost_leaders import LOST_LEADERS
-from tests.sim.driver.registers import REGISTERS
-from tests.sim.driver.roll_calls import ROLL_CALLS
+from tests.sim.driver.scenario import PROFILES as DRIVER_PROFILES
 from tests.sim.driver.states import STATES
 from tests.sim.isolation import NotSimulatedError
 from tests.sim.loop import SimulatedLoop, run
@@ -173,17 +169,6 @@ def _histories(python: str, runs: list[str], **environment: str) -> list[str]:
     return sorted(output.splitlines())
 
 
-ALL_DRIVER_PROFILES = (
-    *DRIVER_PROFILES,
-    STATES,
-    FAILOVERS,
-    REGISTERS,
-    LASTING,
-    LOST_LEADERS,
-    ROLL_CALLS,
-)
-
-
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "runs",
@@ -192,7 +177,7 @@ ALL_DRIVER_PROFILES = (
         pytest.param([f"driver:{LASTING}:2", f"driver:{STATES}:1"], id="driver"),
         pytest.param(["brokers::3", "brokers:groups:2"], id="brokers"),
         pytest.param(
-            [f"driver:{profile}:2" for profile in ALL_DRIVER_PROFILES],
+            [f"driver:{profile}:2" for profile in DRIVER_PROFILES],
             id="all profiles of driver",
             marks=pytest.mark.long,
         ),

@@ -10,14 +10,8 @@ import logging
 import sys
 from functools import partial
 
-from tests.sim.driver.failovers import FAILOVERS
-from tests.sim.driver.fault_schedule import KINDS, PROFILES
-from tests.sim.driver.lasting import LASTING
-from tests.sim.driver.lost_leaders import LOST_LEADERS
-from tests.sim.driver.registers import REGISTERS
-from tests.sim.driver.roll_calls import ROLL_CALLS
-from tests.sim.driver.scenario import TROUBLE_S, Run, run_seed, shrink
-from tests.sim.driver.states import STATES
+from tests.sim.driver.fault_schedule import KINDS
+from tests.sim.driver.scenario import PROFILES, TROUBLE_S, Run, run_seed, shrink
 from tests.sim.driver.world import DriverWorld
 from tests.sim.searching import search
 
@@ -47,14 +41,7 @@ def main() -> int:
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(description="Simulate the quorum's I/O code from seeds.")
     parser.add_argument("seed", type=int, nargs="?", help="this one only")
-    parser.add_argument(
-        "--profile",
-        default="",
-        choices=sorted(
-            (*PROFILES, STATES, FAILOVERS, REGISTERS, LASTING, LOST_LEADERS, ROLL_CALLS)
-        ),
-        help="kind of trouble",
-    )
+    parser.add_argument("--profile", default="", choices=sorted(PROFILES), help="kind of trouble")
     parser.add_argument("--seconds", type=float, default=600.0, help="how long (default 600)")
     parser.add_argument("--from", dest="first", type=int, help="first seed (default: by chance)")
     parser.add_argument("--size", type=int, help="voters (default: by the seed)")

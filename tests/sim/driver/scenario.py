@@ -1,10 +1,10 @@
 """One run: faults for a while, then the checks that the quorum recovers and has lost nothing."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 
 from tests.sim import shrinking
-from tests.sim.driver import voting
+from tests.sim.driver import fault_schedule, voting
 from tests.sim.driver.administrator import Administrator
 from tests.sim.driver.clients import Clients
 from tests.sim.driver.failovers import FAILOVERS, small_parts
@@ -128,9 +128,7 @@ class Run:
     """Kinds of faults that must not happen."""
     trouble_s: float = TROUBLE_S
     profile: str = ""
-    """One of `fault_schedule.PROFILES`, or STATES, FAILOVERS or REGISTERS to check metadata images
-    as well; or LASTING, LOST_LEADERS or ROLL_CALLS. If empty, the seed draws a mixture of
-    faults."""
+    """One of `PROFILES`. If empty, the seed draws a mixture of faults."""
 
     @property
     def voters(self) -> int:
@@ -142,20 +140,7 @@ class Run:
 
         async def main(world: DriverWorld) -> None:
             worlds.append(world)
-            if self.profile in (STATES, REGISTERS):
-                await trouble_and_states(world, self.trouble_s, self.without, self.profile)
-            elif self.profile == FAILOVERS:
-                with small_parts():
-                    await trouble_and_states(world, self.trouble_s, self.without, FAILOVERS)
-            elif self.profile == LASTING:
-                with seeded_module_random(self.seed):
-                    await progress_while_faults_last(world)
-            elif self.profile == LOST_LEADERS:
-                await late_pings_and_lost_leaders(world)
-            elif self.profile == ROLL_CALLS:
-                await removals_after_failures(world)
-            else:
-                await trouble_and_peace(world, self.trouble_s, self.without, self.profile)
+            await PROFILES[self.profile](world, self)
 
         try:
             with small():
@@ -173,6 +158,37 @@ class Run:
         words += [] if self.trouble_s == TROUBLE_S else [f"--trouble-s {self.trouble_s}"]
         words += [f"--profile {self.profile}"] if self.profile else []
         return " ".join(words)
+
+
+async def _with_records(world: DriverWorld, run: Run) -> None:
+    await trouble_and_peace(world, run.trouble_s, run.without, run.profile)
+
+
+async def _with_metadata(world: DriverWorld, run: Run) -> None:
+    await trouble_and_states(world, run.trouble_s, run.without, run.profile)
+
+
+async def _with_small_failovers(world: DriverWorld, run: Run) -> None:
+    with small_parts():
+        await _with_metadata(world, run)
+
+
+async def _with_lasting_faults(world: DriverWorld, run: Run) -> None:
+    with seeded_module_random(run.seed):
+        await progress_while_faults_last(world)
+
+
+PROFILES: dict[str, Callable[[DriverWorld, Run], Awaitable[None]]] = {
+    "": _with_records,
+    **dict.fromkeys(fault_schedule.PROFILES, _with_records),
+    STATES: _with_metadata,
+    REGISTERS: _with_metadata,
+    FAILOVERS: _with_small_failovers,
+    LASTING: _with_lasting_faults,
+    LOST_LEADERS: lambda world, _: late_pings_and_lost_leaders(world),
+    ROLL_CALLS: lambda world, _: removals_after_failures(world),
+}
+"""Every profile of this simulator, and the scenario that it runs."""
 
 
 def run_seed(seed: int, profile: str = "") -> DriverWorld:
