@@ -17,7 +17,7 @@ Comments in the page, which readers do not see, say the rest:
                                             printed the next block, apart from its numbers
     <!-- run: klamm up --detach -->         more commands
     <!-- until: klamm status -->            more commands, repeated until they succeed
-    <!-- long: it sends for an hour -->     `make sim` runs the page, `make test-system` does not
+    <!-- long: it sends for an hour -->     only `make test-long` runs the page
     <!-- needs Docker -->                   tests/docker runs the rest of this section, as a script
                                             of its own
     <!-- needs Kubernetes -->               only `make test-kubernetes` runs this page

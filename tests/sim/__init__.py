@@ -15,8 +15,9 @@ model        an independent model of Raft against which each step of the core is
 mutants.py   planted bugs, which the simulators must find
 planting.py  puts a planted bug into the code, and removes it again
 chance.py    random draws that are the same on every machine
-searching.py runs a simulator with one seed after the other
-stateful.py  the same for a model whose steps Hypothesis chooses
+searches.py  the table of everything that `make sim` runs with fresh seeds
+budget.py    shares a time budget between those searches
+stateful.py  runs a model whose steps Hypothesis chooses
 shrinking.py reduces a failing run to a smaller one
 histories.py summarises runs, so that processes can be compared
 linearizability.py  checks whether a history of operations is linearizable

@@ -1,9 +1,8 @@
-"""Runs a model, whose steps Hypothesis chooses, with one seed after the other."""
+"""Runs one seed of a model whose steps Hypothesis chooses."""
 
 import argparse
 import logging
 from collections.abc import Callable
-from functools import partial
 
 import hypothesis
 from hypothesis import HealthCheck, Phase
@@ -11,7 +10,6 @@ from hypothesis.stateful import RuleBasedStateMachine, run_state_machine_as_test
 
 from tests.sim.mutants import WRECKED
 from tests.sim.planting import Mutant, planted
-from tests.sim.searching import search
 
 EXAMPLES = 50
 """For each seed."""
@@ -51,23 +49,12 @@ def is_found(mutant: Mutant, run: Callable[[], None]) -> bool:
     return False
 
 
-def _run_or_report(machine: type[RuleBasedStateMachine], seed: int) -> dict[str, int]:
-    try:
-        run_machine(machine, seed)
-    except Exception as error:
-        steps = "\n".join(getattr(error, "__notes__", ()))
-        raise AssertionError(f"{steps}\nseed {seed}: {error!r}") from error
-    return {"examples": EXAMPLES}
-
-
 def main(machine: type[RuleBasedStateMachine], description: str) -> int:
     """The command of a model. Returns its exit code."""
     parser = argparse.ArgumentParser(description=description)
-    parser.add_argument("--seed", type=int, help="run only this seed, and shrink what it finds")
-    parser.add_argument("--seconds", type=float, default=60, help="default: 60")
+    parser.add_argument("seed", type=int)
+    parser.add_argument("--shrink", action="store_true", help="look for a smaller failure")
     arguments = parser.parse_args()
     logging.disable()
-    if arguments.seed is None:
-        return search(partial(_run_or_report, machine), None, arguments.seconds)
-    run_machine(machine, arguments.seed, shrinks=True)
+    run_machine(machine, arguments.seed, shrinks=arguments.shrink)
     return 0

@@ -16,8 +16,6 @@ from tests.sim.loop import run
 pytestmark = pytest.mark.slow
 
 SEEDS = 1
-MORE = 40
-"""Number of seeds of each profile with `make sim`."""
 
 
 @pytest.mark.smoke
@@ -40,13 +38,6 @@ def test_failovers_in_parts() -> None:
         run_seed(0)
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("profile", sorted(PROFILES))
-def test_more_seeds(profile: str) -> None:
-    for seed in range(SEEDS, SEEDS + MORE):
-        run_seed(seed, profile)
-
-
 @pytest.mark.parametrize("seed", range(SEEDS))
 def test_without_faults_no_request_is_refused(seed: int) -> None:
     async def main(world: BrokersWorld) -> None:
@@ -59,7 +50,7 @@ def test_without_faults_no_request_is_refused(seed: int) -> None:
 
 FLIPS = list(flips.cases())
 FLIP_PARTS = 200
-"""`make test-all` runs one of this many parts of the cases, and `make sim` all others."""
+"""`make test-all` runs one of this many parts of the cases, and `make test-long` all others."""
 
 
 @pytest.mark.parametrize(

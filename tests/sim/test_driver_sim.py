@@ -86,27 +86,16 @@ def test_conditional_changes_agree_with_registers() -> None:
     assert world.history.loads
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("seed", range(2, 16))
-def test_conditional_changes_agree_with_registers_for_more_seeds(seed: int) -> None:
-    run_seed(seed, REGISTERS)
-
-
-@pytest.mark.parametrize(
-    "seed", [0, 3, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(8, 60))]
-)
+@pytest.mark.parametrize("seed", [0, 3])
 def test_changes_commit_and_reach_brokers_while_faults_last(seed: int) -> None:
     run_seed(seed, LASTING)
 
 
-@pytest.mark.parametrize("seed", FEW)
-def test_a_leader_is_replaced_early_only_if_it_has_no_pings_and_is_silent(seed: int) -> None:
-    run_seed(seed, LOST_LEADERS)
+def test_a_leader_is_replaced_early_only_if_it_has_no_pings_and_is_silent() -> None:
+    run_seed(0, LOST_LEADERS)
 
 
-@pytest.mark.parametrize(
-    "seed", [0, 3, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(8, 40))]
-)
+@pytest.mark.parametrize("seed", [0, 3])
 def test_a_voter_is_removed_only_if_a_majority_of_the_new_set_is_left(seed: int) -> None:
     run_seed(seed, ROLL_CALLS)
 

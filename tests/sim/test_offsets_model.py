@@ -31,12 +31,6 @@ def test_a_short_search_finds_nothing() -> None:
     run_machine(OffsetsMachine, 0, examples=10)
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("seed", range(1, 11))
-def test_a_long_search_finds_nothing(seed: int) -> None:
-    run_machine(OffsetsMachine, seed)
-
-
 def end_in_reverse_order(world: World) -> None:
     world.commit(KEY, 1)
     world.commit(KEY, 2)

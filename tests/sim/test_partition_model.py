@@ -40,12 +40,6 @@ def test_a_short_search_finds_nothing() -> None:
     run_machine(PartitionMachine, 0, examples=12)
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("seed", range(1, 21))
-def test_a_long_search_finds_nothing(seed: int) -> None:
-    run_machine(PartitionMachine, seed)
-
-
 def go_on(world: World, rounds: int = 3, producer: int = -1, but: int | None = None) -> None:
     """Long enough for tombstones and markers to expire."""
     for _ in range(rounds):

@@ -18,7 +18,7 @@ pytestmark = pytest.mark.slow
 PLANTED_MIN = 50
 OF_RECORDS_MIN = 25
 IN_CI = 6
-"""One in this many bugs is tested here, and all by `make sim`."""
+"""One in this many bugs is tested here, and all by `make test-long`."""
 BY_MODEL_MIN = 45
 
 SEEDS = recorded()
@@ -67,7 +67,7 @@ def test_there_are_enough_planted_bugs_in_replication_and_storage() -> None:
 
 
 def test_patches_replace_existing_attributes() -> None:
-    """Also the patches of the bugs that only `make sim` tests."""
+    """Also the patches of the bugs that only `make test-long` tests."""
     for _, mutant in REGISTRY:
         gone = [name for owner, name, _ in mutant.patches() if not hasattr(owner, name)]
         assert not gone, f"{mutant.name} patches {gone}"

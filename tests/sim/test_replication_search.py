@@ -1,6 +1,6 @@
 """All short histories of one partition keep the promise of replication; see tests/sim/replication.
 
-`make sim` searches deeper.
+`make test-long` searches deeper, and `make sim` tries long histories at random.
 """
 
 from collections.abc import Callable
@@ -42,6 +42,15 @@ def test_no_short_history_breaks_the_promise(start: str) -> None:
         for _, _, result in search.search_all(depth, [start], settings):
             assert result.states > 5
             assert_no_finding(result)
+
+
+@pytest.mark.long
+@pytest.mark.timeout(3_600)
+@pytest.mark.parametrize("settings", search.SETTINGS)
+@pytest.mark.parametrize("start", PREPARED)
+def test_no_history_breaks_the_promise_at_full_depth(start: str, settings: Settings) -> None:
+    ((_, _, result),) = search.search_all(search.DEPTH, [start], [settings])
+    assert_no_finding(result)
 
 
 @pytest.mark.parametrize(

@@ -1,6 +1,6 @@
 """Exactly-once holds in small stories, whichever message between brokers is late.
 
-These tests run a few cases of each story; `make sim` runs all others.
+These tests run a few cases of each story; `make test-long` runs all others.
 """
 
 import logging

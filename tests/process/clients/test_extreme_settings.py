@@ -36,7 +36,7 @@ from tests.sim.partition.world import IDEMPOTENT, TRANSACTIONAL, World
 pytestmark = pytest.mark.slow
 
 IN_CI = 40
-"""One in this many cases with whole brokers is tested here, and all by `make sim`."""
+"""One in this many cases with whole brokers is tested here, and all by `make test-long`."""
 
 OF_NEW_TOPICS = (".num.partitions", ".replication.factor", ".segment.bytes", ".min.isr")
 SIMULATED = ("group.", "offset", "transaction", "replica.", "log.", "producer.", "fetch.")

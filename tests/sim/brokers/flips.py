@@ -54,6 +54,7 @@ DIRECTORY = DATA / f"{TOPIC}-0"
 LOG_START = 1
 PRODUCER_ID = 7
 MONTH_MS = 30 * 86_400_000
+SAMPLE_SIZE = 10
 WAIT_S = 20.0
 """Simulated seconds within which each step must end."""
 
@@ -492,10 +493,14 @@ def main() -> int:
     parser = argparse.ArgumentParser(description="Flip one bit on one disk, in every place.")
     parser.add_argument("profile", nargs="?", default="", help="a part of MOMENT/ROLE/PLACE")
     parser.add_argument("bit", nargs="?", type=int, help="only this bit of each place")
+    parser.add_argument("--seed", type=int, help=f"run a random sample of {SAMPLE_SIZE} cases")
     arguments = parser.parse_args()
     chosen = [
         c for c in cases() if arguments.profile in c.profile and arguments.bit in (None, c.bit)
     ]
+    if arguments.seed is not None:
+        random.Random(arguments.seed).shuffle(chosen)
+        del chosen[SAMPLE_SIZE:]
     if len(chosen) == 1:
         logs.configure(log_format="text", level="INFO", node="simulator")
     else:

@@ -1,9 +1,6 @@
-"""Run seeds of whole brokers: one to look at, or many for a time.
+"""Runs one seed of the brokers' simulator.
 
 python -m tests.sim.brokers.replay 4711 --profile disks    one seed; prints what happened
-python -m tests.sim.brokers.replay --seconds 600           from a fresh seed on, until one fails
-
-Without a profile the search takes all in turn.
 """
 
 import argparse
@@ -11,7 +8,6 @@ import logging
 import random
 import shlex
 import sys
-from functools import partial
 
 from klamm.common.errors import KlammError
 from tests.sim.brokers import (
@@ -33,7 +29,6 @@ from tests.sim.brokers import (
 )
 from tests.sim.brokers.world import BrokersWorld, FaultProfile, Scenario
 from tests.sim.loop import SimulatedLoop
-from tests.sim.searching import search
 
 ROUNDS = 25
 """Number of faults in a run, each up to 1.5 simulated seconds after the one before."""
@@ -116,21 +111,12 @@ def describe(scenario: Scenario) -> str:
     return f"{loop.steps} steps, {loop.time():.1f} s, {scenario.describe()}, history {trace}"
 
 
-def _counts(profile: str | None, seed: int) -> dict[str, int]:
-    """Without a profile, seeds take all in turn."""
-    run_seed(seed, sorted(PROFILES)[seed % len(PROFILES)] if profile is None else profile)
-    return {}
-
-
 def main() -> int:
     parser = argparse.ArgumentParser(description="Simulate whole brokers from seeds.")
-    parser.add_argument("seed", type=int, nargs="?", help="this one only")
+    parser.add_argument("seed", type=int)
     parser.add_argument("--profile", choices=sorted(PROFILES), help="clients and kind of trouble")
-    parser.add_argument("--seconds", type=float, default=600.0, help="how long (default 600)")
     arguments = parser.parse_args()
     logging.disable()
-    if arguments.seed is None:
-        return search(partial(_counts, arguments.profile), None, arguments.seconds)
     try:
         print(describe(run_seed(arguments.seed, arguments.profile or "")))
     except AssertionError as error:

@@ -28,6 +28,7 @@ from tests.sim.brokers.stories import HEAD_START_S, STORIES
 from tests.sim.brokers.world import SETTINGS, BrokersWorld, FaultProfile
 from tests.sim.loop import SimulatedLoop
 
+SAMPLE_SIZE = 10
 ALMOST_TOO_LATE_S = 0.9 * int(SETTINGS["replica_socket_timeout_ms"]) / 1_000
 
 CLIENTS_FETCH_VERSION = 11
@@ -165,11 +166,15 @@ def main() -> int:
     parser = argparse.ArgumentParser(description="Hold back each message between brokers in turn.")
     parser.add_argument("story", nargs="?", choices=STORIES, help="only this story")
     parser.add_argument("case", nargs="?", type=int, help="only the case with this number")
+    parser.add_argument("--seed", type=int, help=f"run a random sample of {SAMPLE_SIZE} cases")
     arguments = parser.parse_args()
     logging.disable()
     failures = 0
     for story in [arguments.story] if arguments.story else STORIES:
         chosen = [row for row in enumerate(cases(story)) if arguments.case in (None, row[0])]
+        if arguments.seed is not None:
+            random.Random(arguments.seed).shuffle(chosen)
+            del chosen[SAMPLE_SIZE:]
         for number, case in chosen:
             try:
                 tell(story, case)

@@ -3,7 +3,7 @@
 `Quorum` and all that it contains is the real code. It gets simulated implementations of
 grpc.aio, of files and of the clock, and random numbers from the seed.
 
-replay         the command that runs seeds
+replay         the command that runs a seed
 scenario       one run: faults for a while, then the checks that the quorum has recovered
 world          the nodes, which can be started, stopped, paused and killed
 transport      replaces grpc.aio

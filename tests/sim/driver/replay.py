@@ -1,26 +1,21 @@
-"""Runs simulations of the quorum's I/O code: one seed, or many until one fails.
+"""Runs one seed of the simulator of the quorum's I/O code.
 
 python -m tests.sim.driver.replay 4711             run one seed, and print a summary
 python -m tests.sim.driver.replay 4711 --shrink    if it fails, also search a smaller failing run
-python -m tests.sim.driver.replay --seconds 600    run seeds from a random one on, until one fails
 """
 
 import argparse
 import logging
 import sys
-from functools import partial
 
 from tests.sim.driver.fault_schedule import KINDS
-from tests.sim.driver.scenario import PROFILES, TROUBLE_S, Run, run_seed, shrink
+from tests.sim.driver.scenario import PROFILES, TROUBLE_S, Run, shrink
 from tests.sim.driver.world import DriverWorld
-from tests.sim.searching import search
 
 
 def main() -> int:
     arguments = _parser().parse_args()
     logging.disable()
-    if arguments.seed is None:
-        return search(partial(_counts, arguments.profile), arguments.first, arguments.seconds)
     run = Run(
         arguments.seed,
         arguments.size,
@@ -40,20 +35,13 @@ def main() -> int:
 
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(description="Simulate the quorum's I/O code from seeds.")
-    parser.add_argument("seed", type=int, nargs="?", help="this one only")
+    parser.add_argument("seed", type=int)
     parser.add_argument("--profile", default="", choices=sorted(PROFILES), help="kind of trouble")
-    parser.add_argument("--seconds", type=float, default=600.0, help="how long (default 600)")
-    parser.add_argument("--from", dest="first", type=int, help="first seed (default: by chance)")
     parser.add_argument("--size", type=int, help="voters (default: by the seed)")
     parser.add_argument("--without", action="append", default=[], choices=KINDS, metavar="KIND")
     parser.add_argument("--trouble-s", type=float, default=TROUBLE_S, help="simulated seconds")
     parser.add_argument("--shrink", action="store_true", help="look for a smaller failure")
     return parser
-
-
-def _counts(profile: str, seed: int) -> dict[str, int]:
-    history = run_seed(seed, profile).history
-    return {"records acknowledged": len(history.acknowledged), "reads": history.reads}
 
 
 def describe(world: DriverWorld) -> str:

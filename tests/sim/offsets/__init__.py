@@ -6,6 +6,6 @@
                        model ◀───────────────┘
 
 broker    one broker that leads `__consumer_offsets`, with a follower that fetches when told to
-search    the command that runs seeds
+search    the command that runs a seed
 mutants   planted bugs, which the model must find
 """

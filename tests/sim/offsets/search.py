@@ -1,7 +1,7 @@
-"""Runs the model of offsets with one seed after the other.
+"""Runs the model of offsets with one seed.
 
-python -m tests.sim.offsets.search --seconds 600      new seeds, until one fails
-python -m tests.sim.offsets.search --seed 17          that seed, and the shortest steps that fail
+python -m tests.sim.offsets.search 17             print the failing steps, if there are any
+python -m tests.sim.offsets.search 17 --shrink    reduce them to the shortest sequence that fails
 """
 
 import sys

@@ -10,6 +10,6 @@ may be interrupted by other steps. The simulation in `tests/sim/brokers` has who
 
 cluster   the three brokers, with their controller and their network
 consumer  reads a replica as Kafka's consumer does
-search    the command that runs seeds
+search    the command that runs a seed
 mutants   planted bugs, which the model must find
 """

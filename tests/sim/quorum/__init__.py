@@ -1,6 +1,6 @@
 """Simulates the pure Raft core (controller/raft) with crashes, network faults and damaged disks.
 
-replay.py      the command that runs seeds
+replay.py      the command that runs a seed
 world.py       one simulated quorum, driven by a seed
 node.py        a controller: carries out the core's effects, as the real driver does
 disk.py        a controller's disk: what is durable, and what a power cut may take

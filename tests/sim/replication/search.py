@@ -2,7 +2,7 @@
 
 python -m tests.sim.replication.search                 all histories of up to four events
 python -m tests.sim.replication.search --depth 3       fewer, in a tenth of the time
-python -m tests.sim.replication.search --seconds 600   long histories, at random
+python -m tests.sim.replication.search --seed 17       a batch of long, random histories
 
 Each history begins in a prepared state, and ends with the return of all brokers. Where each batch
 is flushed, histories are one event shorter, because none of them needs an event to flush. A failed
@@ -11,10 +11,9 @@ log or disk counts as two events, which keeps the search within its time.
 
 import argparse
 import sys
-import time
 from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass, field
-from itertools import count, product
+from itertools import product
 from random import Random
 from typing import NamedTuple
 
@@ -28,6 +27,8 @@ DEPTH = 4
 WIDE = ("proposing",)
 """Prepared states with so many possible events that their histories are one event shorter."""
 RANDOM_LENGTHS = (15, 30, 60)
+WALKS = 500
+"""The number of random histories that `--seed` runs."""
 
 SETTINGS = tuple(
     Settings(replicas, min_insync, flushes_each_batch)
@@ -190,11 +191,10 @@ def main() -> int:
     )
     parser.add_argument("--depth", type=int, default=DEPTH, help=f"in events; default: {DEPTH}")
     parser.add_argument("--start", choices=PREPARED, action="append", help="default: all")
-    parser.add_argument("--seconds", type=float, help="search at random for so long instead")
-    parser.add_argument("--seed", type=int, help="the first one; default: a new one")
+    parser.add_argument("--seed", type=int, help=f"run {WALKS} random histories instead")
     arguments = parser.parse_args()
     total = Result()
-    if arguments.seconds is None:
+    if arguments.seed is None:
         for settings, start, result in search_all(arguments.depth, arguments.start or PREPARED):
             verdict = " BROKEN" if result.findings else ""
             print(f"{result.states:9,} states  {start}: {settings}{verdict}", flush=True)
@@ -206,13 +206,9 @@ def main() -> int:
                 total.add(*finding)
         print(f"{total.states:,} states and {total.events:,} events, to depth {arguments.depth}.")
     else:
-        first = Random().randrange(10**9) if arguments.seed is None else arguments.seed
-        end_s = time.monotonic() + arguments.seconds
-        for seed in count(first):
+        for seed in range(arguments.seed, arguments.seed + WALKS):
             walk(seed, total)
-            if time.monotonic() > end_s:
-                break
-        print(f"{total.events:,} events, with seeds {first} to {seed}.")
+        print(f"{total.events:,} events in {WALKS} histories.")
     print(f"{total.avoidable_losses:,} elections among diverged logs could have lost less.")
     for finding in total.findings.values():
         print(f"\n{shorten(finding)}")
