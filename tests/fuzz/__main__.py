@@ -32,6 +32,8 @@ _DONE = re.compile(r"Done (\d+) runs")
 
 def main() -> None:
     arguments = _arguments()
+    options = " ".join(f"--{name} {value}" for name, value in vars(arguments).items())
+    _say(f"To repeat this run: python -m tests.fuzz {options}")
     chosen = list(TARGETS.values())
     if arguments.target != "all":
         chosen = [TARGETS[arguments.target]]
@@ -53,7 +55,9 @@ def _arguments() -> argparse.Namespace:
     )
     parser.add_argument("--target", choices=["all", *TARGETS], default="all")
     parser.add_argument("--inputs", type=int, default=100_000)
-    parser.add_argument("--seed", type=int, default=0)
+    parser.add_argument(
+        "--seed", type=int, default=Random().randrange(10**9), help="default: a fresh one"
+    )
     best = "coverage" if importlib.util.find_spec("atheris") else "plain"
     parser.add_argument("--engine", choices=["plain", "coverage"], default=best)
     return parser.parse_args()
