@@ -1,4 +1,4 @@
-"""The simulated streams behave like those of grpc.aio: each test runs with both."""
+"""The simulated calls and streams behave like those of grpc.aio: each test runs with both."""
 
 import asyncio
 import random
@@ -9,6 +9,8 @@ import grpc
 import grpc.aio
 import pytest
 
+from klamm.common.errors import OverloadedError, UnreachableError
+from klamm.common.rpc import status
 from klamm.common.rpc.channel import open_channel
 from tests.sim import loop
 from tests.sim.driver.network import Network
@@ -18,8 +20,8 @@ TIMEOUT_S = 10.0
 UNSENDABLE_BYTES = 8 * 1024 * 1024
 """More bytes than a connection buffers while the other end does not read."""
 
-Open = Callable[[], Any]
-"""Opens a new stream to `echo`."""
+Open = Callable[..., Any]
+"""Opens a new stream to `echo`, or makes a unary call to `greet`."""
 Stop = Callable[[], Awaitable[None]]
 """Stops the server and breaks its calls."""
 Story = Callable[[Open, Stop], Coroutine[Any, Any, list[object]]]
@@ -36,10 +38,18 @@ async def echo(requests: AsyncIterator[bytes], _: object) -> AsyncIterator[bytes
             yield message
 
 
-HANDLERS = {
-    "Echo": grpc.stream_stream_rpc_method_handler(
+async def greet(request: bytes, context: Any) -> bytes:
+    """Appends the header `name` to the request, and rejects an empty request."""
+    if not request:
+        await status.abort(context, OverloadedError("busy"))
+    return request + str(dict(context.invocation_metadata())["name"]).encode()
+
+
+HANDLERS: dict[str, Any] = {
+    "unary_unary": grpc.unary_unary_rpc_method_handler(greet, bytes, bytes),
+    "stream_stream": grpc.stream_stream_rpc_method_handler(
         echo, request_deserializer=bytes, response_serializer=bytes
-    )
+    ),
 }
 
 
@@ -106,7 +116,7 @@ async def _reading(open_stream: Open) -> tuple[Any, "asyncio.Task[Any]"]:
     return call, reading
 
 
-async def with_grpc(story: Story) -> list[object]:
+async def with_grpc(story: Story, kind: str = "stream_stream") -> list[object]:
     server = grpc.aio.server()
     server.add_generic_rpc_handlers((grpc.method_handlers_generic_handler("Test", HANDLERS),))
     port = server.add_insecure_port("127.0.0.1:0")
@@ -114,13 +124,13 @@ async def with_grpc(story: Story) -> list[object]:
     channel = open_channel(f"127.0.0.1:{port}")
     try:
         async with asyncio.timeout(TIMEOUT_S):
-            return await story(channel.stream_stream("/Test/Echo"), lambda: server.stop(0))
+            return await story(getattr(channel, kind)(f"/Test/{kind}"), lambda: server.stop(0))
     finally:
         await channel.close()
         await server.stop(0)
 
 
-def simulated(story: Story) -> list[object]:
+def simulated(story: Story, kind: str = "stream_stream") -> list[object]:
     async def main(simulated_loop: loop.SimulatedLoop) -> list[object]:
         network = Network(simulated_loop, random.Random(0), lambda _: None)
         server = network.servers[2] = Server(network, 2, "2.1")
@@ -132,7 +142,7 @@ def simulated(story: Story) -> list[object]:
             network.died("2.1", silently=False)
 
         coding = {"request_serializer": bytes, "response_deserializer": bytes}
-        opened = Channel(network, 1, "1.1", to=2).stream_stream("/Test/Echo", **coding)
+        opened = getattr(Channel(network, 1, "1.1", to=2), kind)(f"/Test/{kind}", **coding)
         async with asyncio.timeout(TIMEOUT_S):
             return await story(opened, stop)
 
@@ -154,3 +164,33 @@ def simulated(story: Story) -> list[object]:
 )
 def test_a_simulated_stream_behaves_like_a_real_one_if_it(story: Story) -> None:
     assert simulated(story) == asyncio.run(with_grpc(story))
+
+
+async def _greeting(call: Open, request: bytes) -> object:
+    try:
+        return await call(request, timeout=TIMEOUT_S, metadata=(("name", "Ada"),))
+    except grpc.aio.AioRpcError as error:
+        return type(status.from_call(error))
+
+
+async def carries_headers_and_errors(call: Open, stop: Stop) -> list[object]:
+    return [await _greeting(call, b"Hi "), await _greeting(call, b"")]
+
+
+async def finds_no_server(call: Open, stop: Stop) -> list[object]:
+    await stop()
+    return [await _greeting(call, b"Hi ")]
+
+
+@pytest.mark.parametrize(
+    ("story", "expected"),
+    [
+        (carries_headers_and_errors, [b"Hi Ada", OverloadedError]),
+        (finds_no_server, [UnreachableError]),
+    ],
+)
+def test_a_simulated_unary_call_behaves_like_a_real_one(
+    story: Story, expected: list[object]
+) -> None:
+    assert simulated(story, "unary_unary") == expected
+    assert asyncio.run(with_grpc(story, "unary_unary")) == expected

@@ -21,6 +21,9 @@ KEEPALIVE_S = 8.0
 
 RETRANSMIT_S = 0.2
 
+REFUSED = "failed to connect to all addresses; last error: Connection refused"
+"""grpcio's wording, which tells a client that its request was never sent."""
+
 WRITE_S = 0.0001
 SLOW_WRITE_S = 0.01
 SLOW_WRITE_CHANCE = 0.1
@@ -167,7 +170,7 @@ class Conversation:
         """Fail the call, because no server accepts it."""
         if not self.over:
             self.end()
-            self.network.later(self.server, self.client, lambda: self.client_broken("refused"))
+            self.network.later(self.server, self.client, lambda: self.client_broken(REFUSED))
 
     def break_off(self, why: str) -> None:
         """Break the conversation at both ends."""
