@@ -14,7 +14,7 @@ from tests.sim.driver.fault_schedule import PROFILES, WIPED
 from tests.sim.driver.lasting import LASTING
 from tests.sim.driver.lost_leaders import LOST_LEADERS
 from tests.sim.driver.mutants import MUTANTS, SLOW
-from tests.sim.driver.registers import REGISTERS
+from tests.sim.driver.registers import REGISTERS, STALE_LEADER
 from tests.sim.driver.replay import _parser
 from tests.sim.driver.roll_calls import ROLL_CALLS
 from tests.sim.driver.scenario import Run, fail, run_seed, shrink
@@ -79,11 +79,25 @@ def test_failovers_in_parts_outlast_elections() -> None:
 
 
 def test_conditional_changes_agree_with_registers() -> None:
-    world = run_seed(1, REGISTERS)
+    world = Run(1, trouble_s=6.0, profile=REGISTERS).go()
     assert world.conditional_outcomes["DONE"] > 10
     assert world.conditional_outcomes["CONFLICT"] > 10
     assert len(world.history.claims) > 1
     assert world.history.loads
+
+
+@pytest.mark.long
+def test_clients_notice_stale_metadata_from_a_deposed_leader() -> None:
+    for seed in range(20):
+        try:
+            with planted(STALE_LEADER):
+                run_seed(seed, REGISTERS)
+        except AssertionError as error:
+            if "not linearizable" not in str(error):
+                raise
+            run_seed(seed, REGISTERS)  # The same run must pass without the bug.
+            return
+    pytest.fail("no seed found the bug")
 
 
 @pytest.mark.parametrize("seed", [0, 3])

@@ -17,7 +17,7 @@ clients        proposals and reads
 snapshots      snapshots of the simulated state machine
 states         controllers whose metadata images must agree
 failovers      brokers that come and go, with failovers in many parts
-registers      conditional changes of topics, compared with a register for each
+registers      real clients that query and change topics, checked for linearizability
 lost_leaders   leaders whose pings are late, and leaders whose machine is lost
 roll_calls     removals of voters just after others have failed
 subscribers    brokers that follow the log with the real subscription

@@ -55,6 +55,8 @@ SCATTERING = ("pages", "scatter")
 """Profiles in which disks write unsynced sectors in any order."""
 WIPED_EVERY_S = 0.7
 """Longer than in other profiles, because it takes a while to replace a disk."""
+ISOLATE_EVERY_S = (2.0, 8.0)
+ISOLATED_S = 2.0
 
 
 async def hand_over(quorum: Quorum, to: int) -> None:
@@ -102,6 +104,16 @@ class FaultSchedule:
             self.counts[kind] += 1
             self._world.tell("trouble", kind)
             getattr(self, f"_{kind}")()
+
+    async def isolate_leaders(self) -> None:
+        """Now and then, cut off the leader until the others have had time to replace it and commit
+        something. Few of the random cuts both hit the leader and last that long."""
+        nodes = self._world.nodes
+        while True:
+            await asyncio.sleep(self._rng.uniform(*ISOLATE_EVERY_S))
+            self._world.tell("trouble", "isolate leader")
+            links = [(one.id, two.id) for one in nodes for two in nodes if one.claims != two.claims]
+            self._cut(links, ISOLATED_S)
 
     def stop(self) -> None:
         """End all faults, and start all nodes."""
@@ -295,8 +307,8 @@ class FaultSchedule:
             node.cut_power(silently=self._rng.random() < 0.5)
             self._start_later(node)
 
-    def _cut(self, links: list[tuple[int, int]]) -> Callable[[], None]:
-        """Cut these links for some time. Returns a function that ends it earlier."""
+    def _cut(self, links: list[tuple[int, int]], for_s: float | None = None) -> Callable[[], None]:
+        """Cut these links, by default for a random time. Returns a function that heals them."""
         network = self._world.network
         still = [*links]
         for link in links:
@@ -306,7 +318,7 @@ class FaultSchedule:
             while still:
                 network.heal(*still.pop())
 
-        self._later(self._duration(), heal)
+        self._later(for_s or self._duration(), heal)
         return heal
 
     def _when_acknowledged(self, strike: Callable[[], None]) -> None:

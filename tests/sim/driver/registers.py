@@ -1,45 +1,58 @@
-"""Conditional changes of topics in the simulated quorum, compared with one register for each topic.
+"""Queries and conditional changes of topics, compared with one register for each topic.
 
-    read at any node ──▶ request, with the offset of the read ──delayed, repeated──▶ any leader
+    query ──▶ change, with the offset of the query ──delayed, repeated──▶ the client's leader
 
-The controllers are the real code, and the brokers of `failovers` cause elections and changes of
-ISRs meanwhile. The registers know nothing of the offsets that controllers keep for topics. They
-take only the order of the requests from the committed log, where each has its request id.
+Every call goes from a real `ControllerClient` through the simulated network to the real handlers.
+Each controller has a client beside it that shares its links, so a cut has clients on both sides.
+One more client reaches every controller. Meanwhile, the brokers of `failovers` cause elections and
+ISR changes.
+
+The registers know nothing of the offsets that controllers keep for topics. They take only the order
+of the requests from the committed log, where each has its request id. The clients' results are
+linearizable if this order explains all of them, and agrees with their order in time.
 """
 
 import asyncio
 import random
 from collections import Counter
+from collections.abc import Iterator
 from dataclasses import dataclass, field, replace
 from enum import Enum, auto
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from controller.active.controller import ActiveController
 from controller.plan import conditions
-from controller.plan.configs import Alteration, AlterResource, Operation
-from controller.plan.more_partitions import MorePartitions
-from controller.plan.reassignment import Reassignment
-from controller.plan.topics import NewTopic
 from controller.plan.view import View
-from klamm.common.errors import ApiError, CommitUnknownError, DefiniteError, ErrorCode
+from controller.server.freshness import Freshness
+from klamm.common.controller_client.client import ControllerClient
+from klamm.common.errors import (
+    ApiError,
+    CommitUnknownError,
+    ErrorCode,
+    NotControllerError,
+    OverloadedError,
+    UnreachableError,
+)
 from klamm.common.ids import Offset
 from klamm.common.log.record_batch import peek_header, read_records
 from klamm.common.metadata.codec import cause_of
 from klamm.common.metadata.delta import MetadataDelta
+from klamm.common.metadata.image import MetadataImage
 from klamm.common.metadata.records import (
-    Cause,
     MetadataRecord,
     PartitionChangeRecord,
-    ResourceType,
     TopicsAlteredRecord,
 )
+from klamm.v1 import admin_pb2 as admin
+from klamm.v1 import metadata_pb2 as metadata
+from klamm.v1.records_pb2 import CONFIG_RESOURCE_TYPE_TOPIC
 from tests.sim.chance import exponential
 from tests.sim.driver.failovers import BROKERS, WAIT_MS
-from tests.sim.driver.world import DriverWorld
+from tests.sim.driver.network import Work
+from tests.sim.driver.transport import SimulatedTransport
+from tests.sim.driver.world import PORT, DriverWorld
+from tests.sim.linearizability import OPEN, Operation, agree_with_positions
 from tests.sim.planting import Mutant, Patch
-
-if TYPE_CHECKING:
-    from tests.sim.driver.states import States
 
 REGISTERS = "registers"
 """Name of the profile of `scenario.Run` that uses this module."""
@@ -49,6 +62,12 @@ TOPICS = {"busy": 8, "calm": 3, "quiet": 1}
 KEY = "retention.ms"
 EVERY_S = 0.05
 DELAYS_S = 0.0, 0.0, 0.0, 0.002, 0.1, 0.5, 3.0
+LOCAL_SHARE = 0.3
+"""The share of queries that accept stale metadata. The others use the default consistency."""
+OUTSIDE = 200
+"""The network address of the client whose links are never cut."""
+FINISH_S = 10.0
+"""Enough for a query, the longest delay and a change, even if both calls time out."""
 
 
 class Kind(Enum):
@@ -86,6 +105,8 @@ class Request:
     outcome: Outcome = Outcome.UNKNOWN
     committed_offset: Offset | None = None
     """From the response, if there was one."""
+    called_s: float = 0.0
+    returned_s: float = OPEN
 
 
 @dataclass
@@ -107,30 +128,70 @@ class Register:
 
 
 class Administrators:
-    def __init__(self, world: DriverWorld, states: "States") -> None:
+    def __init__(self, world: DriverWorld) -> None:
         self._world = world
-        self._states = states
         self._rng = random.Random(f"registers {world.seed}")
+        self._clients: dict[str, ControllerClient] = {}
+        """By the name of the client's simulated process."""
+        self._tasks: list[asyncio.Task[None]] = []
         self._reads: list[tuple[str, Offset, str | None]] = []
+        self._linearizable_reads: list[Operation] = []
         self._requests: dict[str, Request] = {}
         """By request id."""
-        self._has_stopped = False
 
     async def change_for_ever(self) -> None:
-        try:
-            while True:
-                await asyncio.sleep(exponential(self._rng, EVERY_S))
-                if nodes := [node for node in self._world.nodes if node.running]:
-                    self._read_and_send(self._states.replica(self._rng.choice(nodes)).active)
-        finally:
-            self._has_stopped = True
+        world = self._world
+        addresses = [f"node{node.id}:{PORT}" for node in world.nodes]
+        for location in (OUTSIDE, *(node.id for node in world.nodes)):
+            process = f"client{location}"
+            transport = SimulatedTransport(world.network, location, process)
+            self._clients[process] = ControllerClient(addresses, transport=transport)
+        while True:
+            await asyncio.sleep(exponential(self._rng, EVERY_S))
+            self._start(self._read_and_send)
 
-    def _read_and_send(self, controller: ActiveController) -> None:
+    async def finish(self) -> None:
+        """Wait for the remaining calls, and close the clients."""
+        await self._world.until(
+            lambda: all(task.done() for task in self._tasks), FINISH_S, "end of the clients' calls"
+        )
+        for client in self._clients.values():
+            await client.close()
+
+    def _start(self, work: Work, *args: object) -> None:
+        """Run `work(client, *args)` in the process of a random client."""
+        process, client = self._rng.choice([*self._clients.items()])
+        self._tasks.append(self._world.network.spawn(process, work, client, *args))
+
+    async def _read(self, client: ControllerClient, topic: str) -> tuple[Offset, str | None]:
+        query = metadata.DescribeTopicsRequest(names=[topic])
+        if self._rng.random() < LOCAL_SHARE:
+            query.consistency.level = metadata.CONSISTENCY_LEVEL_LOCAL
+        called_s = self._world.loop.time()
+        response = await client.describe_topics(query, WAIT_MS)
+        offset = Offset(response.header.offset)
+        value = response.topics[0].configs[KEY] if response.topics else None
+        self._reads.append((topic, offset, value))
+        if query.consistency.level != metadata.CONSISTENCY_LEVEL_LOCAL:
+            self._linearizable_reads.append(
+                Operation(
+                    key=topic,
+                    is_write=False,
+                    value=value,
+                    called=called_s,
+                    returned=self._world.loop.time(),
+                    position=offset,
+                )
+            )
+        return offset, value
+
+    async def _read_and_send(self, client: ControllerClient) -> None:
         rng = self._rng
-        image = controller.log.image
         (topic,) = rng.choices([*TOPICS], [*TOPICS.values()])
-        found = image.config(ResourceType.TOPIC, topic).get(KEY)
-        self._reads.append((topic, image.provenance.offset, found))
+        try:
+            offset, found = await self._read(client, topic)
+        except UnreachableError:
+            return
         kind = Kind.CREATE if found is None else rng.choices([*WEIGHTS], [*WEIGHTS.values()])[0]
         new_value = str(len(self._reads))
         # KEEP and MOVE may find their values in place. Without a condition, that is no write.
@@ -141,63 +202,75 @@ class Administrators:
             kind=kind,
             topic=topic,
             value={Kind.CREATE: new_value, Kind.SET: new_value, Kind.KEEP: found}.get(kind),
-            if_unchanged_since=image.provenance.offset if is_conditional else None,
+            if_unchanged_since=offset if is_conditional else None,
         )
         for _ in range(rng.choice((1, 2)) if is_conditional else 1):
-            self._world.loop.call_later(rng.choice(DELAYS_S), self._arrive, replace(request))
+            self._start(self._send, replace(request))
 
-    def _arrive(self, request: Request) -> None:
-        leaders = [node for node in self._world.nodes if node.claims]
-        if leaders and not self._has_stopped:
-            node = self._rng.choice(leaders)
-            active = self._states.replica(node).active
-            self._world.network.spawn(node.incarnation, self._handle, active, request)
-
-    async def _handle(self, active: ActiveController, request: Request) -> None:
+    async def _send(self, client: ControllerClient, request: Request) -> None:
+        await asyncio.sleep(self._rng.choice(DELAYS_S))
         request_id = str(len(self._requests))
         self._requests[request_id] = request
-        cause = Cause(principal="Simulated", request=request.kind.name, request_id=request_id)
+        request.called_s = self._world.loop.time()
         try:
-            (result,), request.committed_offset = await self._call(active, request, cause)
+            response = await self._call(client, request, request_id)
         except ApiError as error:
             # Only a full disk may refuse the whole call: an offset that was read is in the log.
             assert error.code is ErrorCode.KAFKA_STORAGE_ERROR, f"{request}: {error}"  # noqa: PT017
             request.outcome = Outcome.REFUSED
-        except DefiniteError:
+        except (NotControllerError, OverloadedError, UnreachableError):
             request.outcome = Outcome.REFUSED
         except CommitUnknownError:
             request.outcome = Outcome.UNKNOWN
         else:
-            request.outcome = OUTCOMES.get(result.error, Outcome.REFUSED)
+            (result,) = response.results
+            request.outcome = OUTCOMES.get(ErrorCode(result.error_code), Outcome.REFUSED)
+            request.committed_offset = Offset(response.committed_offset)
+            request.returned_s = self._world.loop.time()
 
-    async def _call(
-        self, active: ActiveController, request: Request, cause: Cause
-    ) -> tuple[tuple[Any, ...], Offset]:
+    async def _call(self, client: ControllerClient, request: Request, request_id: str) -> Any:
         name = request.topic
-        since = request.if_unchanged_since
+        fields: dict[str, Any] = {"request_id": request_id}
+        if request.if_unchanged_since is not None:
+            fields["if_unchanged_since"] = request.if_unchanged_since
         match request.kind:
             case Kind.CREATE:
-                topic = NewTopic(name=name, replication_factor=2, configs={KEY: request.value})
-                return await active.create_topics((topic,), cause, WAIT_MS)
+                assert request.value is not None
+                topic = admin.NewTopic(
+                    name=name, replication_factor=2, configs={KEY: request.value}
+                )
+                return await client.create_topics(
+                    admin.CreateTopicsRequest(topics=[topic], **fields), WAIT_MS
+                )
             case Kind.SET | Kind.KEEP:
-                alteration = Alteration(KEY, Operation.SET, request.value)
-                resource = AlterResource(ResourceType.TOPIC, name, (alteration,))
-                return await active.incremental_alter_configs(
-                    (resource,), cause, WAIT_MS, if_unchanged_since=since
+                alteration = admin.AlterConfig(
+                    key=KEY, operation=admin.ALTER_CONFIG_OPERATION_SET, value=request.value
+                )
+                resource = admin.AlterConfigResource(
+                    resource_type=CONFIG_RESOURCE_TYPE_TOPIC,
+                    resource_name=name,
+                    alterations=[alteration],
+                )
+                return await client.incremental_alter_configs(
+                    admin.IncrementalAlterConfigsRequest(resources=[resource], **fields), WAIT_MS
                 )
             case Kind.GROW:
-                more = MorePartitions(name=name, num_partitions=self._rng.randint(2, 6))
-                return await active.create_partitions(
-                    (more,), cause, WAIT_MS, if_unchanged_since=since
+                more = admin.MorePartitions(name=name, num_partitions=self._rng.randint(2, 6))
+                return await client.create_partitions(
+                    admin.CreatePartitionsRequest(topics=[more], **fields), WAIT_MS
                 )
             case Kind.MOVE:
-                replicas = None if self._rng.random() < 0.3 else tuple(self._rng.sample(BROKERS, 2))
-                move = Reassignment(name, 0, replicas)
-                return await active.alter_partition_reassignments(
-                    (move,), cause, WAIT_MS, if_unchanged_since=since
+                move = admin.PartitionReassignment(topic=name, partition=0)
+                if self._rng.random() < 0.7:  # Without replicas, it cancels the current move.
+                    move.replicas.broker_ids.extend(self._rng.sample(BROKERS, 2))
+                return await client.alter_partition_reassignments(
+                    admin.AlterPartitionReassignmentsRequest(partitions=[move], **fields), WAIT_MS
                 )
             case Kind.DELETE:
-                return await active.delete_topics((name,), cause, WAIT_MS, if_unchanged_since=since)
+                reference = admin.TopicReference(name=name)
+                return await client.delete_topics(
+                    admin.DeleteTopicsRequest(topics=[reference], **fields), WAIT_MS
+                )
 
     def check(self) -> Counter[str]:
         """Compare all reads and responses with the registers. Returns how many conditional requests
@@ -214,6 +287,8 @@ class Administrators:
         for request_id, request in self._requests.items():
             if request.outcome is Outcome.DONE:
                 assert request_id in committed, f"{request} is not in the log"
+                assert request.committed_offset is not None
+                assert committed[request_id] < request.committed_offset, f"{request} ends too early"
             elif request.outcome is Outcome.CONFLICT:
                 assert request.if_unchanged_since is not None
                 assert request.committed_offset is not None
@@ -222,11 +297,28 @@ class Administrators:
                 ), f"{request} had no conflict"
         for topic, offset, value in self._reads:
             assert value == registers[topic].value_at(offset), f"{topic} was {value} at {offset}"
+        violation = agree_with_positions([*self._linearizable_reads, *self._changes(committed)])
+        assert violation is None, f"not linearizable: {violation}"
         return Counter(
             request.outcome.name
             for request in self._requests.values()
             if request.if_unchanged_since is not None
         )
+
+    def _changes(self, committed: dict[str, Offset]) -> Iterator[Operation]:
+        """The requests that have a position in the log. One that got a response but wrote nothing,
+        such as a conflict, counts as a read."""
+        for request_id, request in self._requests.items():
+            position = committed.get(request_id, request.committed_offset)
+            if position is not None:
+                yield Operation(
+                    key=request.topic,
+                    is_write=request_id in committed,
+                    value=f"{request.kind.name} {request.outcome.name}",
+                    called=request.called_s,
+                    returned=request.returned_s,
+                    position=position,
+                )
 
     def _committed(self) -> dict[str, Offset]:
         """The request ids in the committed log, with their offsets, in ascending order."""
@@ -271,6 +363,26 @@ def _elections_count() -> list[Patch]:
 
     return [(MetadataDelta, "replay", replay)]
 
+
+def _leader_trusts_itself() -> list[Patch]:
+    honest = Freshness.image
+
+    async def image(self: Freshness, asked: metadata.Consistency) -> MetadataImage:
+        if asked.level == metadata.CONSISTENCY_LEVEL_UNSPECIFIED and self._metadata.active:
+            asked = metadata.Consistency(
+                level=metadata.CONSISTENCY_LEVEL_BOUNDED, min_offset=self._quorum.high_watermark
+            )
+        return await honest(self, asked)
+
+    return [(Freshness, "image", image)]
+
+
+STALE_LEADER = Mutant(
+    "deposed leader answers queries",
+    "an active controller answers the default query without checking that it still leads",
+    _leader_trusts_itself,
+    REGISTERS,
+)
 
 MUTANTS = (
     Mutant(

@@ -3,6 +3,7 @@
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 
+from controller.raft.state import RaftConfig
 from tests.sim import shrinking
 from tests.sim.driver import fault_schedule, voting
 from tests.sim.driver.administrator import Administrator
@@ -168,6 +169,13 @@ async def _with_metadata(world: DriverWorld, run: Run) -> None:
     await trouble_and_states(world, run.trouble_s, run.without, run.profile)
 
 
+async def _with_default_fetch_timeout(world: DriverWorld, run: Run) -> None:
+    """With the simulator's short timeout, an isolated leader resigns about as soon as it is
+    replaced. With the real default, clients can still reach it while it believes that it leads."""
+    world.fetch_timeout_ms = RaftConfig.fetch_timeout_ms
+    await _with_metadata(world, run)
+
+
 async def _with_small_failovers(world: DriverWorld, run: Run) -> None:
     with small_parts():
         await _with_metadata(world, run)
@@ -182,7 +190,7 @@ PROFILES: dict[str, Callable[[DriverWorld, Run], Awaitable[None]]] = {
     "": _with_records,
     **dict.fromkeys(fault_schedule.PROFILES, _with_records),
     STATES: _with_metadata,
-    REGISTERS: _with_metadata,
+    REGISTERS: _with_default_fetch_timeout,
     FAILOVERS: _with_small_failovers,
     LASTING: _with_lasting_faults,
     LOST_LEADERS: lambda world, _: late_pings_and_lost_leaders(world),

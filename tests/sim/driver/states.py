@@ -15,10 +15,14 @@ from typing import cast
 import grpc.aio
 
 from controller.active.controller import ActiveController
+from controller.active.feature_updates import FeatureUpdates
 from controller.active.snapshots import Snapshots
+from controller.active.voter_changes import VoterChanges
 from controller.plan.decision import Decision
 from controller.plan.view import View
 from controller.quorum.quorum import Quorum
+from controller.server.admin_service import AdminService
+from controller.server.error_responder import ErrorResponder
 from controller.server.metadata_service import MetadataService
 from klamm.common.clock import Clock
 from klamm.common.config.controller import ControllerConfig
@@ -28,12 +32,14 @@ from klamm.common.metadata.codec import encode
 from klamm.common.metadata.image import MetadataImage
 from klamm.common.metadata.loader import MetadataLoader
 from klamm.common.metadata.records import Cause, ConfigRecord, MetadataRecord, ResourceType
+from klamm.v1.admin_pb2_grpc import add_AdminServiceServicer_to_server
 from klamm.v1.metadata_pb2_grpc import add_MetadataServiceServicer_to_server
 from tests.sim.chance import exponential
 from tests.sim.driver import failovers, registers
 from tests.sim.driver.administrator import Administrator
 from tests.sim.driver.fault_schedule import FaultSchedule
 from tests.sim.driver.recorder import History, Recorder
+from tests.sim.driver.transport import Server
 from tests.sim.driver.world import DriverWorld, Node
 from tests.sim.loop import NODE
 
@@ -151,9 +157,7 @@ class States:
     def _opened(self, node: Node, quorum: Quorum, clock: Clock) -> None:
         replica = self.replica(node)
         replica.open(quorum, clock, self._world)
-        server = cast("grpc.aio.Server", self._world.network.servers[node.id])
-        service = MetadataService(quorum, replica.active.log, clock)
-        add_MetadataServiceServicer_to_server(service, server)
+        _add_services(self._world.network.servers[node.id], quorum, replica.active, clock)
         replica.claimed = partial(self._come, node)
         for work in (replica.active.run, replica.snapshots.run):
             self._world.network.spawn(node.incarnation, work)
@@ -211,6 +215,17 @@ class States:
             history.acknowledge(value, end)
 
 
+def _add_services(server: Server, quorum: Quorum, active: ActiveController, clock: Clock) -> None:
+    """Serve queries and admin changes as `controller.app` does, but without authorization."""
+    metadata = MetadataService(quorum, active.log, clock)
+    voter_changes = VoterChanges(quorum, active.log, clock)
+    features = FeatureUpdates(quorum, active.log, clock)
+    admin = AdminService(active, quorum, voter_changes, features, ErrorResponder(quorum))
+    server.interceptor.check = lambda method, context, _: metadata.identity.check(method, context)
+    add_MetadataServiceServicer_to_server(metadata, cast("grpc.aio.Server", server))
+    add_AdminServiceServicer_to_server(admin, cast("grpc.aio.Server", server))
+
+
 async def ended(work: asyncio.Task[None]) -> None:
     work.cancel()
     with suppress(asyncio.CancelledError, KlammError):
@@ -224,7 +239,7 @@ async def trouble_and_states(
     of `failovers` and `registers` have brokers, and the checks of these modules."""
     states = States(world)
     brokers = failovers.Brokers(world, states)
-    topic_administrators = registers.Administrators(world, states)
+    topic_administrators = registers.Administrators(world)
     with_brokers = profile != STATES
     world.history.are_unique = not with_brokers
     administrator = Administrator(world, lambda node: states.replica(node).active.log)
@@ -242,6 +257,8 @@ async def trouble_and_states(
     ]
     if profile == registers.REGISTERS:
         work.append(world.loop.create_task(topic_administrators.change_for_ever()))
+        if "cut_off" not in without:
+            work.append(world.loop.create_task(faults.isolate_leaders()))
     healing, *troubling = work
     await world.watch(work, trouble_s)
     for task in troubling:
@@ -259,6 +276,7 @@ async def trouble_and_states(
 
     await world.until(all_are_up_to_date, PEACE_S, "quorum of all nodes in peace")
     if profile == registers.REGISTERS:
+        await topic_administrators.finish()
         world.conditional_outcomes = topic_administrators.check()
     if profile == failovers.FAILOVERS:
         await brokers.lose_one_with_the_leader()
