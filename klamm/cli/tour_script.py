@@ -48,11 +48,11 @@ STEP_TIMEOUT_MS = round(STEP_TIMEOUT_S * 1_000)
 REFUSED_TIMEOUT_MS = 1_000
 """How long a client looks for an active controller while there cannot be one."""
 
-RECORDS_BETWEEN_FAULTS = 1_200
+RECORDS_BETWEEN_FAULTS = 400
 POLL_S = 0.005
 
-TRAFFIC = Options(acks=Acks.ALL, send_interval_s=0.005, recovery_timeout_s=STEP_TIMEOUT_S)
-"""About a thousand records per second, which does not overload a laptop."""
+TRAFFIC = Options(acks=Acks.ALL, send_interval_s=0.015, recovery_timeout_s=STEP_TIMEOUT_S)
+"""About 400 records per second. With more, two cores are saturated, and failovers take longer."""
 
 
 class Tour:
