@@ -12,11 +12,12 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from klamm.admin_client.controllers import ControllerApi
-from klamm.cli import output
+from klamm.cli import diagnosis, output
 from klamm.cli.connection import Connection, pass_connection
 from klamm.cli.options import Output, OutputOption
 from klamm.common.errors import KlammError, UnreachableError
 from klamm.common.net import lookups
+from klamm.common.prose import listed
 from klamm.verify import report
 from klamm.verify.verdict import Acks, Verdict
 
@@ -155,6 +156,12 @@ async def _connect_to_controllers(
     controllers = network.connect(addresses)
     cleanup.push_async_callback(controllers.close)
     await quorum_probe.read(controllers, topic.name, connection.timeout_ms)
+    status = await diagnosis.quorum_status(controllers, connection.target.directory)
+    if unreachable := [voter.name for voter in status.voters if voter.view is None]:
+        output.note(
+            f"Cannot reach {listed(unreachable)}, so the quorum may seem to be down when it is "
+            "not. For containers, pass the published ports of all controllers to --controller."
+        )
     return controllers
 
 

@@ -27,6 +27,7 @@ from tests.docker.compose_cluster import (
     producing,
 )
 from tests.docker.engine import compose_command, docker, health
+from tests.process.verifying import verifying
 
 ROOT = Path(__file__).resolve().parents[2]
 FILE = ROOT / "deploy" / "docker-compose.yml"
@@ -148,6 +149,12 @@ def test_commands_on_the_host_and_in_a_container(cluster: None) -> None:
     assert json.loads(klamm("status", "-o", "json", on="klamm-broker-4"))["leader_id"] in (1, 2, 3)
     with urllib.request.urlopen("http://localhost:19494/metrics", timeout=5) as answer:
         assert b"broker_" in answer.read()
+
+
+def test_verify_on_the_host_warns_about_controllers_that_it_cannot_reach(cluster: None) -> None:
+    with verifying("--controller", "localhost:19193", "--duration", "0.1") as verifier:
+        verifier.report("passed")
+        verifier.wait_for("Cannot reach .*controller-2 and controller-3")
 
 
 @pytest.mark.parametrize("kind", ["controller", "broker"])
