@@ -106,7 +106,7 @@ class Check:
         """With `controllers`, which must have just responded, quorum outages are timed too."""
         self.stop = asyncio.Event()
         self._topic = topic
-        self._acks = options.acks
+        self.options = options
         self._controllers = controllers
         self._clock = SystemClock()
         self._start_ms = self._clock.monotonic_ms()
@@ -182,7 +182,7 @@ class Check:
         quorum = self._availability.get(QUORUM)
         return Report(
             topic=self._topic.name,
-            acks=self._acks,
+            acks=self.options.acks,
             partitions=[check.result(now_ms) for check in self.partitions],
             incidents=[*self._incidents, *self.ongoing()],
             longest_quorum_pause_ms=None if quorum is None else quorum.longest_pause_ms(now_ms),

@@ -75,9 +75,13 @@ def summary(report: Report) -> list[str]:
     lines = list(_problems(report.partitions))
     if totals.acknowledged:
         lines.append(f"{pauses}.")
-    for subject, interruption in report.incidents:
-        if subject == QUORUM and interruption.state is State.ONGOING:
-            lines.append("The quorum was still not answering when the check ended.")
+    ongoing = [
+        each.subject for each in report.incidents if each.interruption.state is State.ONGOING
+    ]
+    if stalled := [subject for subject in ongoing if isinstance(subject, int)]:
+        lines.append(f"Writes to {partition_names(stalled)} had not resumed when the check ended.")
+    if QUORUM in ongoing:
+        lines.append("The quorum was still not answering when the check ended.")
     if report.acks is Acks.LEADER and (totals.duplicated or totals.reordered):
         lines.append("With acks=1, duplicated and reordered records do not fail the check.")
 

@@ -1,10 +1,12 @@
 """How a final read is judged, and how the result is reported."""
 
 import pickle
+from dataclasses import replace
 
 import pytest
 
-from klamm.verify.report import Report, as_json, summary
+from klamm.verify.availability import Interruption, State
+from klamm.verify.report import QUORUM, Incident, Report, as_json, summary
 from klamm.verify.verdict import Acks, Audit, History, NotJudged, PartitionResult
 
 
@@ -84,6 +86,15 @@ def test_an_unknown_loss_is_not_reported_as_zero() -> None:
     ]
     verdict = summary(report(offline, partition("0", "", "0")))[-1]
     assert verdict.endswith("only 1 of 2 partitions could be judged.")
+
+
+def test_the_summary_says_which_pauses_never_ended() -> None:
+    ongoing = Interruption(state=State.ONGOING, start_ms=0, duration_ms=1_500)
+    incidents = [Incident(0, ongoing), Incident(QUORUM, ongoing)]
+    assert summary(replace(report(partition("0", "", None)), incidents=incidents))[-3:-1] == [
+        "Writes to partition 0 had not resumed when the check ended.",
+        "The quorum was still not answering when the check ended.",
+    ]
 
 
 def test_memory_does_not_grow_with_the_number_of_records() -> None:
