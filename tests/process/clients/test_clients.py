@@ -21,7 +21,7 @@ from confluent_kafka.admin import AdminClient, NewTopic
 from kafka.admin import KafkaAdminClient
 from kafka.admin import NewTopic as KafkaNewTopic
 
-from tests.deadline import PROCESSES_S
+from tests.deadline import PROCESSES_S, until
 from tests.process.running import Running
 from tests.process.workload import placed
 
@@ -35,6 +35,8 @@ SETTINGS: list[dict[str, Any]] = [
     {"enable_idempotence": True},
 ]
 SENTENCE_MAX = 2_000
+KCAT_PADDING = "\n" * 8_192
+"""kcat reads its input in blocks, and skips empty lines. These complete the last block."""
 
 Read = list[tuple[int, int]]
 """(partition, value) in the order of reading."""
@@ -240,8 +242,22 @@ def test_kcat(one_broker: Callable[[], str], acks: str) -> None:
         pytest.skip("kcat is not installed (Debian: apt-get install kcat)")
     topic = f"kcat-{acks}"
     lines = "".join(f"{value}\n" for value in range(RECORDS))
-    type_kcat(kcat, "-b", one_broker(), "-P", "-t", topic, "-X", f"acks={acks}", stdin=lines)
-    told = type_kcat(kcat, "-b", one_broker(), "-C", "-t", topic, "-o", "beginning", "-e", "-q")
+    produce = [kcat, "-b", one_broker(), "-P", "-t", topic, "-X", f"acks={acks}"]
+    consume = [kcat, "-b", one_broker(), "-C", "-t", topic, "-o", "beginning", "-e", "-q"]
+
+    def has_all_records() -> bool:
+        read = subprocess.run(consume, capture_output=True, timeout=PROCESSES_S, check=False)
+        return len(read.stdout.splitlines()) >= RECORDS
+
+    # The producer stays connected until its records have arrived. If it exited with an unread
+    # Metadata response, its kernel would reset the connection, which discards acks=0 requests.
+    with subprocess.Popen(produce, stdin=subprocess.PIPE, text=True) as producer:
+        assert producer.stdin is not None
+        producer.stdin.write(lines + KCAT_PADDING)
+        producer.stdin.flush()
+        until(has_all_records, "kcat's records")
+    assert producer.returncode == 0
+    told = type_kcat(*consume)
     assert [int(line) for line in told.splitlines()] == list(range(RECORDS))
 
 
