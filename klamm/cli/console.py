@@ -16,7 +16,7 @@ from klamm.cli.options import (
     TimeoutOption,
 )
 from klamm.common.controller_client.current_client import CurrentClient
-from klamm.common.errors import UnreachableError
+from klamm.common.errors import HandshakeError, UnreachableError
 from klamm.local_cluster.processes import cluster_file
 
 if TYPE_CHECKING:  # These imports take a second.
@@ -89,14 +89,17 @@ def _find_brokers(network: Network, where: target.Target, timeout_s: float) -> "
 
     Raises:
         UnreachableError: The cluster was selected in another way, and is down.
+        HandshakeError: TLS failed, which waiting would not fix.
     """
     while True:
         try:
             return target.brokers(network, where, timeout_s, may_be_empty=True)
         except UnreachableError as error:
-            if not where.is_of_container:
+            if isinstance(error, HandshakeError) or not where.is_of_container:
                 raise
             typer.echo(f"Waiting for the controllers. {error}")
+            # Nothing announces a controller's start, so poll. There is no deadline, because the
+            # container must stay up for `docker exec` however long the controllers are down.
             time.sleep(RETRY_INTERVAL_S)
 
 
