@@ -19,7 +19,10 @@ from tests.deadline import PROCESSES_S, until
 
 pytestmark = [
     pytest.mark.process,
-    pytest.mark.skipif(not lifecycle.FORKS_ARE_SAFE, reason="the supervisor inherits a patch"),
+    pytest.mark.skipif(
+        not lifecycle.FORKS_ARE_SAFE,
+        reason="NEVER_READY reaches the supervisor only through fork(), which is unsafe here",
+    ),
 ]
 
 NEVER_READY = """

@@ -54,7 +54,9 @@ def test_make_reuses_a_venv_without_pip(tmp_path: Path) -> None:
     assert (tmp_path / ".venv/bin/pip").exists()
 
 
-@pytest.mark.skipif(not (ROOT / ".git").exists(), reason="needs a Git clone")
+@pytest.mark.skipif(
+    not (ROOT / ".git").exists(), reason="a ZIP or sdist has no Git checkout filters to test"
+)
 @pytest.mark.parametrize(
     "path", ["deploy/layout.sh", "deploy/confluent/run", "Makefile", ".ci/run"]
 )
