@@ -3,8 +3,6 @@
 An imitated broker registers and sends heartbeats as often as a real one: by gRPC to Klamm, and with
 Kafka's protocol to Kafka. With Klamm, it also keeps its connections with pings and has a port. It
 stores nothing. One that follows the metadata log fetches its bytes, and does not replay them.
-
-Long because both systems implement the same operations, which have to stay comparable.
 """
 
 import asyncio

@@ -10,8 +10,6 @@ JoinGroup and SyncGroup requests usually have to wait for other members. Each co
 any object that stands for the request; the decisions that end the wait have `answers` for tickets.
 A record is written once in each generation, with its assignments. Members are not stored until
 then: if the coordinator moves while they join, they join again.
-
-Long because every event can end the phase in which the group is.
 """
 
 from collections import Counter

@@ -12,8 +12,6 @@ protocol can be in the same group: a JoinGroup request takes them one step on, a
 tells them with REBALANCE_IN_PROGRESS when to join again.
 
 Source: Kafka's GroupMetadataManager and CurrentAssignmentBuilder.
-
-Long because every request can change the target assignment.
 """
 
 from collections import Counter

@@ -5,8 +5,6 @@
 Offsets and transaction markers are replayed only when the high watermark has passed them, because
 OffsetFetch returns offsets at once, and no decision depends on them. So the offsets are always what
 the next coordinator would load from the committed records.
-
-Long because groups and their offsets share one log, and a group exists as long as it has either.
 """
 
 import asyncio

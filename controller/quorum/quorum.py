@@ -7,8 +7,6 @@ await quorum.resign(…); …; await quorum.close()             orderly shutdown
 
 Errors are definite (nothing was appended) or indefinite (it may still be committed); see
 `klamm/common/errors.py`.
-
-Long because it describes all that other parts of a controller use.
 """
 
 import asyncio
@@ -120,8 +118,6 @@ class Quorum:
         resumed_ms: Callable[[], int | None] = lambda: None,
     ) -> "Quorum":
         """Recover from the disk. Must be called within the event loop.
-
-        Long because it builds all parts of a member, and passes each its settings.
 
         Args:
             config: Identity, peers, and where the log is.

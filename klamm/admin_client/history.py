@@ -5,8 +5,6 @@
 
 The records of a decision follow each other; the first has the principal and the request that caused
 it. `History` is pure; `read` gets the events from a cluster, also from one without a majority.
-
-Long because the reader and the history share the state of a log that may be compacted or stale.
 """
 
 import asyncio
@@ -432,8 +430,6 @@ async def _parts(
     is_hopeless: bool,
 ) -> AsyncIterator[_Part]:
     """The log from its beginning; see `read`. `is_hopeless`: the majority seems to be missing.
-
-    Long because compactions and outages all resume the one loop that reads the log.
 
     Raises:
         UnreachableError: No controller responds in time; with `follow`, only if TLS fails.

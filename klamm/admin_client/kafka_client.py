@@ -9,8 +9,6 @@ client.coordinate   the coordinator of a group or a transactional id
 A paused broker accepts connections, but does not respond. So all methods but `ask` give a new
 connection only CONNECT_S, and then choose a broker again: the next bootstrap server, or the one
 that the metadata names by now.
-
-Long because choosing a broker, and telling whether a change may have happened, need one state.
 """
 
 import asyncio

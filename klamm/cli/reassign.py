@@ -1,6 +1,4 @@
 """`klamm reassign`: moves partitions to other brokers (KIP-455), at a limited rate (KIP-73).
-
-Long because starting, cancelling and waiting all work on the same rows of partitions.
 """
 
 import re

@@ -10,8 +10,6 @@ and a fetch has had no response for LEADER_SILENCE_MS (`klamm/common/rpc/livenes
 Connections are opened in advance: elections do not wait for handshakes. A connection is replaced
 when the peer's host name has a new IP address, and when another node responds on it.
 While a voter has no connection, its other addresses are tried as well (`addresses.py`).
-
-Long because all three kinds of call share the connection to a peer, and its address.
 """
 
 import asyncio

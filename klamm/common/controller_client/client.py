@@ -12,8 +12,6 @@ search for the leader, retries, and the wait for the commit. A call that fails r
     WrongClusterError           the addresses lead to another cluster; nothing was changed
     CommitUnknownError          an attempt may have taken effect, or may still take effect
     TypeError                   the request is not the message of this call; nothing was sent
-
-Long because there is a method for each call.
 """
 
 import asyncio

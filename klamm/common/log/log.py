@@ -15,8 +15,6 @@ awaits them with `between_flushes` before it detaches or replaces segments.
 
 After a failed write or sync, all calls raise StorageError until the log is opened again, because
 the contents of the disk are unknown. See `failure`.
-
-Long because every change of the files also changes the state that is kept of them.
 """
 
 import asyncio

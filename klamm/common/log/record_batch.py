@@ -26,8 +26,6 @@ Integers are big-endian and signed, except `crc`.
 
 Source: https://kafka.apache.org/documentation/#recordbatch, and KIP-98 for the producer fields.
 Compared with kafka-python in tests/unit/klamm/common/log/.
-
-Long because all code that knows the header's layout is here.
 """
 
 import struct

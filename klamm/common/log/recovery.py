@@ -25,8 +25,6 @@ If a log lost durable batches with its tail, the gap before the next segment sho
 quorum, the file `quorum-bounds`.
 
 Recovery can be interrupted at any time, and repeated with the same result.
-
-Long because what counts as damage depends on everything that was found before.
 """
 
 from collections.abc import Callable

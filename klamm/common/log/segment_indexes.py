@@ -9,8 +9,6 @@ checksums (see `index`), so each entry is compared with its batch when it is use
 only read here.
 
 Methods raise OSError if the disk fails, and CorruptLogError if batches are damaged.
-
-Long because any lookup may load or rebuild the indexes, and loading checks them with lookups.
 """
 
 from collections.abc import Callable, Iterator

@@ -2,8 +2,7 @@
 decodes them.
 
 If this version cannot read a record, that is an error with the record's offset. A node that skipped
-such records would have a different state than its peers. Long because it encodes and decodes every
-record.
+such records would have a different state than its peers.
 """
 
 from collections.abc import Iterable, Sequence

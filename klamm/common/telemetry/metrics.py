@@ -8,7 +8,7 @@ Kafka's name of the metric; empty if Kafka has none.
     metrics.RAFT_CURRENT_EPOCH.set(7)
     metrics.KAFKA_REQUESTS.labels("Fetch", "NONE").inc()
 
-A process runs one node, so metrics are variables of this module. Long because it is one table.
+A process runs one node, so metrics are variables of this module.
 """
 
 from collections.abc import Iterable, Iterator, Sequence

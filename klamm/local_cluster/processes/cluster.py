@@ -7,8 +7,6 @@
         await cluster.start_node("controller-1")
 
 After `close`, the directory can be opened again. The cluster then has the same ids, ports and data.
-
-Long because all operations on a cluster are methods of one object.
 """
 
 import asyncio

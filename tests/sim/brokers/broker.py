@@ -1,5 +1,5 @@
 """A broker that can be killed and restarted. Its disk, and what the controllers know of it,
-stay. Long because it puts together all parts of a broker, as `broker/app.py` does."""
+stay."""
 
 import asyncio
 import copy

@@ -1,9 +1,7 @@
 """The faults that happen in a simulated world: processes are killed, also within a file operation,
 starts fail, machines lose power, disks are replaced, slow, full or damaged, processes stand still,
 clocks are wrong, links are cut or lose messages, leaders move, controllers fail over, topics are
-created again, and applications are started a second time.
-
-Long because the profiles build on each other."""
+created again, and applications are started a second time."""
 
 import asyncio
 import errno

@@ -14,8 +14,6 @@ place (`PLACES`), and the number of a bit in this place.
 With three replicas, no acknowledged record may be lost, no aborted one may be read, and all
 replicas must become equal again without a person. With one replica, nothing may be deleted, all
 other batches must be served, and producers must be able to go on.
-
-Long because the steps of a case and its checks depend on this one layout of the partition.
 """
 
 import argparse

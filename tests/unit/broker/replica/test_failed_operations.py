@@ -2,8 +2,6 @@
 
 Afterwards the broker goes on, restarts, or loses power, and does the work again. The result must be
 the same as without the failure.
-
-Long because all tests share one broker, and what is expected of its records.
 """
 
 import asyncio

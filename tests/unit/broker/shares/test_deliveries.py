@@ -257,7 +257,7 @@ def test_a_refused_acknowledgement_changes_nothing(
 @pytest.mark.parametrize("seed", range(20))
 def test_any_order_of_events(seed: int) -> None:
     """A record is with one member at a time, each delivery is counted, and finished records never
-    come again. Long because each kind of event has its own checks."""
+    come again."""
     rng = Random(seed)
     deliveries = Deliveries(0)
     end = 0

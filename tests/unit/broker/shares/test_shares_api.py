@@ -1,6 +1,4 @@
 """ShareFetch, ShareAcknowledge and the offsets of share groups at one broker.
-
-Long because all of these tests use the same member and broker.
 """
 
 import asyncio

@@ -1,6 +1,4 @@
 """The active controller, with a fake quorum.
-
-Long because the short tests of all its calls share their helpers.
 """
 
 import asyncio

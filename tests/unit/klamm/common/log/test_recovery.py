@@ -1,5 +1,5 @@
 """Recovery of small logs after all kinds of damage: incomplete batches, changed bits, crashes
-during the recovery. Long because there are many kinds of damage."""
+during the recovery."""
 
 from collections.abc import Callable, Iterator
 from dataclasses import replace
