@@ -176,7 +176,7 @@ class Controllers:
         except TimeoutError:
             self.discovery.check_not_replaced()
             why = self.connections.describe()
-            raise UnreachableError(f"no active controller within {timeout_ms} ms: {why}") from None
+            raise UnreachableError(f"no active controller was found in time: {why}") from None
         finally:
             self._waiters -= 1
             if not self._waiters and self._route is Route.INDIRECT:

@@ -82,6 +82,7 @@ _PROBLEMS = (
     ("DEADLINE_EXCEEDED", "timed out"),
     ("UNAVAILABLE: (errors resolving|DNS resolution failed)", "the host name does not resolve"),
     ("UNAVAILABLE: failed to connect.*Connection refused", "connection refused"),
+    ("UNAVAILABLE: failed to connect.*(No route to host|is unreachable)", "no route to the host"),
     (
         "UNAVAILABLE: failed to connect.*(Timeout|timed out|Endpoint closing)",
         "timed out while connecting",

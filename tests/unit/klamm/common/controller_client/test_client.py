@@ -158,7 +158,7 @@ async def test_a_change_waits_for_an_election(world: World) -> None:
 
 async def test_the_error_without_a_leader_is_definite(world: World) -> None:
     _, controllers, client = world
-    with pytest.raises(UnreachableError, match=r"no active controller within 1\d\d ms"):
+    with pytest.raises(UnreachableError, match="no active controller was found in time"):
         await client.create_topics(CreateTopicsRequest(), 150)
     assert not any("CreateTopics" in controller.calls for controller in controllers.values())
 
