@@ -101,7 +101,8 @@ class Quorum:
         self._rng = rng
         self._service = QuorumService(config.cluster_id, driver, store, observers, clock)
         self._service.add_endpoint = peers.add_endpoint
-        self._service.hears = peers.hears
+        self._service.links = peers.links
+        self._service.on_fetch = peers.on_fetch
         self._service.no_vote = lambda: self.no_vote
         self.no_vote_while_joining: Callable[[], NoVote | None] = lambda: None
         """With auto-join, it returns the reason that takes the place of all others."""
@@ -335,10 +336,12 @@ class Quorum:
         if self.leader != NO_NODE:
             return None
         has_log = self.log_end.offset > 0
-        missing = [peer for peer in self.peers if peer in (*self.unreachable, *self.silent)]
-        return why_no_leader(
-            self.peers, missing, self.earlier_leader, has_log=has_log, foreign=self.foreign
-        )
+        # After a restart, even an old removal is not known to be committed, so the removed
+        # controller is contacted again. Its vote does not count, though.
+        voters = [peer for peer in self.peers if peer.node_id in self.voters.ids]
+        missing = [peer for peer in voters if peer in (*self.unreachable, *self.silent)]
+        foreign = [peer for peer in voters if peer in self.foreign]
+        return why_no_leader(voters, missing, self.earlier_leader, has_log=has_log, foreign=foreign)
 
     @property
     def no_leader_reason(self) -> str:

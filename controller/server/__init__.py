@@ -21,6 +21,7 @@
     validation          checks requests against limits
     requests            converts requests to domain types
     responses           converts metadata to responses
+    partition_counts    counts the partitions by state
     error_responder     ends failed calls with a status
     freshness           waits until the image is as new as a query demands
     pages               page tokens, with which all pages of a list show one state

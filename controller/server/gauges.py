@@ -8,11 +8,11 @@ from functools import partial
 from controller.active.decisions import DecisionLog
 from controller.active.snapshots import Snapshots
 from controller.quorum.quorum import Quorum
-from controller.server.responses import count
+from controller.server.partition_counts import count
 from klamm.common.errors import StorageError
 from klamm.common.ids import NO_NODE
 from klamm.common.metadata.features import METADATA_VERSION
-from klamm.common.metadata.image import TopicsImage
+from klamm.common.metadata.image import MetadataImage
 from klamm.common.telemetry import metrics
 
 OF_CLUSTER = (
@@ -39,7 +39,7 @@ class Gauges:
         self._read_metadata()
         self._read_lost_nodes()
         has_leader = self._quorum.leader != NO_NODE
-        return partial(_count_and_format, self._metadata.image.topics, has_leader=has_leader)
+        return partial(_count_and_format, self._metadata.image, has_leader=has_leader)
 
     def _read_quorum(self) -> None:
         quorum = self._quorum
@@ -82,9 +82,9 @@ class Gauges:
             metrics.CONTROLLER_BROKER_FENCED.labels(broker_id).set(broker.fenced)
 
 
-def _count_and_format(topics: TopicsImage, *, has_leader: bool) -> bytes:
-    counts = count(topics)
-    metrics.CONTROLLER_TOPICS.set(len(topics.by_id))
+def _count_and_format(image: MetadataImage, *, has_leader: bool) -> bytes:
+    counts = count(image)
+    metrics.CONTROLLER_TOPICS.set(len(image.topics.by_id))
     metrics.CONTROLLER_PARTITIONS.set(counts.partitions)
     metrics.CONTROLLER_OFFLINE_PARTITIONS.set(counts.offline)
     metrics.CONTROLLER_PREFERRED_REPLICA_IMBALANCE.set(counts.not_preferred)

@@ -6,16 +6,15 @@ the latest version of the topics.
 
 import asyncio
 from bisect import bisect_left, bisect_right
-from collections import Counter
 from collections.abc import Mapping
-from dataclasses import dataclass, field
 
+from controller.server.partition_counts import PartitionCounts, count, min_insync_replicas
 from klamm.common.config.topic import KAFKA_DEFAULTS, TopicConfig
 from klamm.common.config.topic_keys import TOPIC_KEYS
-from klamm.common.ids import NO_NODE, NodeId
 from klamm.common.metadata.codec import features_to_proto
 from klamm.common.metadata.features import ALWAYS_ON, advertised
 from klamm.common.metadata.image import (
+    EMPTY,
     BrokerImage,
     MetadataImage,
     PartitionImage,
@@ -28,22 +27,6 @@ from klamm.v1 import records_pb2
 
 RESPONSE_BYTES_MAX = 3 * 1024 * 1024
 """The size above which responses are divided or shortened: gRPC clients accept 4 MiB by default."""
-
-
-@dataclass(slots=True)
-class TopicCounts:
-    """Counts of one version of the topics."""
-
-    partitions: int = 0
-    offline: int = 0
-    """The number of partitions without a leader."""
-    under_replicated: int = 0
-    not_preferred: int = 0
-    """The number of partitions that another replica than the first one leads."""
-    leaders: Counter[NodeId] = field(default_factory=Counter)
-    """The number of partitions that each broker leads."""
-    replicas: Counter[NodeId] = field(default_factory=Counter)
-    """The number of replicas on each broker."""
 
 
 def page(names: list[str], after: str, size: int, prefix: str = "") -> tuple[list[str], str]:
@@ -63,7 +46,7 @@ class TopicsCache:
 
     def __init__(self) -> None:
         self._names = TopicsImage().by_name, list[str]()
-        self._counts = TopicsImage(), TopicCounts()
+        self._counts = EMPTY, PartitionCounts()
         self._counting = asyncio.Lock()
 
     def names(self, topics: TopicsImage) -> list[str]:
@@ -71,29 +54,15 @@ class TopicsCache:
             self._names = topics.by_name, sorted(topics.by_name)
         return self._names[1]
 
-    async def counts(self, topics: TopicsImage) -> TopicCounts:
+    async def counts(self, image: MetadataImage) -> PartitionCounts:
         async with self._counting:  # In one thread at a time, since it competes with the loop.
-            if topics is not self._counts[0]:
-                self._counts = topics, await asyncio.to_thread(count, topics)
+            counted = self._counts[0]
+            if image.topics is not counted.topics or image.configs is not counted.configs:
+                self._counts = image, await asyncio.to_thread(count, image)
             return self._counts[1]
 
 
-def count(topics: TopicsImage) -> TopicCounts:
-    """Count the partitions. For a million, that takes half a second."""
-    counts = TopicCounts()
-    for topic in topics.by_id.values():
-        some = topic.partitions
-        counts.partitions += len(some)
-        counts.replicas.update([replica for it in some for replica in it.replicas])
-        counts.leaders.update([it.leader for it in some])
-        counts.under_replicated += sum([it.is_under_replicated for it in some])
-        counts.not_preferred += sum([it.leader != it.replicas[0] for it in some])
-    counts.offline = counts.leaders.pop(NO_NODE, 0)
-    counts.not_preferred -= counts.offline
-    return counts
-
-
-def broker(image: BrokerImage, counts: TopicCounts) -> pb.Broker:
+def broker(image: BrokerImage, counts: PartitionCounts) -> pb.Broker:
     answer = pb.Broker(
         broker_id=image.broker_id,
         broker_epoch=image.broker_epoch,
@@ -135,6 +104,7 @@ def topic(image: MetadataImage, of: TopicImage) -> pb.Topic:
         topic_id=of.topic_id.bytes,
         name=of.name,
         configs=dict(image.config(ResourceType.TOPIC, of.name)),
+        min_insync_replicas=min_insync_replicas(image, of.name),
     )
 
 

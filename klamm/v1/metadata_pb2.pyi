@@ -346,22 +346,28 @@ class Controller(_message.Message):
     NODE_ID_FIELD_NUMBER: _builtins.int
     GRPC_FIELD_NUMBER: _builtins.int
     ACTIVE_FIELD_NUMBER: _builtins.int
+    IS_REMOVED_FIELD_NUMBER: _builtins.int
     node_id: _builtins.int
     """The node.id."""
     grpc: _builtins.str
     """Address of its gRPC server, as host:port."""
     active: _builtins.bool
     """Whether it leads the quorum."""
+    is_removed: _builtins.bool
+    """True if the responder's log removes it from the voter set, but the responder does not know yet
+    that the removal is committed. It may still be the leader, but does not count toward a majority.
+    """
     def __init__(
         self,
         *,
         node_id: _builtins.int = ...,
         grpc: _builtins.str = ...,
         active: _builtins.bool = ...,
+        is_removed: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["active", b"active", "grpc", b"grpc", "node_id", b"node_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["active", b"active", "grpc", b"grpc", "is_removed", b"is_removed", "node_id", b"node_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -373,6 +379,26 @@ class DescribeClusterResponse(_message.Message):
 
     DESCRIPTOR: _descriptor.Descriptor
 
+    @_typing.final
+    class WritablePartitionCountsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.int
+        value: _builtins.int
+        def __init__(
+            self,
+            *,
+            key: _builtins.int = ...,
+            value: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     HEADER_FIELD_NUMBER: _builtins.int
     CONTROLLERS_FIELD_NUMBER: _builtins.int
     BROKERS_FIELD_NUMBER: _builtins.int
@@ -380,6 +406,10 @@ class DescribeClusterResponse(_message.Message):
     PARTITION_COUNT_FIELD_NUMBER: _builtins.int
     OFFLINE_PARTITION_COUNT_FIELD_NUMBER: _builtins.int
     UNDER_REPLICATED_PARTITION_COUNT_FIELD_NUMBER: _builtins.int
+    UNDER_MIN_ISR_PARTITION_COUNT_FIELD_NUMBER: _builtins.int
+    WRITABLE_PARTITION_COUNTS_FIELD_NUMBER: _builtins.int
+    MISSING_BROKER_IDS_FIELD_NUMBER: _builtins.int
+    NON_PREFERRED_LEADER_COUNT_FIELD_NUMBER: _builtins.int
     topic_count: _builtins.int
     """Number of topics."""
     partition_count: _builtins.int
@@ -388,6 +418,10 @@ class DescribeClusterResponse(_message.Message):
     """Number of partitions without a leader."""
     under_replicated_partition_count: _builtins.int
     """Number of partitions that have fewer in-sync replicas than replicas."""
+    under_min_isr_partition_count: _builtins.int
+    """Number of partitions that have a leader, but too few in-sync replicas for acks=all writes."""
+    non_preferred_leader_count: _builtins.int
+    """Number of partitions that have a leader other than their preferred replica."""
     @_builtins.property
     def header(self) -> Global___ResponseHeader:
         """The metadata offset and epoch for which the response is valid."""
@@ -400,6 +434,18 @@ class DescribeClusterResponse(_message.Message):
     def brokers(self) -> _containers.RepeatedCompositeFieldContainer[Global___Broker]:
         """Sorted by id."""
 
+    @_builtins.property
+    def writable_partition_counts(self) -> _containers.ScalarMap[_builtins.int, _builtins.int]:
+        """Number of partitions that accept acks=all writes, keyed by how many in-sync replicas they can
+        lose and still accept them. The key 0 counts the partitions that are at their minimum ISR.
+        """
+
+    @_builtins.property
+    def missing_broker_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """The brokers with a replica of an offline partition, or with an out-of-sync replica of a partition
+        that is below its minimum ISR. Sorted.
+        """
+
     def __init__(
         self,
         *,
@@ -410,10 +456,14 @@ class DescribeClusterResponse(_message.Message):
         partition_count: _builtins.int = ...,
         offline_partition_count: _builtins.int = ...,
         under_replicated_partition_count: _builtins.int = ...,
+        under_min_isr_partition_count: _builtins.int = ...,
+        writable_partition_counts: _abc.Mapping[_builtins.int, _builtins.int] | None = ...,
+        missing_broker_ids: _abc.Iterable[_builtins.int] | None = ...,
+        non_preferred_leader_count: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["brokers", b"brokers", "controllers", b"controllers", "header", b"header", "offline_partition_count", b"offline_partition_count", "partition_count", b"partition_count", "topic_count", b"topic_count", "under_replicated_partition_count", b"under_replicated_partition_count"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["brokers", b"brokers", "controllers", b"controllers", "header", b"header", "missing_broker_ids", b"missing_broker_ids", "non_preferred_leader_count", b"non_preferred_leader_count", "offline_partition_count", b"offline_partition_count", "partition_count", b"partition_count", "topic_count", b"topic_count", "under_min_isr_partition_count", b"under_min_isr_partition_count", "under_replicated_partition_count", b"under_replicated_partition_count", "writable_partition_counts", b"writable_partition_counts"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1210,10 +1260,13 @@ class Topic(_message.Message):
     PARTITIONS_FIELD_NUMBER: _builtins.int
     CONFIGS_FIELD_NUMBER: _builtins.int
     EFFECTIVE_CONFIGS_FIELD_NUMBER: _builtins.int
+    MIN_INSYNC_REPLICAS_FIELD_NUMBER: _builtins.int
     topic_id: _builtins.bytes
     """The topic's id; 16 bytes."""
     name: _builtins.str
     """The name."""
+    min_insync_replicas: _builtins.int
+    """The effective min.insync.replicas. A partition with fewer replicas than that needs all of them."""
     @_builtins.property
     def partitions(self) -> _containers.RepeatedCompositeFieldContainer[Global___Partition]:
         """Sorted by number."""
@@ -1234,10 +1287,11 @@ class Topic(_message.Message):
         partitions: _abc.Iterable[Global___Partition] | None = ...,
         configs: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         effective_configs: _abc.Iterable[Global___EffectiveConfig] | None = ...,
+        min_insync_replicas: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["configs", b"configs", "effective_configs", b"effective_configs", "name", b"name", "partitions", b"partitions", "topic_id", b"topic_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["configs", b"configs", "effective_configs", b"effective_configs", "min_insync_replicas", b"min_insync_replicas", "name", b"name", "partitions", b"partitions", "topic_id", b"topic_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -1073,6 +1073,8 @@ class ReplicaState(_message.Message):
     IS_READER_FIELD_NUMBER: _builtins.int
     ENDPOINT_FIELD_NUMBER: _builtins.int
     IS_REMOVED_FIELD_NUMBER: _builtins.int
+    IS_HEARD_FIELD_NUMBER: _builtins.int
+    RECORDS_BEHIND_FIELD_NUMBER: _builtins.int
     node_id: _builtins.int
     """The node.id."""
     directory_id: _builtins.bytes
@@ -1091,6 +1093,14 @@ class ReplicaState(_message.Message):
     """True for an observer that only reads committed records, such as a broker; false for controllers."""
     is_removed: _builtins.bool
     """For a controller that is not a voter: true if its directory id was removed from the voters."""
+    is_heard: _builtins.bool
+    """For a controller: whether the leader can hear it. That is so if it has fetched within the fetch
+    timeout, and neither its connection nor its pings have failed since. Only the leader sets this.
+    """
+    records_behind: _builtins.int
+    """How many committed records it lacks, if it has not caught up with the leader for three seconds;
+    otherwise 0. Only the leader sets this.
+    """
     @_builtins.property
     def endpoint(self) -> _records_pb2.Endpoint:
         """For a controller that is not a voter: its advertised address, if it has sent one."""
@@ -1107,10 +1117,12 @@ class ReplicaState(_message.Message):
         is_reader: _builtins.bool = ...,
         endpoint: _records_pb2.Endpoint | None = ...,
         is_removed: _builtins.bool = ...,
+        is_heard: _builtins.bool = ...,
+        records_behind: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["endpoint", b"endpoint"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["directory_id", b"directory_id", "endpoint", b"endpoint", "is_reader", b"is_reader", "is_removed", b"is_removed", "last_caught_up_timestamp_ms", b"last_caught_up_timestamp_ms", "last_fetch_timestamp_ms", b"last_fetch_timestamp_ms", "log_end_offset", b"log_end_offset", "node_id", b"node_id", "recovering", b"recovering"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["directory_id", b"directory_id", "endpoint", b"endpoint", "is_heard", b"is_heard", "is_reader", b"is_reader", "is_removed", b"is_removed", "last_caught_up_timestamp_ms", b"last_caught_up_timestamp_ms", "last_fetch_timestamp_ms", b"last_fetch_timestamp_ms", "log_end_offset", b"log_end_offset", "node_id", b"node_id", "records_behind", b"records_behind", "recovering", b"recovering"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1299,8 +1311,8 @@ class DescribeQuorumResponse(_message.Message):
 
     @_builtins.property
     def responder_hears(self) -> _containers.ScalarMap[_builtins.int, _builtins.bool]:
-        """By node.id: true for a controller that responds to the responder's pings, and false for one to
-        which it has no connection, or that has stopped responding. Absent if that is unknown.
+        """Whether the responder can hear each other controller, by node.id; absent where that is unknown.
+        A leader judges as in ReplicaState.is_heard. Other controllers go by their pings and connections.
         """
 
     def __init__(

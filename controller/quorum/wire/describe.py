@@ -2,10 +2,12 @@
 name.
 """
 
-from collections.abc import Mapping
+from collections.abc import Callable
+from functools import partial
 
 from controller.quorum.control_records import endpoint_to_wire, voter_to_wire
 from controller.quorum.endpoint_directory import EndpointDirectory
+from controller.quorum.wire.hearing import Links, hears, leader_hears
 from controller.quorum.wire.observers import Observer
 from controller.raft import membership
 from controller.raft.events import Moment
@@ -17,6 +19,9 @@ from klamm.common.metadata.features import supported
 from klamm.common.quorum.reasons import NoVote
 from klamm.v1 import quorum_pb2 as pb
 
+LAG_MS_MAX = 3_000
+"""A replica is reported as behind once it has not caught up with the leader for this long."""
+
 
 def describe(
     state: RaftState,
@@ -26,25 +31,34 @@ def describe(
     observers: tuple[Observer, ...],
     endpoints: EndpointDirectory,
     no_vote: NoVote | None,
-    hears: Mapping[NodeId, bool],
+    links: Links,
 ) -> pb.DescribeQuorumResponse:
     """The quorum as this controller sees it. Only the leader knows the progress of the others."""
     role = state.role
-    behind_ms = clock.wall_ms() - clock.monotonic_ms()
+    now_ms = clock.monotonic_ms()
+    behind_ms = clock.wall_ms() - now_ms
     progress: dict[NodeId, Progress] = {}
-    learners = membership.learners(state, Moment(now_ms=clock.monotonic_ms(), draw=0.0))
+    learners = membership.learners(state, Moment(now_ms=now_ms, draw=0.0))
     if isinstance(role, Leader):
         progress = {progress.node_id: progress for progress in role.progress}
-    return pb.DescribeQuorumResponse(
+    is_heard = partial(leader_hears, state, links=links, now_ms=now_ms)
+    response = pb.DescribeQuorumResponse(
         cluster_id=cluster_id,
         leader_id=state.leader,
         leader_epoch=state.epoch,
         high_watermark=state.high_watermark,
         current_voters=[
-            _voter(state, voter.node_id, progress.get(voter.node_id), clock.wall_ms(), behind_ms)
+            _voter(
+                state,
+                voter.node_id,
+                progress.get(voter.node_id),
+                clock.wall_ms(),
+                behind_ms,
+                is_heard,
+            )
             for voter in state.voters.voters
         ],
-        observers=[_learner(state, learner, endpoints, behind_ms) for learner in learners]
+        observers=[_learner(state, learner, endpoints, behind_ms, is_heard) for learner in learners]
         + [
             pb.ReplicaState(
                 node_id=observer.key.node_id,
@@ -68,13 +82,23 @@ def describe(
         responder_log_end_offset=state.log.end_offset,
         responder_recovering="" if state.recovering is None else state.recovering.reason,
         responder_no_vote=None if no_vote is None else no_vote.to_wire(),
-        responder_hears={int(voter): is_heard for voter, is_heard in hears.items()},
+        responder_hears={int(peer): heard for peer, heard in hears(state, links, now_ms).items()},
         responder_features=features_to_proto(supported()),
     )
+    if isinstance(role, Leader):
+        for row in (*response.current_voters, *response.observers):
+            is_late = clock.wall_ms() - row.last_caught_up_timestamp_ms > LAG_MS_MAX
+            if is_late and 0 <= row.log_end_offset < state.high_watermark:
+                row.records_behind = state.high_watermark - row.log_end_offset
+    return response
 
 
 def _learner(
-    state: RaftState, learner: Learner, endpoints: EndpointDirectory, behind_ms: int
+    state: RaftState,
+    learner: Learner,
+    endpoints: EndpointDirectory,
+    behind_ms: int,
+    is_heard: Callable[[Progress], bool],
 ) -> pb.ReplicaState:
     disk = learner.key.directory_id
     seen = learner.progress
@@ -87,11 +111,17 @@ def _learner(
         last_caught_up_timestamp_ms=seen.caught_up_ms + behind_ms if seen.caught_up_ms >= 0 else -1,
         endpoint=None if endpoint is None else endpoint_to_wire(endpoint),
         is_removed=learner.key in state.voters.removed,
+        is_heard=is_heard(seen),
     )
 
 
 def _voter(
-    state: RaftState, node_id: NodeId, progress: Progress | None, wall_ms: int, behind_ms: int
+    state: RaftState,
+    node_id: NodeId,
+    progress: Progress | None,
+    wall_ms: int,
+    behind_ms: int,
+    is_heard: Callable[[Progress], bool],
 ) -> pb.ReplicaState:
     voter = state.voters.find(node_id)
     disk = None if voter is None else voter.directory_id
@@ -107,9 +137,11 @@ def _voter(
         row.recovering = state.recovering is not None
         if isinstance(state.role, Leader):
             row.last_fetch_timestamp_ms = row.last_caught_up_timestamp_ms = wall_ms
+            row.is_heard = True
     elif progress is not None and progress.has_fetched:
         row.log_end_offset = progress.end_offset
         row.recovering = progress.recovering
+        row.is_heard = is_heard(progress)
         row.last_fetch_timestamp_ms = progress.fetched_ms + behind_ms
         if progress.caught_up_ms >= 0:
             row.last_caught_up_timestamp_ms = progress.caught_up_ms + behind_ms

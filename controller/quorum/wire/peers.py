@@ -23,6 +23,7 @@ import grpc.aio
 
 from controller.quorum.control_records import endpoint_from_wire, endpoint_to_wire
 from controller.quorum.wire.addresses import FIRST_BOOTSTRAP, Addresses
+from controller.quorum.wire.hearing import Links
 from controller.quorum.wire.messages import (
     WireRequest,
     WireResponse,
@@ -203,12 +204,18 @@ class GrpcPeers:
         connections stay open for up to a minute."""
         return tuple(peer.node_id for peer in self._peers.values() if peer.is_silent)
 
-    def hears(self) -> dict[NodeId, bool]:
-        """For each voter of which it is known: whether this controller hears it. An open connection
-        alone proves nothing, so only pings count as hearing."""
-        known = {peer.node_id: True for peer in self._peers.values() if peer.has_pings}
-        known |= dict.fromkeys((*self.unreachable(), *self.silent()), False)
-        return {voter: known[voter] for voter in sorted(self._addresses.recorded) if voter in known}
+    def on_fetch(self, node_id: NodeId) -> None:
+        """Note that a peer has fetched from this leader, so it is alive even if its pings fail."""
+        if node_id in self._peers:
+            self._peers[node_id].is_silent = False
+
+    def links(self) -> Links:
+        """Return the state of the outgoing connections."""
+        return Links(
+            pinged=[peer.node_id for peer in self._peers.values() if peer.has_pings],
+            silent=self.silent(),
+            disconnected=self.unreachable(),
+        )
 
     def foreign(self) -> tuple[NodeId, ...]:
         """The peers at whose addresses a controller with another cluster id responds."""

@@ -1,5 +1,4 @@
-"""The active controller, with a fake quorum.
-"""
+"""The active controller, with a fake quorum."""
 
 import asyncio
 from typing import Any

@@ -224,9 +224,9 @@ async def test_a_controller_describes_its_log_and_whom_it_hears(tmp_path: Path) 
                 while dict((await stub.DescribeQuorum(request)).responder_hears) != expected:
                     pass
 
-            await until_it_hears({})  # These servers have no port for pings.
+            await until_it_hears({active.node_id: True})  # These servers have no port for pings.
             await stopped.kill()
-            await until_it_hears({stopped.node_id: False})
+            await until_it_hears({active.node_id: True, stopped.node_id: False})
 
 
 async def test_describe_quorum(tmp_path: Path) -> None:

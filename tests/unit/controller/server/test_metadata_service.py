@@ -9,15 +9,17 @@ import grpc.aio
 import pytest
 from tenacity import AsyncRetrying, stop_after_delay
 
+from controller.quorum.ports import Peer
 from controller.server import watch
 from controller.server.metadata_service import NAME, MetadataService
 from klamm.common.clock import SystemClock
 from klamm.common.config.topic import TopicConfig
 from klamm.common.config.topic_keys import TOPIC_KEYS
 from klamm.common.errors import NoMetadataError, UnreachableError
-from klamm.common.ids import Offset
+from klamm.common.ids import NodeId, Offset
 from klamm.common.metadata.records import ResourceType
 from klamm.common.persistent_map import Map
+from klamm.common.quorum.survey import OwnView
 from klamm.common.rpc.status import BadRequestError, CompactedError, from_call
 from klamm.v1 import metadata_pb2 as pb
 from klamm.v1.metadata_pb2_grpc import (
@@ -74,6 +76,30 @@ async def test_responses_have_the_offset_and_the_responding_controller(
     ]
     assert [broker.leader_count for broker in answer.brokers] == [2, 0, 0]
     assert [broker.replica_count for broker in answer.brokers] == [4, 4, 0]
+
+
+async def test_writable_partitions_are_counted_again_when_the_minimum_isr_changes(
+    world: ServedMetadata,
+) -> None:
+    image = an_image(17, topics=("a",), brokers=3)
+    for minimum, spare_replicas in (("1", 1), ("2", 0), ("9", 0)):
+        configs = image.configs.set(
+            (ResourceType.TOPIC, "a"), Map({"min.insync.replicas": minimum})
+        )
+        world.data.set_image(replace(image, configs=configs))
+        response = await world.stub.DescribeCluster(pb.DescribeClusterRequest(consistency=LOCAL))
+        assert dict(response.writable_partition_counts) == {spare_replicas: 1}
+
+
+async def test_a_removed_voter_that_is_still_contacted_does_not_count(
+    world: ServedMetadata,
+) -> None:
+    world.quorum.peers = (*world.quorum.peers, Peer(node_id=NodeId(4), address="c4:9093"))
+    world.quorum.unreachable = world.quorum.peers[1:]
+    response = await world.stub.FindController(pb.FindControllerRequest())
+    assert "2 of 3 voters are needed" in response.no_leader_reason
+    assert sorted(response.no_leader.concerned) == [2, 3]
+    assert sorted(OwnView.of("c1:9093", response).voters) == [1, 2, 3]
 
 
 # ── Freshness ─────────────────────────────────────────────────────────────────────────────────────

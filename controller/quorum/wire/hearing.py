@@ -1,0 +1,48 @@
+"""Decides which other controllers this one can hear, for DescribeQuorum. Pure.
+
+The result is only displayed. Elections and changes to the voter set have their own rules.
+
+A leader goes by fetches, because a replica that fetches is one that takes part in commits, whether
+or not pings reach it. A closed stream and failed pings only let the leader notice a failure before
+the fetch timeout. Standbys do not fetch from each other, so between them pings are all there is.
+"""
+
+from collections.abc import Collection
+from dataclasses import dataclass
+
+from controller.raft.state import Leader, Progress, RaftState
+from klamm.common.ids import NO_NODE, NodeId
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Links:
+    """The state of this controller's connections. Each field holds other controllers' ids."""
+
+    fetching: Collection[NodeId] = ()
+    """They have a fetch stream open to this controller."""
+    pinged: Collection[NodeId] = ()
+    """They respond to this controller's pings."""
+    silent: Collection[NodeId] = ()
+    """Pings or a call to them timed out, and they have not responded or fetched since."""
+    disconnected: Collection[NodeId] = ()
+    """This controller has no outgoing connection to them."""
+
+
+def leader_hears(state: RaftState, replica: Progress, links: Links, now_ms: int) -> bool:
+    """Return whether a leader can hear a voter or an observer, at the monotonic time `now_ms`."""
+    is_recent = now_ms - replica.fetched_ms <= state.config.fetch_timeout_ms
+    has_failed = replica.node_id not in links.fetching or replica.node_id in links.silent
+    return replica.has_fetched and is_recent and not has_failed
+
+
+def hears(state: RaftState, links: Links, now_ms: int) -> dict[NodeId, bool]:
+    """Return whether this controller can hear each other one, by id. Unknown ones are omitted."""
+    if isinstance(state.role, Leader):
+        replicas = (*state.role.progress, *(learner.progress for learner in state.role.learners))
+        heard = [row.node_id for row in replicas if leader_hears(state, row, links, now_ms)]
+        return {row.node_id: False for row in state.role.progress} | dict.fromkeys(heard, True)
+    known = dict.fromkeys(links.pinged, True)
+    if state.leader != NO_NODE:
+        known[state.leader] = True
+    known |= dict.fromkeys((*links.disconnected, *links.silent), False)
+    return {voter: known[voter] for voter in state.voters.ids if voter in known}

@@ -1,0 +1,62 @@
+"""Counts the cluster's partitions by state, for DescribeCluster and the metrics. Pure."""
+
+from collections import Counter
+from dataclasses import dataclass, field
+
+from controller.plan.partition_leaders import rules_of
+from controller.plan.view import View
+from klamm.common.ids import NO_NODE, NodeId
+from klamm.common.metadata.image import MetadataImage
+
+
+@dataclass(slots=True)
+class PartitionCounts:
+    """The numbers of partitions in one metadata image."""
+
+    partitions: int = 0
+    offline: int = 0
+    """Partitions without a leader."""
+    under_min_isr: int = 0
+    """Partitions that have a leader, but too few in-sync replicas to accept `acks=all` writes."""
+    writable: Counter[int] = field(default_factory=Counter)
+    """The remaining partitions, by the number of in-sync replicas that they can spare."""
+    missing_brokers: set[NodeId] = field(default_factory=set)
+    """The brokers with a replica of an offline partition, or with an out-of-sync replica of a
+    partition that is below its minimum ISR."""
+    under_replicated: int = 0
+    not_preferred: int = 0
+    """Partitions whose leader is not their first replica."""
+    leaders: Counter[NodeId] = field(default_factory=Counter)
+    """The number of partitions that each broker leads."""
+    replicas: Counter[NodeId] = field(default_factory=Counter)
+    """The number of replicas on each broker."""
+
+
+def min_insync_replicas(image: MetadataImage, topic: str) -> int:
+    """Return a topic's `min.insync.replicas`, or the cluster's if the topic sets none."""
+    return rules_of(View(image), topic).min_insync
+
+
+def count(image: MetadataImage) -> PartitionCounts:
+    """Count the partitions. This visits every partition, so call it in a thread."""
+    counts = PartitionCounts()
+    for topic in image.topics.by_id.values():
+        partitions = topic.partitions
+        minimum = min_insync_replicas(image, topic.name)
+        counts.partitions += len(partitions)
+        counts.replicas.update([replica for row in partitions for replica in row.replicas])
+        counts.leaders.update([row.leader for row in partitions if row.leader != NO_NODE])
+        for partition in partitions:
+            counts.under_replicated += partition.is_under_replicated
+            if partition.leader == NO_NODE:
+                counts.offline += 1
+                counts.missing_brokers.update(partition.replicas)
+                continue
+            counts.not_preferred += partition.leader != partition.replicas[0]
+            spare = len(partition.isr) - min(minimum, len(partition.replicas))
+            if spare >= 0:
+                counts.writable[spare] += 1
+            else:
+                counts.under_min_isr += 1
+                counts.missing_brokers.update(set(partition.replicas).difference(partition.isr))
+    return counts
