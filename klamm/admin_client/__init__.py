@@ -10,6 +10,7 @@ this package.
 
     producer_consumer    Klamm's producer and consumer, with confluent-kafka
     librdkafka    converts the configuration of Java clients to librdkafka's
+    health        decides whether a cluster works; `health_wording` says it
     reachable     explains why a cluster cannot be reached
     same_cluster  the addresses of brokers, with the identity of the cluster that they must have
     history       describes the cluster's events in words: their `changes` and their `reasons`

@@ -28,7 +28,7 @@ SECTIONS = {
     "Local cluster": {
         "up": (_CLUSTER, "Start a cluster and keep it running until Ctrl-C."),
         "down": (_CLUSTER, "Shut down the cluster gracefully."),
-        "status": ("klamm.cli.status", "Show leaders, nodes and problems."),
+        "status": ("klamm.cli.status", "Show whether the cluster works."),
         "events": (_HISTORY, "Show what happened, and who or what caused it."),
         "why": (_HISTORY, "Explain how a topic got its leaders, replicas and configs."),
         "console": ("klamm.cli.console", "Serve the web console."),
@@ -118,7 +118,7 @@ app = typer.Typer(
 
     \b
     klamm up                      # start three controllers and three brokers
-    klamm status                  # leaders, nodes and problems
+    klamm status                  # does the cluster work?
     klamm topics create orders -p 6
     echo hello | klamm produce orders
     klamm consume orders --from-beginning

@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING, Any
 import typer
 
 from klamm.admin_client.controllers import ControllerApi, all_pages
+from klamm.admin_client.health import broker_state
 from klamm.cli import output
 from klamm.cli.connection import Connection, pass_connection
 from klamm.cli.options import Output, OutputOption
@@ -65,12 +66,9 @@ def write_brokers(brokers: list[dict[str, Any]]) -> None:
 
 def broker_json(broker: "metadata.Broker") -> dict[str, Any]:
     """A broker in the JSON format of the commands."""
-    from klamm.v1 import metadata_pb2 as metadata
-
-    state = metadata.BrokerState.Name(broker.state).removeprefix("BROKER_STATE_").lower()
     return {
         "id": broker.broker_id,
-        "state": state,
+        "state": broker_state(broker),
         "rack": broker.rack if broker.HasField("rack") else None,
         "listeners": {
             endpoint.name: format_address(endpoint.host, endpoint.port)

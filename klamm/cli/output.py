@@ -67,11 +67,6 @@ def tolerating_closed(
         on_closed()
 
 
-def count(number: int, noun: str) -> str:
-    """For example `1 topic` or `2 topics`."""
-    return f"{number} {noun}" if number == 1 else f"{number} {noun}s"
-
-
 def clock(at_ms: int, now: datetime) -> str:
     """The time, with the date if it was not today."""
     at = datetime.fromtimestamp(at_ms / 1_000).astimezone()

@@ -1,5 +1,4 @@
-"""`klamm reassign`: moves partitions to other brokers (KIP-455), at a limited rate (KIP-73).
-"""
+"""`klamm reassign`: moves partitions to other brokers (KIP-455), at a limited rate (KIP-73)."""
 
 import re
 import time

@@ -4,29 +4,40 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import typer
 
+from klamm.admin_client import health_wording
 from klamm.admin_client.controllers import ControllerApi, all_pages
+from klamm.admin_client.health import Severity, assess
 from klamm.cli import diagnosis, output
 from klamm.cli.brokers import broker_json
 from klamm.cli.connection import Connection, pass_connection
 from klamm.cli.options import Output, OutputOption
 from klamm.cli.target import FOREVER_S
-from klamm.common.errors import KlammError
+from klamm.common.errors import KlammError, UnreachableError
+from klamm.common.prose import counted
 from klamm.common.quorum import wording
 from klamm.common.quorum.status import (
     Process,
     QuorumStatus,
     Standing,
     Verdict,
-    heard_voters,
-    observer_addresses,
-    records_behind,
+    combine,
 )
-from klamm.common.quorum.survey import SURVEY_TIMEOUT_MS
+from klamm.common.quorum.survey import SURVEY_TIMEOUT_MS, Survey
 from klamm.local_cluster.processes import cluster_file, state
+
+if TYPE_CHECKING:
+    from klamm.v1.quorum_pb2 import ReplicaState
+
+COLOURS = {
+    Severity.OK: typer.colors.GREEN,
+    Severity.WARNING: typer.colors.YELLOW,
+    Severity.OUTAGE: typer.colors.RED,
+    Severity.UNKNOWN: typer.colors.YELLOW,
+}
 
 
 def add_to(app: typer.Typer) -> None:
@@ -39,11 +50,13 @@ def status(
     connection: Connection,
     format_: OutputOption = Output.TABLE,
 ) -> None:
-    """Show a cluster's leaders, nodes and problems.
+    """Show whether a cluster works, and list its nodes.
 
-    All controllers are listed, also observers and those without a vote, with what to do.
-    If the quorum has no leader, the command shows what is still known, and exits with status 3. It
-    waits only a few seconds for a leader, unless you set --timeout.
+    The first three lines say whether metadata can change, whether records can be written with
+    acks=all, and how many more nodes may fail. The command writes nothing to find that out.
+
+    If the quorum has no leader, it shows what is still known and exits with status 3. It waits only
+    a few seconds for a leader, unless you set --timeout.
 
     \b
     klamm status
@@ -51,7 +64,11 @@ def status(
     """
     connection = connection.for_display()
     directory = connection.target.directory
-    quorum = connection.quorum_status()
+    try:
+        quorum = connection.quorum_status()
+    except UnreachableError:
+        _write(_without_leader(combine(Survey()), {}, directory), directory, format_)
+        raise
     if quorum.verdict is Verdict.LEADER:
         if connection.controller is not None:
             # The given controllers may be cut off from the leader that the survey has found.
@@ -60,9 +77,10 @@ def status(
         question = partial(_with_leader, quorum=quorum, timeout_ms=connection.timeout_ms)
         _write(connection.ask(question), directory, format_)
         return
-    question = partial(_without_leader, quorum=quorum, directory=directory)
-    cluster = connection.ask(question, at_most_s=FOREVER_S, needs_majority=False)
-    _write(cluster, directory, format_)
+    brokers = {}
+    if quorum.survey.views:
+        brokers = connection.ask(_last_known_brokers, at_most_s=FOREVER_S, needs_majority=False)
+    _write(_without_leader(quorum, brokers, directory), directory, format_)
     raise diagnosis.error_of(quorum, directory)
 
 
@@ -71,12 +89,18 @@ def _write(cluster: dict[str, Any], directory: Path | None, format_: Output) -> 
         cluster = _with_processes(cluster, directory)
     if format_ is Output.JSON:
         output.write_json(cluster)
-    elif cluster["leader_id"] is not None:
-        _write_summary(cluster)
+        return
+    _write_verdict(cluster["verdict"])
+    if cluster["controllers"]:
+        typer.echo()
         _write_nodes(cluster)
-    elif cluster["controllers"]:
-        typer.echo("No leader was found, so the state of brokers and partitions is unknown.")
-        _write_nodes(cluster)
+    if cluster["leader_id"] is not None:
+        usual = {state.default_directory(secure=secure) for secure in (False, True)}
+        where = "" if directory is None or directory in usual else f" in {directory}"
+        typer.echo(
+            f"Cluster {cluster['cluster_id']}{where} has "
+            f"{counted(cluster['topics'], 'topic')}, as of metadata offset {cluster['offset']}."
+        )
 
 
 async def _with_leader(
@@ -86,26 +110,16 @@ async def _with_leader(
 
     assert quorum.leader is not None
     cluster = await controllers.describe_cluster(pb.DescribeClusterRequest(), timeout_ms=timeout_ms)
-    behind: dict[int, int] = {}
-    brokers_behind: dict[int, int] = {}
-    if (description := quorum.leader_description) is not None:
-        # A node that got a new disk is listed with both; the one that has fetched last counts.
-        replicas = sorted(
-            (*description.current_voters, *description.observers),
-            key=lambda replica: replica.last_fetch_timestamp_ms,
-        )
-        of_controllers = {row.node_id: row for row in replicas if not row.is_reader}
-        of_brokers = {row.node_id: row for row in replicas if row.is_reader}
-        behind = records_behind(description, of_controllers.values())
-        brokers_behind = records_behind(description, of_brokers.values())
+    behind = {row.node_id: row.records_behind for row in _replicas(quorum) if row.is_reader}
     return {
+        "verdict": health_wording.to_json(assess(quorum, cluster), quorum),
         "cluster_id": cluster.header.cluster_id,
         "leader_id": quorum.leader.id,
         "epoch": quorum.epoch,
         "offset": cluster.header.offset,
-        **_quorum_json(quorum, behind),
+        **_quorum_json(quorum, health_wording.imbalance(cluster)),
         "brokers": [
-            broker_json(broker) | {"records_behind": brokers_behind.get(broker.broker_id, 0)}
+            broker_json(broker) | {"records_behind": behind.get(broker.broker_id)}
             for broker in cluster.brokers
         ],
         "topics": cluster.topic_count,
@@ -115,45 +129,50 @@ async def _with_leader(
     }
 
 
-async def _without_leader(
-    controllers: ControllerApi, quorum: QuorumStatus, directory: Path | None
-) -> dict[str, Any]:
-    """The fields of `_with_leader`, from any controller and a local cluster's file."""
+async def _last_known_brokers(controllers: ControllerApi) -> dict[int, dict[str, Any]]:
     from klamm.v1 import metadata_pb2 as pb
 
-    brokers: dict[int, dict[str, Any]] = {}
-    if quorum.survey.views:
-        request = pb.ListBrokersRequest(
-            consistency=pb.Consistency(level=pb.CONSISTENCY_LEVEL_LOCAL)
-        )
-        with suppress(KlammError):
-            listed = await all_pages(controllers.list_brokers, request, SURVEY_TIMEOUT_MS)
-            brokers = {broker.broker_id: broker_json(broker) for broker in listed.brokers}
+    request = pb.ListBrokersRequest(consistency=pb.Consistency(level=pb.CONSISTENCY_LEVEL_LOCAL))
+    with suppress(KlammError):
+        listed = await all_pages(controllers.list_brokers, request, SURVEY_TIMEOUT_MS)
+        return {broker.broker_id: broker_json(broker) for broker in listed.brokers}
+    return {}
+
+
+def _without_leader(
+    quorum: QuorumStatus, brokers: dict[int, dict[str, Any]], directory: Path | None
+) -> dict[str, Any]:
+    """Return the fields of `_with_leader`, adding a local cluster's brokers to the known ones."""
     for node in () if directory is None else cluster_file.read(directory).brokers:
         brokers.setdefault(node.node_id, {"id": node.node_id, "rack": node.rack, "listeners": {}})
     unknown = dict.fromkeys(("leaders", "replicas", "broker_epoch", "records_behind"))
     return {
+        "verdict": health_wording.to_json(assess(quorum, None), quorum),
         "cluster_id": next((view.cluster_id for view in quorum.survey.views), None),
         **dict.fromkeys(("leader_id", "epoch", "offset")),
-        **_quorum_json(quorum, {}),
+        **_quorum_json(quorum, [] if brokers else ["The list of brokers is unavailable."]),
         "brokers": [
             {**brokers[node_id], **unknown, "state": "unknown"} for node_id in sorted(brokers)
-        ],
+        ]
+        or None,
         **dict.fromkeys(
             ("topics", "partitions", "offline_partitions", "under_replicated_partitions")
         ),
     }
 
 
-def _quorum_json(quorum: QuorumStatus, behind: dict[int, int]) -> dict[str, Any]:
-    """`behind` has the number of records that a controller lacks, by id."""
+def _replicas(quorum: QuorumStatus) -> "list[ReplicaState]":
+    """Return the replicas of the metadata log, as the leader sees them. A node that got a new disk
+    appears twice, and the disk that fetched most recently comes last."""
+    description = quorum.leader_description
+    replicas = [] if description is None else [*description.current_voters, *description.observers]
+    return sorted(replicas, key=lambda replica: replica.last_fetch_timestamp_ms)
+
+
+def _quorum_json(quorum: QuorumStatus, other_notes: list[str]) -> dict[str, Any]:
     has_leader = quorum.verdict is Verdict.LEADER
     description = quorum.leader_description
-    heard = (
-        set()
-        if description is None
-        else {*heard_voters(description), *observer_addresses(description)}
-    )
+    heard = {row.node_id: row for row in _replicas(quorum) if row.is_heard}
     controllers = []
     for row in quorum.controllers:
         is_stopped = row.standing in (Standing.PAUSED, Standing.DOWN)
@@ -165,13 +184,13 @@ def _quorum_json(quorum: QuorumStatus, behind: dict[int, int]) -> dict[str, Any]
                 "state": row.standing,
                 "active": None if is_unknown else row.standing is Standing.ACTIVE,
                 "offline": is_stopped or (None if description is None else row.id not in heard),
-                "records_behind": None if description is None else behind.get(row.id, 0),
+                "records_behind": heard[row.id].records_behind if row.id in heard else None,
             }
         )
     return {
-        "controllers": controllers,
+        "controllers": controllers or None,
         "can_lose": quorum.can_lose,
-        "notes": [wording.sentence(note) for note in wording.notes(quorum)],
+        "notes": [wording.sentence(note) for note in wording.notes(quorum)] + other_notes,
     }
 
 
@@ -181,7 +200,7 @@ def _with_processes(cluster: dict[str, Any], directory: Path) -> dict[str, Any]:
     nodes = cluster_file.read(directory)
     for kind, rows in (("controllers", nodes.controllers), ("brokers", nodes.brokers)):
         known = {row.node_id: row for row in rows}
-        for node in cluster[kind]:
+        for node in cluster[kind] or ():
             if node["id"] in known:
                 row = known[node["id"]]
                 node |= {"name": row.name, "pid": row.pid, "process": row.state}
@@ -194,32 +213,11 @@ def _with_processes(cluster: dict[str, Any], directory: Path) -> dict[str, Any]:
     }
 
 
-def _write_summary(cluster: dict[str, Any]) -> None:
-    local = "dir" in cluster
-    usual = {str(state.default_directory(secure=secure)) for secure in (False, True)}
-    where = f" in {cluster['dir']}" if local and cluster["dir"] not in usual else ""
-    leader = cluster_file.controller_label(
-        cluster["leader_id"], Path(cluster["dir"]) if local else None
-    )
-    typer.echo(
-        f"Cluster {cluster['cluster_id']}{where}: {leader} is the leader in epoch "
-        f"{cluster['epoch']}, metadata up to offset {cluster['offset']}."
-    )
-    typer.echo(
-        f"{output.count(cluster['topics'], 'topic')}, "
-        f"{output.count(cluster['partitions'], 'partition')}, "
-        f"{cluster['offline_partitions']} offline, "
-        f"{cluster['under_replicated_partitions']} under-replicated."
-    )
-    if cluster["offline_partitions"]:
-        typer.echo(
-            "Run `klamm topics describe --unavailable-partitions` to see why, and what to do."
-        )
-    if cluster["under_replicated_partitions"]:
-        typer.echo(
-            "Run `klamm topics describe --under-min-isr-partitions` to see where writes have "
-            "stopped, or `--at-min-isr-partitions` to see where one more failure would stop them."
-        )
+def _write_verdict(verdict: dict[str, dict[str, Any]]) -> None:
+    width = max(len(answer["question"]) for answer in verdict.values())
+    for answer in verdict.values():
+        headline = typer.style(f"{answer['headline']}.", COLOURS[answer["severity"]], bold=True)
+        typer.echo(f"{answer['question']:{width}}  {headline} {answer['detail']}".rstrip())
 
 
 def _write_nodes(cluster: dict[str, Any]) -> None:
@@ -228,7 +226,8 @@ def _write_nodes(cluster: dict[str, Any]) -> None:
         _status_row(controller, "controller", controller["grpc"] or None, None, local)
         for controller in cluster["controllers"]
     ]
-    for broker in cluster["brokers"]:
+    brokers = cluster["brokers"] or []
+    for broker in brokers:
         address = ",".join(broker["listeners"].values()) or broker.get("address", "-")
         is_known = broker["leaders"] is not None
         leads = f"{broker['leaders']} of {broker['replicas']}" if is_known else None
@@ -237,7 +236,7 @@ def _write_nodes(cluster: dict[str, Any]) -> None:
     output.write_table(["NODE", "ID", *columns[1:], "PID"] if local else columns, rows)
     for note in cluster["notes"]:
         typer.echo(note)
-    if any(map(_is_behind, (*cluster["controllers"], *cluster["brokers"]))):
+    if any(map(_is_behind, (*cluster["controllers"], *brokers))):
         typer.echo("If a node's metadata stays behind, see its /readyz and its log for the reason.")
 
 

@@ -17,7 +17,7 @@ from klamm.cli.connection import Connection, pass_connection
 from klamm.cli.options import Output, OutputOption
 from klamm.common.errors import KlammError, UnreachableError
 from klamm.common.net import lookups
-from klamm.common.prose import listed
+from klamm.common.prose import counted, listed
 from klamm.verify import report
 from klamm.verify.verdict import Acks, Verdict
 
@@ -112,7 +112,7 @@ def _create_topic(connection: Connection) -> "Topic":
     _, security = connection.for_librdkafka()  # This rejects brokers of another cluster.
     name = f"{TOPIC_PREFIX}{datetime.now(UTC):%Y%m%d-%H%M%S}-{secrets.token_hex(2)}"
     topic = connection.request(partial(create_topic, name=name, security=security))
-    shape = f"{topic.partitions} partitions, {output.count(topic.replication_factor, 'replica')}"
+    shape = f"{topic.partitions} partitions, {counted(topic.replication_factor, 'replica')}"
     if topic.min_insync_replicas is not None:
         shape += f", min.insync.replicas={topic.min_insync_replicas}"
     output.note(f"Created topic {name}: {shape}.")

@@ -10,3 +10,8 @@ def listed(names: Sequence[str], *, at_most: int | None = None) -> str:
     if len(names) < 2:
         return "".join(names)
     return f"{', '.join(names[:-1])} and {names[-1]}"
+
+
+def counted(number: int, noun: str) -> str:
+    """Return a number with its noun, such as `1 topic` or `2 topics`."""
+    return f"{number} {noun}" if number == 1 else f"{number} {noun}s"

@@ -2,7 +2,7 @@
 
     GET  /                 static: the page, which shows the cluster
     GET  /events           view: what the page shows, as Server-Sent Events
-                           overview: the leader and the nodes, as far as they are known
+                           overview: the verdict and the nodes; group_lags: the groups
                            strips: the controllers' logs and events, and who hears whom
                            grid: partitions by brokers; failovers: the time line
     …    /api/…            cluster_api: what the pytest fixture can do, for every language

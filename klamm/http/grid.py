@@ -4,31 +4,58 @@ from collections.abc import Iterable
 from typing import Any
 
 from klamm.admin_client.changes import INTERNAL
+from klamm.admin_client.health import Severity
+from klamm.common.ids import NO_NODE
 from klamm.v1 import metadata_pb2 as pb
 
 PARTITIONS_MAX = 2_000
 """The grid has so many partitions of all topics together. The others are only counted."""
 
+WORST_FIRST = (Severity.OUTAGE, Severity.WARNING, Severity.OK)
+
 
 def of_topics(topics: Iterable[pb.Topic], brokers: Iterable[pb.Broker]) -> list[dict[str, Any]]:
-    """The topics as JSON, internal topics last.
+    """Return the topics as JSON: the most serious problems first, and otherwise internal ones last.
 
-    Each has its `name`, its `partition_count`, and its first `partitions`. Each of these maps the
-    ids of the brokers that have a replica to "leader", "in sync", "behind" or "offline".
+    Each topic has its `name`, `severity`, `partition_count` and first `partitions`. A partition
+    maps the id of each broker with a replica to "leader", "in sync", "behind" or "offline".
+    `rejecting` lists the partitions that reject `acks=all` writes, and `is_collapsed` is true for
+    a healthy internal topic.
     """
     serving = {broker.broker_id for broker in brokers if broker.state != pb.BROKER_STATE_FENCED}
+    ranked = [(_severity(topic), topic.name.startswith(INTERNAL), topic) for topic in topics]
+    ranked.sort(key=lambda row: (WORST_FIRST.index(row[0]), row[1]))
     found = []
     room = PARTITIONS_MAX
-    for topic in sorted(topics, key=lambda topic: topic.name.startswith(INTERNAL)):
-        shown = [
-            {broker: _state(partition, broker, broker in serving) for broker in partition.replicas}
-            for partition in topic.partitions[:room]
-        ]
+    for severity, is_internal, topic in ranked:
+        shown = topic.partitions[:room]
         room -= len(shown)
         found.append(
-            {"name": topic.name, "partition_count": len(topic.partitions), "partitions": shown}
+            {
+                "name": topic.name,
+                "severity": severity,
+                "is_collapsed": is_internal and severity is Severity.OK,
+                "partition_count": len(topic.partitions),
+                "partitions": [
+                    {broker: _state(row, broker, broker in serving) for broker in row.replicas}
+                    for row in shown
+                ],
+                "rejecting": [row.partition for row in shown if _rejects_writes(topic, row)],
+            }
         )
     return found
+
+
+def _rejects_writes(topic: pb.Topic, partition: pb.Partition) -> bool:
+    needed = min(topic.min_insync_replicas, len(partition.replicas))
+    return partition.leader_id == NO_NODE or len(partition.isr) < needed
+
+
+def _severity(topic: pb.Topic) -> Severity:
+    if any(_rejects_writes(topic, partition) for partition in topic.partitions):
+        return Severity.OUTAGE
+    is_in_sync = all(len(row.isr) == len(row.replicas) for row in topic.partitions)
+    return Severity.OK if is_in_sync else Severity.WARNING
 
 
 def _state(partition: pb.Partition, broker: int, is_serving: bool) -> str:

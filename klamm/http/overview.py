@@ -1,9 +1,11 @@
-"""The page's heading and its tables of nodes: what is so now, and what is unknown. Pure."""
+"""Builds the console's verdict and its tables of nodes, marking what is unknown. Pure."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
+from klamm.admin_client import health_wording
+from klamm.admin_client.health import assess, broker_state
 from klamm.common.quorum import wording
 from klamm.common.quorum.status import ControllerStatus, QuorumStatus, Standing
 from klamm.v1 import metadata_pb2 as pb
@@ -34,20 +36,19 @@ def describe(
     cluster = pb.DescribeClusterResponse() if report is None else report.cluster
     leader = quorum.leader
     is_current = leader is not None and report is not None and failure is None
-    heading = {
-        "leader": None if leader is None else leader.name,
-        "epoch": quorum.epoch,
-        "offline": cluster.offline_partition_count,
-        "under_replicated": cluster.under_replicated_partition_count,
-    }
-    # An election ends before a request fails, so it needs no banner.
-    problem = None if failure is None else wording.problem(quorum, quorum.names)
+    notes = wording.notes(quorum)
+    # An election ends before a request fails, so a short one needs no explanation.
+    if failure is not None and leader is None:
+        notes.append(wording.problem(quorum, quorum.names))
+    health = assess(quorum, cluster if is_current else None)
     return {
-        **(heading if is_current else dict.fromkeys(heading)),
+        "verdict": health_wording.to_json(health, quorum),
+        "leader": leader.name if leader is not None and is_current else None,
         "cluster_id": cluster.header.cluster_id or None,
-        "problem": wording.sentence(problem) if problem else failure,
+        "problem": None if leader is None else failure,
         "controllers": [_controller(row) for row in quorum.controllers],
-        "notes": [wording.sentence(note) for note in wording.notes(quorum)],
+        "notes": [wording.sentence(note) for note in dict.fromkeys(notes)],
+        "broker_notes": health_wording.imbalance(cluster) if is_current else [],
         "brokers": _brokers(cluster.brokers, processes, is_current=is_current),
         "topic_count": None if report is None else cluster.topic_count,
         "topics": None if report is None else report.topics,
@@ -76,12 +77,9 @@ def _brokers(
 
 
 def _broker(broker: pb.Broker) -> Json:
-    state = (
-        pb.BrokerState.Name(broker.state).removeprefix("BROKER_STATE_").lower().replace("_", " ")
-    )
     return {
         "id": broker.broker_id,
-        "state": state,
+        "state": broker_state(broker),
         "leads": broker.leader_count,
         "replicas": broker.replica_count,
     }

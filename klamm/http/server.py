@@ -73,7 +73,9 @@ def application(view: View, routes: APIRouter, listener: HttpListener) -> FastAP
     async def events() -> StreamingResponse:
         if len(open_pages) >= PAGES_MAX:
             raise HTTPException(503, f"too many web consoles are open; the limit is {PAGES_MAX}")
-        return StreamingResponse(_events(view, open_pages), media_type="text/event-stream")
+        return StreamingResponse(
+            _events(view, open_pages, listener), media_type="text/event-stream"
+        )
 
     for kind in (KlammError, TimeoutError, ValueError):
         app.add_exception_handler(kind, _answer_error)
@@ -105,7 +107,9 @@ def _error(status: int, detail: object) -> Response:
     return Response(json.dumps({"detail": detail}), status, media_type="application/json")
 
 
-async def _events(view: View, open_pages: set[object]) -> AsyncIterator[str]:
+async def _events(
+    view: View, open_pages: set[object], listener: HttpListener
+) -> AsyncIterator[str]:
     me = object()
     open_pages.add(me)
     version = -1
@@ -117,7 +121,8 @@ async def _events(view: View, open_pages: set[object]) -> AsyncIterator[str]:
             except TimeoutError:
                 yield ": still here\n\n"
             else:
-                yield f"data: {json.dumps(view.now)}\n\n"
+                state = {**view.now, "is_read_only": listener.only_shows}
+                yield f"data: {json.dumps(state)}\n\n"
     finally:
         open_pages.discard(me)
 

@@ -16,7 +16,7 @@ from itertools import pairwise
 from klamm.common.quorum import wording
 from klamm.common.quorum.event_codec import entry_from_wire
 from klamm.common.quorum.event_wording import describe_event
-from klamm.common.quorum.status import ControllerStatus, QuorumStatus, heard_voters
+from klamm.common.quorum.status import ControllerStatus, QuorumStatus
 from klamm.v1 import quorum_pb2 as pb
 
 RUNS_SHOWN = 12
@@ -127,7 +127,7 @@ def _strip(row: ControllerStatus, quorum: QuorumStatus, columns: list[tuple[int,
     own = _description(row)
     hears = [_hears(row, other) for other in quorum.controllers]
     if own is None:
-        caption = "no response" if row.view is None else "no description"
+        caption = f"{row.standing}, log unknown"
         return Strip(
             name=row.name,
             caption=caption,
@@ -171,9 +171,4 @@ def _box(runs: Sequence[pb.LogRun], start: int, end: int) -> Box | None:
 def _hears(listener: ControllerStatus, other: ControllerStatus) -> bool | None:
     """Only the listener's own word counts: a link may fail in one direction."""
     own = _description(listener)
-    if own is None or other is listener:
-        return None
-    if other.id in own.responder_hears:
-        return own.responder_hears[other.id]
-    # Without pings, only the fetches between a leader and its followers are known.
-    return True if other.id == own.leader_id or other.id in heard_voters(own) else None
+    return None if own is None else own.responder_hears.get(other.id)

@@ -8,22 +8,19 @@ from contextlib import suppress
 from dataclasses import asdict, replace
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from klamm.admin_client import history
 from klamm.admin_client.controllers import ControllerApi, bootstrap_servers_of
+from klamm.admin_client.kafka_client import KafkaClient
 from klamm.admin_client.same_cluster import Brokers
-from klamm.common.errors import ApiError, KlammError
+from klamm.common.errors import KlammError
 from klamm.common.faults.fault import OBSERVER
 from klamm.common.identity import ANY_CLUSTER, Identity
 from klamm.common.quorum.status import LocalControllers, Process, QuorumStatus, combine
 from klamm.common.quorum.survey import SURVEY_TIMEOUT_MS, Survey
-from klamm.http import failovers, grid, overview, strips
+from klamm.http import failovers, grid, group_lags, overview, strips
 from klamm.local_cluster.processes import cluster_file
-
-if TYPE_CHECKING:
-    from klamm.admin_client.groups import Group
-    from klamm.admin_client.kafka_client import KafkaClient
 
 TIMEOUT_MS = 2_000
 """The timeout of requests. After it, the page shows a problem."""
@@ -37,11 +34,13 @@ UPDATE_PAUSE_S = 0.1
 GROUPS_INTERVAL_S = 2.0
 """The interval of updates of the consumer groups."""
 
+GROUPS_CURRENT_S = 5.0
+"""How long the groups count as current while the next update gets no response."""
+
 GROUPS_TIMEOUT_S = 10.0
 """The timeout of all requests for such an update."""
 
 TOPICS_MAX = 200
-GROUPS_MAX = 50
 DECISIONS_MAX = 60
 
 MARKS_MAX = 2_000
@@ -69,7 +68,8 @@ class View:
         self._known_since_ms = round(1_000 * time.time())
         """From then on, all decisions are known. The log may have been compacted before."""
         self._groups: list[Json] = []
-        self._are_groups_current = False
+        self._groups_current_until_s = 0.0
+        """The monotonic time from which `_groups` is shown as the last known state."""
         self._report: overview.Report | None = None
         self._problem: str | None = self.now["problem"]
         """Why the latest request for a report has failed."""
@@ -138,6 +138,11 @@ class View:
             return cluster_file.local_controllers(self.directory)
         return None
 
+    def _can_cut(self) -> bool:
+        with suppress(KlammError):
+            return self.directory is not None and cluster_file.read(self.directory).can_cut
+        return False
+
     def _running_controllers(self) -> set[int]:
         local = self._local_controllers()
         rows = () if local is None else local.controllers
@@ -158,7 +163,8 @@ class View:
         found |= overview.describe(self._report, quorum, processes, self._problem)
         found["raft"] = asdict(strips.draw(quorum))
         found["groups"] = self._groups
-        found["are_groups_current"] = self._are_groups_current
+        found["are_groups_current"] = time.monotonic() < self._groups_current_until_s
+        found["can_cut"] = self._can_cut()
         found["decisions"] = list(self._decisions)
         if found != self.now:
             async with self._changed:
@@ -227,50 +233,17 @@ class View:
             await asyncio.sleep(UPDATE_INTERVAL_S)
 
     async def _update_groups(self) -> None:
-        from klamm.admin_client.kafka_client import KafkaClient
-
         while True:
             try:
                 self._groups = await KafkaClient.call(
                     self.brokers.servers,
                     GROUPS_TIMEOUT_S,
                     self.brokers.security,
-                    _lags,
+                    group_lags.read,
                     client_id=OBSERVER,
                     identity=self.brokers.identity,
                 )
-                self._are_groups_current = True
+                self._groups_current_until_s = time.monotonic() + GROUPS_CURRENT_S
             except KlammError:
-                self._are_groups_current = False
+                self._groups_current_until_s = 0.0
             await asyncio.sleep(GROUPS_INTERVAL_S)
-
-
-async def _lags(client: "KafkaClient") -> list[Json]:
-    from klamm.admin_client import groups, share_groups
-
-    found = []
-    for listed in (await groups.list_groups(client))[:GROUPS_MAX]:
-        with suppress(ApiError):  # The group may have been deleted.
-            group, positions = await groups.progress(client, listed.group_id)
-            lag = sum(position.unread for position in positions)
-            found.append(_group(group, "consumer-groups", lag))
-    for listed in (await share_groups.list_groups(client))[:GROUPS_MAX]:
-        with suppress(ApiError):
-            group = await share_groups.describe(client, listed.group_id)
-            starts = await share_groups.offsets(client, listed.group_id)
-            lag = sum(start.lag or 0 for start in starts.values() if start is not None)
-            found.append(_group(group, "share-groups", lag))
-    return found
-
-
-def _group(group: "Group", kind: str, lag: int) -> Json:
-    """`kind`: the name of the collection over REST."""
-    from klamm.admin_client import groups
-
-    return {
-        "group": group.name,
-        "kind": kind,
-        "state": groups.snake_case(group.state),
-        "members": len(group.members),
-        "lag": lag,
-    }

@@ -26,8 +26,8 @@ WIDTH = 1_180
 """In pixels."""
 
 EXPECTED = {
-    "summary": r"controller-[23] leads",
-    "controllers": r"controller-1 1 offline",
+    "verdict": r"active controller is controller-[23]",
+    "controllers": r"controller-1 1 unreachable",
     "brokers": r"broker-4 fenced",
     "lanes": r"(?s)controller-1 replaced after.*takes over orders-0",
 }

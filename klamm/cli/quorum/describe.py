@@ -58,7 +58,7 @@ def describe(
 ) -> None:
     """Show each controller's own role, epoch, vote and log end, even without a majority.
 
-    A controller that does not respond is shown as unknown. --status and --replication show the
+    A controller that does not respond is shown as unreachable. --status and --replication show the
     leader's view instead, as Kafka's tool does. If no leader is found within a few seconds, the
     exit status is 3.
 
@@ -77,16 +77,19 @@ def describe(
         replicas = _with_names(replicas, directory)
     controllers = [row.to_json() for row in quorum_status.controllers]
     described = {**status_json(answer), "replicas": replicas, "controllers": controllers}
+    has_leader = quorum_status.verdict is Verdict.LEADER
     if format_ is Output.JSON:
-        output.write_json(described)
+        output.write_json(described if has_leader else described | {"current_observers": None})
     elif status or replication or human_readable:
+        if not has_leader:
+            output.note("This is the last known state. Only a leader knows the observers and lags.")
         if status:
             typer.echo(status_text(described))
         if replication or not status:
             typer.echo(replication_text(replicas, human_readable=human_readable))
     elif controllers:
         _write_controllers(quorum_status)
-    if quorum_status.verdict is not Verdict.LEADER:
+    if not has_leader:
         raise diagnosis.error_of(quorum_status, directory)
 
 
@@ -127,6 +130,9 @@ def _write_controllers(status: QuorumStatus) -> None:
         )
     columns = ("NODE", "ID", "ROLE", "EPOCH", "VOTE", "LEADER", "LOG-END", "ADDRESS")
     output.write_table(columns, rows)
+    voter_count = len(status.voters)
+    if status.can_lose is not None and (status.healthy_count < voter_count or not status.can_lose):
+        typer.echo(f"Controllers: {wording.tolerance(voter_count, status.healthy_count)}.")
     for note in wording.notes(status):
         typer.echo(wording.sentence(note))
 

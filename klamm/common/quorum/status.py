@@ -22,9 +22,6 @@ from klamm.common.quorum.survey import OwnView, Survey
 if TYPE_CHECKING:  # Generated code takes a tenth of a second to import.
     from klamm.v1.quorum_pb2 import DescribeQuorumResponse, ReplicaState
 
-FETCH_AGE_MS_MAX = 3_000
-"""Somewhat more than Kafka's controller.quorum.fetch.timeout.ms."""
-
 
 class Process(StrEnum):
     """The state of a local node's process."""
@@ -78,10 +75,8 @@ class Standing(StrEnum):
     """It runs, and its id is not that of a voter."""
     LEADERLESS = "leaderless"
     """It responds, but does not follow an active controller."""
-    OFFLINE = "offline"
-    """The active controller does not hear it."""
     UNREACHABLE = "unreachable"
-    """It does not respond, and no active controller says more."""
+    """The active controller cannot hear it. Without an active controller: it does not respond."""
     PAUSED = "paused"
     DOWN = "down"
 
@@ -98,6 +93,11 @@ class ControllerStatus:
     """None if it has not responded."""
     no_vote: NoVote | None
     """Why it has no vote, by its own word or else by the leader's."""
+
+    @property
+    def is_absent(self) -> bool:
+        """Whether it is down, paused or unreachable."""
+        return self.standing in (Standing.DOWN, Standing.PAUSED, Standing.UNREACHABLE)
 
     @property
     def has_full_disk(self) -> bool:
@@ -345,7 +345,7 @@ def _no_vote(
     if description is None:
         return None
     is_voter = any(voter.node_id == node_id for voter in description.current_voters)
-    voter = heard_voters(description).get(node_id)
+    voter = _heard_voters(description).get(node_id)
     if voter is not None:
         return NoVote(reason=NoVoteReason.RECOVERING) if voter.recovering else None
     observer = _heard_observers(description).get(node_id)
@@ -374,7 +374,7 @@ def _standing(
     if view is not None and not is_voter:
         return Standing.OBSERVER
     if description is not None:
-        return Standing.STANDBY if node_id in heard_voters(description) else Standing.OFFLINE
+        return Standing.STANDBY if node_id in _heard_voters(description) else Standing.UNREACHABLE
     return Standing.UNREACHABLE if view is None else Standing.STANDBY
 
 
@@ -407,8 +407,8 @@ def _has_log(view: OwnView) -> bool:
 
 
 def observer_addresses(description: "DescribeQuorumResponse | None") -> dict[int, str]:
-    """The controllers that are not voters and from which a leader has a recent fetch, with their
-    addresses; empty where one is unknown. A leader still lists one that stopped minutes ago."""
+    """Return the address of each non-voting controller that a leader hears, by id. An address is
+    empty if the leader does not know it."""
     if description is None:
         return {}
     return {
@@ -420,38 +420,8 @@ def observer_addresses(description: "DescribeQuorumResponse | None") -> dict[int
 
 
 def _heard_observers(description: "DescribeQuorumResponse") -> "dict[int, ReplicaState]":
-    oldest_ms = _now_ms(description) - FETCH_AGE_MS_MAX
-    return {
-        row.node_id: row
-        for row in description.observers
-        if not row.is_reader and row.last_fetch_timestamp_ms >= oldest_ms
-    }
+    return {row.node_id: row for row in description.observers if row.is_heard}
 
 
-def heard_voters(description: "DescribeQuorumResponse") -> "dict[int, ReplicaState]":
-    """The voters from which a leader has a recent fetch, and the leader itself, by id."""
-    oldest_ms = _now_ms(description) - FETCH_AGE_MS_MAX
-    return {
-        voter.node_id: voter
-        for voter in description.current_voters
-        if voter.last_fetch_timestamp_ms >= max(0, oldest_ms)
-    }
-
-
-def records_behind(
-    description: "DescribeQuorumResponse", replicas: "Iterable[ReplicaState]"
-) -> dict[int, int]:
-    """For each of `replicas` that has not recently caught up with the leader, the number of
-    committed records that it lacks, by node id. One that has never fetched is left out."""
-    oldest_ms = _now_ms(description) - FETCH_AGE_MS_MAX
-    return {
-        replica.node_id: description.high_watermark - replica.log_end_offset
-        for replica in replicas
-        if 0 <= replica.log_end_offset < description.high_watermark
-        and replica.last_caught_up_timestamp_ms < oldest_ms
-    }
-
-
-def _now_ms(description: "DescribeQuorumResponse") -> int:
-    """The time on the leader's clock, which its own row has."""
-    return max((row.last_fetch_timestamp_ms for row in description.current_voters), default=0)
+def _heard_voters(description: "DescribeQuorumResponse") -> "dict[int, ReplicaState]":
+    return {row.node_id: row for row in description.current_voters if row.is_heard}

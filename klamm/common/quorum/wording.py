@@ -201,20 +201,17 @@ def no_vote(node_id: int, why: NoVote, names: Names = NO_NAMES) -> str:
 
 
 def notes(status: QuorumStatus) -> list[str]:
-    """What a person must know besides the `problem`: that few more voters may fail, the cuts, and
-    why a controller has no vote, or does not follow the active controller."""
+    """Return what a user must know besides the `problem`: the network cuts, and why each controller
+    that responded has no vote or no leader."""
     names = status.names
     found = []
-    voter_count = len(status.voters)
-    if status.can_lose is not None and (status.healthy_count < voter_count or not status.can_lose):
-        found.append(f"controllers: {tolerance(voter_count, status.healthy_count)}")
     if status.local is not None and status.local.cuts and status.electable:
         found.append(f"the network is cut: {'; '.join(status.local.cuts)}")
     for row in status.controllers:
         if row.no_vote is not None:
             found.append(no_vote(row.id, row.no_vote, names))
-        elif status.leader is not None and row.view is not None and row.view.no_leader is not None:
-            found.append(_left_out(row.id, row.view.no_leader, names))
+        elif row.view is not None and row.view.no_leader is not None:
+            found.append(_own_view(row.id, row.view.no_leader, names))
     working = (Standing.ACTIVE, Standing.STANDBY)
     hidden = [row for row in status.controllers if row.standing in working and not row.view]
     if hidden and status.local is None:
@@ -222,15 +219,15 @@ def notes(status: QuorumStatus) -> list[str]:
         causes = [f"{row.address}: {seen[row.address]}" for row in hidden if row.address in seen]
         why = f" ({'; '.join(causes)})" if causes else ""
         found.append(
-            f"the quorum hears {listed([row.name for row in hidden])}, but this client got no "
-            f"response there{why}. From outside a container network, give it the published ports "
-            "of all controllers"
+            f"the active controller hears {listed([row.name for row in hidden])}, but this client "
+            f"got no response there{why}. From outside a container network, give it the published "
+            "ports of all controllers"
         )
     return found
 
 
-def _left_out(node_id: int, why: NoLeader, names: Names) -> str:
-    """As `no_leader`, if the others have a leader, so that the quorum needs no advice."""
+def _own_view(node_id: int, why: NoLeader, names: Names) -> str:
+    """Like `no_leader`, but without advice about the majority, which the others may have."""
     if why.reason not in (NoLeaderReason.NO_MAJORITY, NoLeaderReason.ELECTING):
         return no_leader(node_id, why, names)
     unreachable = ", ".join(_name(other, names) for other in why.concerned)
@@ -241,7 +238,7 @@ def _left_out(node_id: int, why: NoLeader, names: Names) -> str:
 def role(controller: ControllerStatus) -> str:
     """A controller's own role in Raft, with what the role alone would hide."""
     if controller.view is None or controller.view.description is None:
-        return "unknown"
+        return controller.standing if controller.is_absent else "unknown"
     own = controller.view.description
     if controller.standing is Standing.OBSERVER:
         return "observer"

@@ -1,38 +1,43 @@
 // Nodes, failovers, topics, groups and decisions, as `/events` sends them.
 
 import {networkButton, showNetwork} from "./cuts.js";
-import {ask, button, by, element, fill, row, tell} from "./dom.js";
+import {ask, button, by, counted, element, fill, row, tell} from "./dom.js";
 import {showFailovers} from "./failovers.js";
 import {showGrid} from "./grid.js";
 import {showGroup} from "./group.js";
 import {showStrips} from "./strips.js";
 import {described} from "./why.js";
 
-function buttons(name, process) {
+function buttons(name, process, canCut) {
   const box = element("td", undefined, "acts");
   const verbs = {running: ["kill", "pause"], paused: ["resume", "kill"], down: ["start"]}[process] || [];
   for (const verb of verbs)
     box.append(button(verb, `${verb} ${name}`, () => ask(`/api/nodes/${name}/${verb}`, {method: "POST"})));
-  if (process === "running") box.append(networkButton(name));
+  if (process === "running" && canCut) box.append(networkButton(name));
   return box;
 }
 
-const TONES = {active: "good", standby: "", unknown: "quiet", leaderless: "warn", "no vote": "warn", observer: "warn", paused: "warn"};
+const TONES = {active: "good", standby: "", unknown: "quiet", leaderless: "warn", "no vote": "warn", observer: "warn", controlled_shutdown: "warn"};
 
 function state(process, word) {
   const shown = process === "down" || process === "paused" ? process : word;
   return element("span", shown, TONES[shown] ?? "bad");
 }
 
-function counted(number, noun) {
-  return `${number} ${noun}${number === 1 ? "" : "s"}`;
+// The three answers of `health_wording.py`, which `klamm status` prints too.
+function showVerdict(answers) {
+  fill(by("verdict"), answers.map(({question, headline, detail, severity}) => {
+    const card = element("div", undefined, `severity-${severity}`);
+    card.append(element("dt", question), element("dd", headline, "headline"), prose("dd", detail));
+    return card;
+  }));
 }
 
-function summary(view) {
-  if (!view.leader) return "No active controller is known";
-  return `${view.leader} leads epoch ${view.epoch} · ${counted(view.topic_count, "topic")} · ` +
-    (view.offline ? `${counted(view.offline, "partition")} offline · ` : "") +
-    (view.under_replicated ? `${view.under_replicated} under-replicated` : "all replicas in sync");
+// An element with a text in which backticks enclose commands.
+function prose(name, text) {
+  const made = element(name);
+  made.append(...text.split("`").map((part, at) => at % 2 ? element("code", part) : part));
+  return made;
 }
 
 // Says in the heading of a section that its content may be out of date, and takes away its colours.
@@ -48,42 +53,50 @@ function show(view) {
   if (!view.controllers) return;
   const processes = view.processes;
   for (const head of document.querySelectorAll("th.acts")) head.hidden = !processes;
-  const actions = name => processes ? [buttons(name, processes[name])] : [];
-  by("summary").textContent = summary(view);
+  const actions = name => processes ? [buttons(name, processes[name], view.can_cut)] : [];
+  showVerdict(Object.values(view.verdict));
+  by("summary").textContent = [view.cluster_id && `Cluster ${view.cluster_id}`, view.leader && counted(view.topic_count, "topic")].filter(Boolean).join(" · ");
+  by("docker-hint").hidden = Boolean(processes);
+  by("send").hidden = view.is_read_only;
   for (const id of ["controllers", "brokers", "strips", "raft-events"]) markLastKnown(id, false);
   markLastKnown("topics", !view.leader && view.topics !== null);
   markLastKnown("groups", !view.are_groups_current && view.groups.length > 0);
   fill(by("controllers"), view.controllers.map(controller => {
     const {name, id, voted_for} = controller;
     const vote = voted_for < 0 ? "none" : view.controllers.find(other => other.id === voted_for)?.name ?? voted_for ?? "–";
-    return row(name, id, state(undefined, controller.state), element("span", controller.role_text, controller.role ? "" : "quiet"),
+    return row(name, id, state(undefined, controller.state), controller.role ? controller.role_text : "–",
       controller.epoch ?? "–", vote, controller.log_end_offset ?? "–", ...actions(name));
   }));
-  fill(by("notes"), view.notes.map(note => element("li", note)));
+  fill(by("notes"), view.notes.map(note => prose("li", note)));
+  fill(by("broker-notes"), view.broker_notes.map(note => prose("li", note)));
   fill(by("brokers"), view.brokers.length ? view.brokers.map(broker => {
     const name = `broker-${broker.id}`;
     return row(name, state(processes?.[name], broker.state), broker.leads === null ? "–" : `${broker.leads} of ${broker.replicas}`, ...actions(name));
-  }) : [row(view.leader ? "none yet" : "unknown", "", "")]);
+  }) : [row(view.leader ? "none yet" : "unavailable", "", "")]);
   showStrips(view.raft);
-  showNetwork(processes && Object.keys(processes));
+  showNetwork(view.can_cut ? Object.keys(processes) : null);
   const nodes = [...view.controllers.map(({name}) => name), ...view.brokers.map(({id}) => `broker-${id}`)];
   showFailovers(view.failovers, nodes, Boolean(processes));
   showGrid(view.topics, view.brokers, view.topic_count);
-  tell(view.groups.length ? "" : view.are_groups_current ? "none yet" : "unknown", "no-group");
+  tell(view.groups.length ? "" : view.are_groups_current ? "none yet" : "unavailable", "no-group");
   by("group-table").hidden = !view.groups.length;
   fill(by("groups"), view.groups.map(({group, kind, state, members, lag}) =>
-    row(button(group, `members and lag of ${kind === "share-groups" ? "share group " : ""}${group}`, () => { showGroup(group, kind) }, "link"), state, members,
-      element("span", lag, lag ? "warn" : ""))));
+    row(button(group, `members and lag of ${kind === "share-groups" ? "share group " : ""}${group}`, () => { showGroup(group, kind) }, "link"), state, members ?? "unknown",
+      element("span", lag ?? "unknown", lag ? "warn" : ""))));
   fill(by("decisions"), view.decisions.map(decision => described("li", decision)));
 }
 
 const events = new EventSource("/events");
 let latest = null;
 events.onmessage = event => show(latest = JSON.parse(event.data));
-document.addEventListener("cutschange", () => latest && show(latest));
+document.addEventListener("redraw", () => latest && show(latest));
 events.onerror = () => {
+  if (latest?.verdict) showVerdict(Object.values(latest.verdict).map(({question}) => ({question, headline: "Unknown", detail: "", severity: "unknown"})));
   latest = null;
   tell("The connection to the web console was lost. Reconnecting…");
-  by("summary").textContent = "The state of the cluster is unknown";
+  by("summary").textContent = "";
+  by("send").hidden = true;
+  showNetwork(null);
+  for (const control of document.querySelectorAll(":is(#nodes, #topics, #groups) button")) control.disabled = true;
   for (const id of ["controllers", "brokers", "strips", "raft-events", "topics", "groups"]) markLastKnown(id, true);
 };

@@ -1,17 +1,16 @@
 // The network partitions of a local cluster, and a form that separates two sides.
 
-import {ask, button, by, element, fill, row, tell} from "./dom.js";
+import {ask, button, by, element, fill, row, showError} from "./dom.js";
 
 const POLL_MS = 1000;
 
-let isLocal = false;
+let canCut = false;
 let cuts = [];
 
-// `names`: the nodes of a local cluster; null for any other cluster.
+// `names`: the nodes of a cluster whose network can be cut; otherwise null.
 export function showNetwork(names) {
-  isLocal = Boolean(names);
-  by("cannot-cut").hidden = isLocal;
-  by("network").hidden = !isLocal;
+  canCut = Boolean(names);
+  by("network").hidden = !canCut;
   fill(by("side"), (names ?? []).map(name => {
     const label = element("label"), box = element("input");
     Object.assign(box, {type: "checkbox", value: name});
@@ -31,20 +30,19 @@ export function networkButton(node) {
 }
 
 async function update() {
-  if (!isLocal) return;
+  if (!canCut) return;
   const response = await fetch("/api/cuts").catch(() => null);
   if (!response?.ok) return fill(by("cuts"), [row("The current cuts are unknown.")]);
   const before = JSON.stringify(cuts);
   cuts = await response.json();
-  if (JSON.stringify(cuts) !== before) document.dispatchEvent(new Event("cutschange"));
+  if (JSON.stringify(cuts) !== before) document.dispatchEvent(new Event("redraw"));
   fill(by("cuts"), cuts.length ? cuts.map(({id, description}) =>
     row(element("span", description, "warn"),
       button("heal", `heal cut ${id}`, () => change(`/api/cuts/${id}`, "DELETE")))) : [row("No node is cut off.")]);
 }
 
 async function change(path, method, body) {
-  const done = await ask(path, {method, body, where: "cut-problem"});
-  if (!done) by("cut-problem").scrollIntoView({block: "nearest"});
+  const done = await ask(path, {method, body});
   await update();
   return done;
 }
@@ -53,7 +51,7 @@ by("new-cut").addEventListener("submit", async event => {
   event.preventDefault();
   const names = selector => [...by("side").querySelectorAll(selector)].map(box => box.value);
   const [node, ...along_with] = names(":checked"), others = names("input:not(:checked)");
-  if (!node || !others.length) return tell("Select the nodes of one side: at least one, but not all.", "cut-problem");
+  if (!node || !others.length) return showError("Select the nodes of one side: at least one, but not all.");
   if (await change("/api/cuts", "POST", {node, along_with, others})) event.target.reset();
 });
 setInterval(update, POLL_MS);

@@ -36,6 +36,8 @@ export function symbol(kind) {
   return made;
 }
 
+export const counted = (number, noun) => `${number} ${noun}${number === 1 ? "" : "s"}`;
+
 // A text for screen readers only.
 export const unseen = text => element("span", text, "unseen");
 
@@ -76,18 +78,27 @@ export function tell(problem, where = "problem") {
   by(where).textContent = problem || "";
 }
 
-// The JSON of an answer, or null. Problems are shown in the element `where`.
+const ERRORS_MAX = 5;
+
+// Shows an error in the element `where` until the user dismisses it. A repeated error is shown once.
+export function showError(message, where = "errors") {
+  const list = by(where);
+  if ([...list.children].some(item => item.message === message)) return;
+  const item = Object.assign(element("p"), {message});
+  item.append(element("span", `${clock(Date.now())} ${message}`), button("Dismiss", "dismiss the error", () => item.remove()));
+  list.append(item);
+  if (list.children.length > ERRORS_MAX) list.firstChild.remove();
+}
+
+// Returns the JSON of a response. If the request fails, shows the error in the element `where` and returns null.
 export async function ask(path, {method = "GET", body, where} = {}) {
   const options = {method};
   if (body !== undefined) Object.assign(options, {body: JSON.stringify(body), headers: {"content-type": "application/json"}});
-  const answer = await fetch(path, options).catch(() => null);
-  const said = await answer?.json().catch(() => null);   // 204 has no body.
-  if (answer?.ok) {
-    if (where) tell("", where);
-    return said ?? {};
-  }
-  const detail = said?.message ?? said?.detail;
-  tell(!answer ? "The web console is not responding." : typeof detail === "string" ? detail : JSON.stringify(detail), where);
+  const response = await fetch(path, options).catch(() => null);
+  const content = await response?.json().catch(() => null);   // 204 has no body.
+  if (response?.ok) return content ?? {};
+  const detail = content?.message ?? content?.detail ?? `The request failed with status ${response?.status}.`;
+  showError(!response ? "The web console is not responding." : typeof detail === "string" ? detail : JSON.stringify(detail), where);
   return null;
 }
 
@@ -95,6 +106,7 @@ export async function ask(path, {method = "GET", body, where} = {}) {
 export async function open(id, title, update, interval) {
   const dialog = by(id);
   by(`h-${id}`).textContent = title;
+  dialog.querySelector(".errors")?.replaceChildren();
   if (!dialog.open) dialog.showModal();
   const round = dialog.round = {};
   while (dialog.open && dialog.round === round) {

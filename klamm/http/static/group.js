@@ -1,6 +1,6 @@
 // The members and positions of a consumer group or a share group.
 
-import {ask, by, element, fill, open, row} from "./dom.js";
+import {ask, by, element, fill, open, row, tell} from "./dom.js";
 
 const POLL_MS = 1000;
 
@@ -9,10 +9,11 @@ export function showGroup(name, kind) {
   const path = `/v3/clusters/-/${kind}/${encodeURIComponent(name)}`;
   const isShared = kind === "share-groups";
   by("h-position").textContent = isShared ? "Start" : "Committed";
+  by("lags").replaceChildren();
+  tell("Loading…", "group-state");
   return open("group", name, async () => {
-    const [group, lags] = await Promise.all([ask(path, {where: "group-state"}), ask(`${path}/lags`, {where: "group-state"})]);
-    if (!group || !lags) return;
-    by("group-state").hidden = false;
+    const [group, lags] = await Promise.all([ask(path, {where: "group-errors"}), ask(`${path}/lags`, {where: "group-errors"})]);
+    if (!group || !lags) return tell(by("lags").children.length ? "Last known state" : "Unavailable", "group-state");
     by("group-state").textContent = `${group.state.toLowerCase().replaceAll("_", " ")}, ${isShared ? `a share group with ${group.consumer_count} members`
       : `${group.type.toLowerCase()} protocol, assignor: ${group.partition_assignor || "none"}`}`;
     fill(by("lags"), lags.data.map(lag => row(`${lag.topic_name}-${lag.partition_id}`, (isShared ? lag.start_offset : lag.current_offset) ?? "–", lag.log_end_offset ?? "–",

@@ -1,6 +1,6 @@
 // The records of a topic, live or from a place on, and a form that sends one.
 
-import {ask, button, by, element, open, row} from "./dom.js";
+import {ask, button, by, element, open, row, showError, tell} from "./dom.js";
 
 const SHOWN_MAX = 500, POLL_MS = 500, CUT_BYTES = 2000;
 
@@ -20,13 +20,16 @@ function begin() {
     time: form.time.value ? new Date(form.time.value).toISOString() : "earliest"}[form.from.value];
   next = `${path()}?${new URLSearchParams({from, limit: 100, cut: CUT_BYTES})}`;
   by("records").replaceChildren();
+  tell("Loading…", "topic-state");
 }
 
 async function follow() {
   const asked = next;
   if (!isLive) return;
-  const found = await ask(asked, {where: "topic-problem"});
-  if (!found || next !== asked) return;   // Somebody has chosen another place.
+  const found = await ask(asked, {where: "topic-errors"});
+  if (next !== asked) return;   // The user has chosen another position.
+  tell(found ? "" : "The latest records are unavailable.", "topic-state");
+  if (!found) return;
   next = new URL(found.metadata.next).pathname + new URL(found.metadata.next).search;
   const body = by("records"), form = by("place").elements.form.value;
   for (const record of found.data) {
@@ -43,7 +46,7 @@ function shown(record, form) {
     value.append(element("div", `${name}: ${data(bytes === null ? null : {type: "BINARY", data: bytes}, "text").textContent}`, "quiet"));
   if (record.value?.cut) value.append(button("show all", `show all of ${record.partition_id}:${record.offset}`, async () => {
     const place = `${record.partition_id}:${record.offset}`;
-    const found = await ask(`${path()}?${new URLSearchParams({from: place, limit: 1})}`, {where: "topic-problem"});
+    const found = await ask(`${path()}?${new URLSearchParams({from: place, limit: 1})}`, {where: "topic-errors"});
     if (found?.data[0]?.offset === record.offset) value.replaceWith(data(found.data[0].value, form));
   }));
   const time = record.timestamp ? new Date(record.timestamp).toLocaleString(undefined, {dateStyle: "short", timeStyle: "medium"}) : "–";
@@ -84,7 +87,7 @@ by("send").addEventListener("submit", async event => {
   const {key, value} = event.target.elements;
   const body = {value: {type: "STRING", data: value.value}};
   if (key.value) body.key = {type: "STRING", data: key.value};
-  const sent = await ask(path(), {method: "POST", body, where: "topic-problem"});
-  if (sent && sent.error_code !== 200) { by("topic-problem").hidden = false; by("topic-problem").textContent = sent.message }
+  const sent = await ask(path(), {method: "POST", body, where: "topic-errors"});
+  if (sent && sent.error_code !== 200) showError(sent.message, "topic-errors");
   else if (sent) { value.value = ""; value.focus() }
 });

@@ -423,6 +423,7 @@ class LocalCluster:
             cluster_file.write(
                 self.layout,
                 *self._processes(),
+                can_cut=self._can_cut,
                 cuts=map(str, self.network.cuts),
                 cut_links=self.network.cut_links,
             )

@@ -50,6 +50,8 @@ class ClusterFile:
     """The latest, the oldest first."""
     controllers: tuple[RunningNode, ...]
     brokers: tuple[RunningNode, ...]
+    can_cut: bool
+    """Whether the cluster has a simulated network, in which nodes can be cut off."""
     cuts: tuple[str, ...]
     """The current network partitions, in words."""
     cut_links: frozenset[frozenset[str]]
@@ -83,6 +85,7 @@ def write(
     paused: Collection[str] = (),
     events: Iterable[NodeEvent] = (),
     *,
+    can_cut: bool = False,
     cuts: Iterable[str] = (),
     cut_links: Iterable[frozenset[str]] = (),
 ) -> None:
@@ -102,6 +105,7 @@ def write(
             {**process(broker), "kafka": broker.address, "rack": broker.rack}
             for broker in layout.brokers
         ],
+        "can_cut": can_cut,
         "cuts": list(cuts),
         "cut_links": sorted(map(sorted, cut_links)),
         "node_events": [event._asdict() for event in events],
@@ -121,6 +125,7 @@ def read(directory: Path) -> ClusterFile:
         data: dict[str, Any] = json.loads(path.read_bytes())
         return ClusterFile(
             cluster_id=data["cluster_id"],
+            can_cut=data.get("can_cut", False),
             cuts=tuple(data.get("cuts", ())),
             cut_links=frozenset(map(frozenset, data.get("cut_links", ()))),
             events=tuple(map(_node_event, data.get("node_events", ()))),

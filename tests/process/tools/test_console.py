@@ -115,12 +115,12 @@ def replicas(page: webdriver.Chrome, broker: str) -> set[str]:
 
 
 def leader(page: webdriver.Chrome, other_than: str = "") -> str:
-    """Wait until the heading names an active controller that has a row, and return its name."""
+    """Wait until the verdict names an active controller that has a row, and return its name."""
     name = ""
 
     def is_named() -> bool:
         nonlocal name
-        name = text(page, "summary").split()[0]
+        name = "".join(re.findall(r"active controller is (\S+),", text(page, "verdict")))
         return name != other_than and name in text(page, "controllers").split()
 
     until(is_named, "an active controller")
@@ -189,6 +189,22 @@ def test_of_another_cluster_only_the_metadata_log_is_shown(
             assert "does not say when a node failed" in text(page, "only-log")
         finally:
             httpx.post(f"{console}api/nodes/broker-2/start", timeout=PROCESSES_S)
+
+
+def test_the_first_screen_reaches_the_partitions(page: webdriver.Chrome) -> None:
+    until(lambda: replicas(page, "broker-1"), "the partitions")
+    bottom = "return document.querySelector('#topics table').getBoundingClientRect().bottom"
+    assert page.execute_script(bottom) <= 800
+
+
+def test_a_read_only_console_offers_no_controls(page: webdriver.Chrome, directory: str) -> None:
+    address = cluster_file.read(Path(directory)).controllers[0].address
+    with other_console("--controller", address, "--host", "0.0.0.0") as other:
+        page.get(other)
+        press(page, "records of shown")
+        shows(page, "h-topic", "shown")
+        assert not page.find_element(By.ID, "send").is_displayed()
+        assert not page.find_elements(By.CSS_SELECTOR, "#nodes button")
 
 
 def test_the_page_fits_a_phone(page: webdriver.Chrome) -> None:
@@ -325,13 +341,16 @@ def test_the_network_is_cut_and_healed(page: webdriver.Chrome, directory: str) -
 
     separate = page.find_element(By.CSS_SELECTOR, "#new-cut button")
     separate.send_keys(Keys.ENTER)
-    shows(page, "cut-problem", "Select the nodes of one side")
+    shows(page, "errors", "Select the nodes of one side")
     for node in (former, "broker-3"):
         page.find_element(By.CSS_SELECTOR, f"#side [value={node}]").send_keys(Keys.SPACE)
     separate.send_keys(Keys.ENTER)
     shows(
         page, "cuts", rf"{former}, broker-3 cut off from (controller-\d, ){{2}}broker-1, broker-2"
     )
+    assert text(page, "errors"), "an error stays, even after a success"
+    press(page, "dismiss the error")
+    assert not text(page, "errors")
     press(page, "heal cut 2")
     shows(page, "cuts", "No node is cut off")
 
@@ -343,28 +362,29 @@ def test_the_loss_of_the_majority_is_shown(page: webdriver.Chrome, directory: st
     killed, paused = (node for node in controllers if node.name != active)
     with other_console("--controller", ",".join(node.address for node in controllers)) as other:
         page.get(other)
-        shows(page, "cannot-cut", "docker kill")
+        shows(page, "docker-hint", "docker kill")
         assert not page.find_element(By.ID, "network").is_displayed()
         leader(page)
         try:
             assert klamm("kill", killed.name, "--dir", directory)[0] == 0
-            shows(page, "controllers", f"{killed.node_id} offline unknown")
+            shows(page, "controllers", f"{killed.node_id} unreachable")
             assert klamm("pause", paused.name, "--dir", directory)[0] == 0
-            shows(page, "controllers", f"{paused.node_id} unreachable unknown")
+            shows(page, "controllers", f"{paused.node_id} unreachable")
             shows(page, "controllers", r"leaderless (prospective|unattached|follower) \d+")
-            assert text(page, "summary") == "No active controller is known"
+            shows(page, "verdict", r"(?s)change\?\sNo\s.*written\?\sUnknown")
             assert "active" not in text(page, "controllers") + text(page, "brokers")
             assert "last known state" in text(page, "h-topics")
 
             with other_console("--dir", directory) as late:
                 page.get(late)
-                shows(page, "controllers", f"{killed.name} {killed.node_id} down unknown")
+                shows(page, "controllers", f"{killed.name} {killed.node_id} down")
                 shows(page, "brokers", "broker-1 unknown")
-                assert text(page, "topics") == "unknown"
+                assert text(page, "topics") == "unavailable"
                 press(page, f"resume {paused.name}")
                 leader(page)
                 shows(page, "topics", "orders")
-            shows(page, "summary", "The state of the cluster is unknown")
+            shows(page, "verdict", r"change\?\sUnknown")
+            assert not page.find_elements(By.CSS_SELECTOR, "#nodes button:enabled")
         finally:
             klamm("resume", paused.name, "--dir", directory)
             klamm("start", killed.name, "--dir", directory)

@@ -1,5 +1,4 @@
-"""ShareFetch, ShareAcknowledge and the offsets of share groups at one broker.
-"""
+"""ShareFetch, ShareAcknowledge and the offsets of share groups at one broker."""
 
 import asyncio
 from collections.abc import AsyncIterator

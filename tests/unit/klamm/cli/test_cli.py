@@ -190,13 +190,13 @@ def test_describe_topics(controllers: FakeControllers, capsys: pytest.CaptureFix
     assert rows[1].split() == ["orders", "1", "none", "5", "2,3", "2,3"]
     succeed(controllers, "topics", "describe", "--under-replicated-partitions")
     assert capsys.readouterr().out.splitlines()[1].split()[:2] == ["orders", "0"]
-    controllers.topics[0].effective_configs.add(name="min.insync.replicas", value="1")
+    controllers.topics[0].min_insync_replicas = 1
     succeed(controllers, "topics", "describe", "--at-min-isr-partitions")
     assert capsys.readouterr().out.splitlines()[1].split()[:2] == ["orders", "0"]
-    controllers.topics[0].effective_configs[0].value = "2"
+    controllers.topics[0].min_insync_replicas = 2
     succeed(controllers, "topics", "describe", "--under-min-isr-partitions")
     assert capsys.readouterr().out.splitlines()[1].split()[:2] == ["orders", "0"]
-    controllers.topics[0].effective_configs[0].value = "9"  # Partition 1 has all replicas in sync.
+    controllers.topics[0].min_insync_replicas = 9  # Partition 1 has all replicas in sync.
     succeed(controllers, "topics", "describe", "--under-min-isr-partitions")
     assert [row.split()[1] for row in capsys.readouterr().out.splitlines()[1:]] == ["0"]
     assert run(["topics", "describe", "nope", *HERE], controllers.network()) == 1
@@ -247,7 +247,7 @@ def test_status(controllers: FakeControllers, capsys: pytest.CaptureFixture[str]
     assert (told["leader_id"], told["epoch"], told["offset"]) == (2, 3, 42)
     succeed(controllers, "status")
     said = capsys.readouterr().out
-    assert "controller-2 is the leader in epoch 3" in said
+    assert "The active controller is controller-2, in epoch 3." in said
     assert "controller-2" in said
 
 
@@ -261,7 +261,7 @@ def test_status_does_not_show_controllers_of_other_machines_as_down(
     (tmp_path / "cluster.json").write_text(json.dumps(told))
     assert run(["status", "--dir", str(tmp_path)], controllers.network()) == 0
     said = capsys.readouterr().out
-    assert f" in {tmp_path}: controller 2 is the leader" in said, "another directory must be named"
+    assert f" in {tmp_path} has " in said, "another directory must be named"
     (line,) = (line for line in said.splitlines() if "c2:9093" in line)
     assert " ".join(line.split()) == "controller 2 2 active c2:9093 - -"
 

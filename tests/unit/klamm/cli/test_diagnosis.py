@@ -160,7 +160,7 @@ def test_status_shows_the_processes_without_a_leader(
     assert run(["status", "--dir", str(directory), "--timeout", "0.1"], electing) == 3
     out, err = capsys.readouterr()
     assert "The quorum has not elected a leader yet" in err
-    rows = [line.split() for line in out.splitlines()]
+    rows = [line.split() for line in out.splitlines() if "  " in line]
     states = {row[0]: row[1:3] for row in rows}
     assert states["controller-1"] == ["101", "down"]
     assert states["controller-2"] == ["102", "unreachable"]

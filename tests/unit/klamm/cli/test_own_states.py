@@ -78,7 +78,7 @@ def test_a_leader_needs_a_majority_of_the_voters(capsys: pytest.CaptureFixture[s
         follower(4, 1, is_confirmed=False, no_vote=NoVoteReason.OBSERVER),
     )
     assert run(["quorum", "describe", *HERE], controllers.network()) == 3
-    assert rows(capsys)[1] == "controller-2 2 unknown - - - - c2:9093"
+    assert rows(capsys)[1] == "controller-2 2 unreachable - - - - c2:9093"
     assert run(["quorum", "describe", *HERE, "-o", "json"], controllers.network()) == 3
     described = json.loads(capsys.readouterr().out)
     assert described["leader_id"] == -1
@@ -94,8 +94,7 @@ def test_a_controller_with_a_new_disk_is_shown_with_the_way_out(
 ) -> None:
     views = (leader(2, hears=(1,)), follower(1, 2), follower(3, 2, no_vote=NoVoteReason.NEW_DISK))
     assert run([*command.split(), *HERE], FakeControllers(survey=Survey(views)).network()) == 0
-    *_, row, _, advice = rows(capsys)
-    assert row.startswith("controller-3 ")
+    row, advice = (line for line in rows(capsys) if line.startswith("controller-3 "))
     assert word in row
     assert "`klamm quorum replace --id controller-3`" in advice
 

@@ -38,3 +38,19 @@ def test_internal_topics_are_last_and_partitions_beyond_the_limit_are_counted() 
         ("payments", 1, 3),
         ("__consumer_offsets", 0, 50),
     ]
+
+
+def test_problems_come_first_and_only_healthy_internal_topics_are_collapsed() -> None:
+    isrs = {"__healthy": [1, 2, 3], "healthy": [1, 2, 3], "degraded": [1, 2], "__stopped": [1]}
+    topics = [pb.Topic(name=name, min_insync_replicas=2) for name in isrs]
+    for topic in topics:
+        topic.partitions.add(leader_id=1, replicas=[1, 2, 3], isr=isrs[topic.name])
+    assert [
+        (topic["name"], topic["rejecting"], topic["is_collapsed"])
+        for topic in grid.of_topics(topics, BROKERS)
+    ] == [
+        ("__stopped", [0], False),
+        ("degraded", [], False),
+        ("healthy", [], False),
+        ("__healthy", [], True),
+    ]

@@ -31,16 +31,17 @@ def test_the_leader_is_shown_only_while_it_leads(
     shown = overview.describe(REPORT, combine(Survey((view,)), local), {}, failure)
     assert shown["leader"] == ("c1" if is_current else None)
     assert shown["brokers"][0]["state"] == ("active" if is_current else "unknown")
+    assert shown["verdict"]["writes"]["answer"] == ("yes" if is_current else "unknown")
 
 
 @pytest.mark.parametrize(
-    ("survey", "banner"),
+    ("survey", "cause"),
     [
         (Survey((leaderless(1, 2, 3),)), "The quorum has no majority, as far as controller-1"),
         (Survey((), {"c1:9093": "timed out"}), "No controller responded: c1:9093: timed out."),
         (Survey((leader(1),)), "the certificate has expired"),
     ],
 )
-def test_the_banner_begins_with_the_cause(survey: Survey, banner: str) -> None:
+def test_the_cause_of_a_failed_request_is_shown(survey: Survey, cause: str) -> None:
     shown = overview.describe(REPORT, combine(survey), {}, "the certificate has expired")
-    assert shown["problem"].startswith(banner)
+    assert (shown["problem"] or shown["notes"][-1]).startswith(cause)

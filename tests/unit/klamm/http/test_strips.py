@@ -48,7 +48,7 @@ def test_two_leaders_and_an_uncommitted_tail_are_aligned_by_offset() -> None:
     assert [(row.caption, row.high_watermark, text(row.boxes)) for row in drawing.strips] == [
         ("leader (unconfirmed), epoch 1", 999, "1l 1i 1i 1i 1m -"),
         ("leader, epoch 2", 1_009, "1l 1i 2l 2i 2i 2i"),
-        ("no response", None, "- - - - - -"),
+        ("standby, log unknown", None, "- - - - - -"),
     ]
 
 
@@ -85,11 +85,9 @@ def test_the_latest_events_come_first_with_names() -> None:
 
 
 def test_what_nobody_has_said_about_a_link_is_unknown() -> None:
-    active = leader(1, hears=[2, 3])
-    assert active.description is not None
-    active.description.responder_hears[3] = False  # Pings end before its last fetch is old.
+    active = leader(1, hears=[2])
     assert [strip.hears for strip in drawn(active, follower(2, 1)).strips] == [
         [None, True, False],
-        [True, None, None],
+        [None, None, None],
         [None, None, None],
     ]

@@ -49,7 +49,7 @@ CASES = {
         [leader(1, hears=(2,))],
         None,
         Verdict.LEADER,
-        "active, standby, offline",
+        "active, standby, unreachable",
     ),
     "the leader knows a new disk and an observer": (
         [leader(1, hears=(2,), observers=(3, 4))],
@@ -156,7 +156,6 @@ def test_a_controller_that_is_cut_off_gets_no_advice_about_the_quorum() -> None:
     views = (leaderless(1, 2, 3), leader(2, hears=(3,)), follower(3, 2))
     status = combine(Survey(views), local("running running running", "c1 c2", "c1 c3"))
     assert wording.notes(status) == [
-        "controllers: 3 voters, 2 healthy: 0 more can fail",
         "the network is cut: c1 c2; c1 c3",
         "c1 knows no leader: it cannot reach c2, c3",
     ]
@@ -199,7 +198,7 @@ def test_a_healthy_quorum_has_no_notes() -> None:
 def test_a_controller_that_only_the_caller_cannot_reach_is_explained() -> None:
     failures = {"c3:9093": "the host name does not resolve"}
     (note,) = wording.notes(combine(Survey((leader(1), follower(2, 1)), failures)))
-    assert note.startswith("the quorum hears controller-3, but this client got no response")
+    assert note.startswith("the active controller hears controller-3, but this client got no")
     assert "(c3:9093: the host name does not resolve)" in note
 
 

@@ -7,7 +7,6 @@ from klamm.common.quorum.survey import OwnView
 from klamm.v1.quorum_pb2 import DescribeQuorumResponse
 
 VOTERS = {node_id: f"c{node_id}:9093" for node_id in (1, 2, 3)}
-NOW_MS = 100_000
 
 
 def leader(
@@ -21,12 +20,13 @@ def leader(
     """`observers`: the controllers that fetch with a disk that is not a voter's."""
     description = _description(node_id, "leader", epoch, node_id, None)
     for voter in VOTERS:
-        fetched_ms = NOW_MS if voter == node_id or voter in hears else 0
-        description.current_voters.add(node_id=voter, last_fetch_timestamp_ms=fetched_ms)
+        if voter != node_id:
+            description.responder_hears[voter] = voter in hears
+        description.current_voters.add(node_id=voter, is_heard=voter in (node_id, *hears))
     for observer in observers:
-        row = description.observers.add(node_id=observer, last_fetch_timestamp_ms=NOW_MS)
+        row = description.observers.add(node_id=observer, is_heard=True)
         row.endpoint.host = "new"
-    description.observers.add(node_id=9, last_fetch_timestamp_ms=0)  # It has stopped long ago.
+    description.observers.add(node_id=9)  # It has stopped long ago.
     return _view(description, is_confirmed=is_confirmed)
 
 

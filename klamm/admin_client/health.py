@@ -1,0 +1,193 @@
+"""Decides whether a cluster works, for `klamm status` and the web console. Pure.
+
+`Health` answers three questions: can metadata change, can records be written, and what else may
+fail? The answers come from the controllers' descriptions alone; nothing is written to find out.
+`health_wording` turns them into sentences.
+"""
+
+from dataclasses import dataclass
+from enum import StrEnum
+from typing import TYPE_CHECKING
+
+from klamm.common.quorum.status import QuorumStatus, Standing, Verdict, majority_of
+
+if TYPE_CHECKING:  # Generated code takes a tenth of a second to import.
+    from klamm.v1.metadata_pb2 import Broker, DescribeClusterResponse
+
+
+class Answer(StrEnum):
+    """Whether something works. The values appear in JSON."""
+
+    YES = "yes"
+    PARTLY = "partly"
+    NO = "no"
+    UNKNOWN = "unknown"
+
+
+class Severity(StrEnum):
+    """How serious a finding is, which decides its colour. The values appear in JSON."""
+
+    OK = "ok"
+    WARNING = "warning"
+    """Everything works, but redundancy is reduced or absent."""
+    OUTAGE = "outage"
+    UNKNOWN = "unknown"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Metadata:
+    """Whether the quorum can commit metadata changes."""
+
+    answer: Answer
+    severity: Severity
+    bring_back: tuple[str, ...] = ()
+    """During an outage, the names of the voters that are down, paused or unreachable."""
+    voters_needed: int = 0
+    """How many more voters must be present for a majority."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PartitionStates:
+    """The number of partitions in each state, including those of internal topics."""
+
+    total: int
+    rejecting: int
+    """Partitions that reject `acks=all` writes: `offline` plus `under_min_isr`."""
+    offline: int
+    under_min_isr: int
+    at_min_isr: int
+    under_replicated: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Writes:
+    """Whether the partitions accept `acks=all` writes."""
+
+    answer: Answer
+    severity: Severity
+    partitions: PartitionStates | None = None
+    """None if the answer is UNKNOWN."""
+    bring_back: tuple[str, ...] = ()
+    """The names of the inactive brokers that the rejecting partitions need."""
+    out_of_sync: tuple[str, ...] = ()
+    """The names of the active brokers whose replicas of those partitions are not in sync."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Tolerance:
+    """How many more nodes may fail, whichever they are, without causing an outage."""
+
+    severity: Severity
+    controllers: int | None = None
+    """None if unknown."""
+    brokers: int | None = None
+    """None if unknown."""
+    bring_back: tuple[str, ...] = ()
+    """The names of the missing nodes that neither of the other two answers names."""
+
+
+@dataclass(frozen=True, slots=True)
+class Health:
+    """The verdict on a cluster."""
+
+    metadata: Metadata
+    writes: Writes
+    tolerance: Tolerance
+
+
+def assess(quorum: QuorumStatus, cluster: "DescribeClusterResponse | None") -> Health:
+    """Answer the three questions.
+
+    Args:
+        quorum: The state of the quorum.
+        cluster: A current description of the cluster, or None if there is none. It is ignored if
+            the quorum has no leader, because dead brokers are not removed from the ISRs then.
+    """
+    metadata = _metadata(quorum)
+    if cluster is not None and metadata.answer is Answer.YES:
+        writes = _writes(cluster)
+        return Health(metadata, writes, _tolerance(quorum, cluster, writes))
+    writes = Writes(answer=Answer.UNKNOWN, severity=Severity.UNKNOWN)
+    if metadata.answer is Answer.NO:
+        tolerance = Tolerance(severity=Severity.WARNING, controllers=0, brokers=0)
+    else:
+        tolerance = Tolerance(severity=Severity.UNKNOWN, controllers=quorum.can_lose)
+    return Health(metadata, writes, tolerance)
+
+
+def broker_state(broker: "Broker") -> str:
+    """Return the name that all tools show for a broker's state, such as `active` or `fenced`."""
+    from klamm.v1.metadata_pb2 import BrokerState
+
+    return BrokerState.Name(broker.state).removeprefix("BROKER_STATE_").lower()
+
+
+def _metadata(quorum: QuorumStatus) -> Metadata:
+    if quorum.verdict is Verdict.LEADER:
+        return Metadata(answer=Answer.YES, severity=Severity.OK)
+    if quorum.verdict in (Verdict.NO_RESPONSE, Verdict.UNCONFIRMED_LEADER):
+        return Metadata(answer=Answer.UNKNOWN, severity=Severity.UNKNOWN)
+    present_count = sum(voter.standing is Standing.LEADERLESS for voter in quorum.voters)
+    return Metadata(
+        answer=Answer.NO,
+        severity=Severity.OUTAGE,
+        bring_back=tuple(voter.name for voter in quorum.voters if voter.is_absent),
+        voters_needed=max(0, majority_of(len(quorum.voters)) - present_count),
+    )
+
+
+def _writes(cluster: "DescribeClusterResponse") -> Writes:
+    partitions = PartitionStates(
+        total=cluster.partition_count,
+        rejecting=cluster.offline_partition_count + cluster.under_min_isr_partition_count,
+        offline=cluster.offline_partition_count,
+        under_min_isr=cluster.under_min_isr_partition_count,
+        at_min_isr=cluster.writable_partition_counts.get(0, 0),
+        under_replicated=cluster.under_replicated_partition_count,
+    )
+    active = _active_brokers(cluster)
+    if active and not partitions.rejecting:
+        return Writes(answer=Answer.YES, severity=Severity.OK, partitions=partitions)
+    missing = set(cluster.missing_broker_ids) or {row.broker_id for row in cluster.brokers}
+    return Writes(
+        answer=Answer.PARTLY if active and partitions.rejecting < partitions.total else Answer.NO,
+        severity=Severity.OUTAGE,
+        partitions=partitions,
+        bring_back=_broker_names(missing - active),
+        out_of_sync=_broker_names(missing & active),
+    )
+
+
+def _tolerance(
+    quorum: QuorumStatus, cluster: "DescribeClusterResponse", writes: Writes
+) -> Tolerance:
+    active = _active_brokers(cluster)
+    brokers = 0
+    if writes.answer is Answer.YES:
+        brokers = min(cluster.writable_partition_counts, default=len(active) - 1)
+    absent = [
+        row.name for row in quorum.voters if row.is_absent or row.standing is Standing.LEADERLESS
+    ]
+    absent += _broker_names({row.broker_id for row in cluster.brokers} - active)
+    if absent or 0 in (quorum.can_lose, brokers) or cluster.under_replicated_partition_count:
+        severity = Severity.WARNING
+    elif quorum.can_lose is None:
+        severity = Severity.UNKNOWN
+    else:
+        severity = Severity.OK if quorum.healthy_count == len(quorum.voters) else Severity.WARNING
+    return Tolerance(
+        severity=severity,
+        controllers=quorum.can_lose,
+        brokers=brokers,
+        bring_back=tuple(name for name in absent if name not in writes.bring_back),
+    )
+
+
+def _active_brokers(cluster: "DescribeClusterResponse") -> set[int]:
+    from klamm.v1.metadata_pb2 import BROKER_STATE_ACTIVE
+
+    return {row.broker_id for row in cluster.brokers if row.state == BROKER_STATE_ACTIVE}
+
+
+def _broker_names(broker_ids: set[int]) -> tuple[str, ...]:
+    return tuple(f"broker-{broker_id}" for broker_id in sorted(broker_ids))

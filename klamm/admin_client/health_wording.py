@@ -1,0 +1,147 @@
+"""Puts a cluster's `Health` into words, which `klamm status` and the web console share. Pure."""
+
+from collections.abc import Iterator, Sequence
+from dataclasses import asdict
+from typing import TYPE_CHECKING, Any
+
+from klamm.admin_client.health import Answer, Health, Metadata, Tolerance, Writes
+from klamm.common.prose import counted, listed
+from klamm.common.quorum.status import QuorumStatus, Verdict
+
+if TYPE_CHECKING:
+    from klamm.v1.metadata_pb2 import DescribeClusterResponse
+
+NAMES_MAX = 6
+"""The most nodes that a sentence names. The JSON lists all of them."""
+
+
+def to_json(health: Health, quorum: QuorumStatus) -> dict[str, dict[str, Any]]:
+    """Return the fields of `health`, adding a `question`, a short `headline` and a `detail` of
+    whole sentences to each of its three answers. `quorum` is the status that was assessed."""
+    return {
+        "metadata": {
+            "question": "Can metadata change?",
+            "headline": health.metadata.answer.capitalize(),
+            "detail": " ".join(_metadata(health.metadata, quorum)),
+            **asdict(health.metadata),
+        },
+        "writes": {
+            "question": "Can records be written?",
+            "headline": health.writes.answer.capitalize(),
+            "detail": " ".join(_writes(health.writes, health.metadata)),
+            **asdict(health.writes),
+        },
+        "tolerance": {
+            "question": "What else may fail?",
+            "headline": _spare_nodes(health.tolerance),
+            "detail": " ".join(_tolerance(health)),
+            **asdict(health.tolerance),
+        },
+    }
+
+
+def imbalance(cluster: "DescribeClusterResponse") -> list[str]:
+    """Return a note on when leadership evens out, if brokers have returned but do not lead yet."""
+    if cluster.under_replicated_partition_count or not cluster.non_preferred_leader_count:
+        return []
+    note = (
+        f"{_have(cluster.non_preferred_leader_count)} a leader other than the preferred replica. "
+        "By default, leadership is rebalanced every 5 minutes; `kafka-leader-election` does it now."
+    )
+    return [note]
+
+
+def _metadata(metadata: Metadata, quorum: QuorumStatus) -> Iterator[str]:
+    if quorum.leader is not None:
+        yield f"The active controller is {quorum.leader.name}, in epoch {quorum.epoch}."
+    elif quorum.verdict is Verdict.NO_RESPONSE:
+        yield "No active controller can be reached."
+    elif quorum.verdict is Verdict.UNCONFIRMED_LEADER:
+        yield "No majority confirms the last leader. An election may be under way."
+    elif quorum.verdict is Verdict.NO_LEADER:
+        yield "The quorum has not elected a leader yet."
+    elif quorum.electable:  # The controllers that did not respond may only be out of our reach.
+        yield "No controller that responds can reach a majority."
+    else:
+        yield "The quorum has no majority."
+    if not 0 < metadata.voters_needed < len(metadata.bring_back):
+        yield from _bring_back(metadata.bring_back)
+    elif metadata.voters_needed == 1:
+        yield f"Bring back {' or '.join(metadata.bring_back)}."
+    else:
+        yield f"Bring back {metadata.voters_needed} of {listed(metadata.bring_back)}."
+
+
+def _writes(writes: Writes, metadata: Metadata) -> Iterator[str]:
+    partitions = writes.partitions
+    if partitions is None and metadata.answer is Answer.YES:
+        yield "The active controller has not described the partitions."
+    elif partitions is None:
+        yield "Writes continue where all in-sync replicas still run, but no controller can check."
+    elif partitions.rejecting:
+        yield f"Writes with acks=all fail on {_share(partitions.rejecting, partitions.total)}:"
+        causes = {
+            "no leader": partitions.offline,
+            "too few in-sync replicas": partitions.under_min_isr,
+        }
+        found = [
+            f"{count} {'has' if count == 1 else 'have'} {cause}"
+            for cause, count in causes.items()
+            if count
+        ]
+        yield f"{', and '.join(found)}."
+    elif writes.answer is Answer.NO:
+        yield "No broker is active."
+    elif not partitions.total:
+        yield "There are no topics yet."
+    else:
+        yield f"Writes with acks=all work on {_share(partitions.total, partitions.total)}."
+    yield from _bring_back(writes.bring_back)
+    if partitions is not None and partitions.offline:
+        yield "See `klamm topics describe --unavailable-partitions`."
+    elif writes.out_of_sync:
+        yield f"Replicas on {listed(writes.out_of_sync, at_most=NAMES_MAX)} have yet to catch up."
+
+
+def _spare_nodes(tolerance: Tolerance) -> str:
+    if tolerance.brokers is None:
+        return "Unknown"
+    brokers = counted(tolerance.brokers, "broker") if tolerance.brokers else "no broker"
+    if tolerance.controllers is None:
+        return brokers.capitalize()
+    if not tolerance.controllers:
+        return f"{brokers}, but no controller" if tolerance.brokers else "Nothing"
+    conjunction = " and" if tolerance.brokers else ", but"
+    return f"{counted(tolerance.controllers, 'controller')}{conjunction} {brokers}"
+
+
+def _tolerance(health: Health) -> Iterator[str]:
+    partitions = health.writes.partitions
+    if health.metadata.answer is Answer.NO:
+        yield "Without an active controller, a broker that fails is not replaced."
+    if partitions is None:
+        return
+    if health.tolerance.controllers is None:
+        yield "How many controllers may fail is unknown."
+    if partitions.at_min_isr:
+        yield f"{_have(partitions.at_min_isr)} no in-sync replica to spare."
+    elif partitions.under_replicated and not partitions.rejecting:
+        yield f"{_have(partitions.under_replicated)} replicas that are out of sync."
+    if partitions.total and not partitions.under_replicated and not partitions.rejecting:
+        yield "All replicas are in sync."
+    yield from _bring_back(health.tolerance.bring_back)
+
+
+def _bring_back(names: Sequence[str]) -> Iterator[str]:
+    if names:
+        yield f"Bring back {listed(names, at_most=NAMES_MAX)}."
+
+
+def _have(partition_count: int) -> str:
+    return "1 partition has" if partition_count == 1 else f"{partition_count} partitions have"
+
+
+def _share(count: int, total: int) -> str:
+    if count < total:
+        return f"{count} of {total} partitions"
+    return "the only partition" if total == 1 else f"all {total} partitions"

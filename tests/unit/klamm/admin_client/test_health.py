@@ -1,0 +1,118 @@
+"""The three answers of `klamm status` and the console, with their severities and their words."""
+
+from typing import Any
+
+import pytest
+
+from klamm.admin_client import health_wording
+from klamm.admin_client.health import assess
+from klamm.common.quorum.status import combine
+from klamm.common.quorum.survey import OwnView, Survey
+from klamm.v1 import metadata_pb2 as pb
+from tests.unit.klamm.common.quorum.views import leader, leaderless
+
+
+def cluster(*fenced: int, partition_count: int = 6, **counts: Any) -> pb.DescribeClusterResponse:
+    """A cluster with the brokers 4, 5 and 6."""
+    response = pb.DescribeClusterResponse(partition_count=partition_count, **counts)
+    for broker_id in (4, 5, 6):
+        state = pb.BROKER_STATE_FENCED if broker_id in fenced else pb.BROKER_STATE_ACTIVE
+        response.brokers.add(broker_id=broker_id, state=state)
+    return response
+
+
+HEALTHY = cluster(writable_partition_counts={1: 5, 2: 1})
+
+
+def answers(description: pb.DescribeClusterResponse | None, *views: OwnView) -> list[str]:
+    quorum = combine(Survey(views))
+    verdict = health_wording.to_json(assess(quorum, description), quorum)
+    return [f"{row['severity']}: {row['headline']}. {row['detail']}" for row in verdict.values()]
+
+
+@pytest.mark.parametrize(
+    ("description", "writes", "tolerance"),
+    [
+        pytest.param(
+            HEALTHY,
+            "ok: Yes. Writes with acks=all work on all 6 partitions.",
+            "ok: 1 controller and 1 broker. All replicas are in sync.",
+            id="healthy",
+        ),
+        pytest.param(
+            cluster(4, writable_partition_counts={0: 6}, under_replicated_partition_count=6),
+            "ok: Yes. Writes with acks=all work on all 6 partitions.",
+            "warning: 1 controller, but no broker. 6 partitions have no in-sync replica to spare. "
+            "Bring back broker-4.",
+            id="one dead broker",
+        ),
+        pytest.param(
+            cluster(4, under_min_isr_partition_count=6, missing_broker_ids=[4, 5]),
+            "outage: No. Writes with acks=all fail on all 6 partitions: 6 have too few in-sync "
+            "replicas. Bring back broker-4. Replicas on broker-5 have yet to catch up.",
+            "warning: 1 controller, but no broker. ",
+            id="below the minimum ISR",
+        ),
+        pytest.param(
+            cluster(
+                offline_partition_count=1, missing_broker_ids=[9], writable_partition_counts={1: 5}
+            ),
+            "outage: Partly. Writes with acks=all fail on 1 of 6 partitions: 1 has no leader. "
+            "Bring back broker-9. See `klamm topics describe --unavailable-partitions`.",
+            "warning: 1 controller, but no broker. ",
+            id="the only replica is on an unregistered broker",
+        ),
+        pytest.param(
+            cluster(4, 5, 6, partition_count=0),
+            "outage: No. No broker is active. Bring back broker-4, broker-5 and broker-6.",
+            "warning: 1 controller, but no broker. ",
+            id="no topics and no brokers",
+        ),
+        pytest.param(
+            None,
+            "unknown: Unknown. The active controller has not described the partitions.",
+            "unknown: Unknown. ",
+            id="no description",
+        ),
+    ],
+)
+def test_failed_brokers(
+    description: pb.DescribeClusterResponse | None, writes: str, tolerance: str
+) -> None:
+    metadata = "ok: Yes. The active controller is controller-1, in epoch 2."
+    assert answers(description, leader(1)) == [metadata, writes, tolerance]
+
+
+def test_a_failed_standby_is_a_warning() -> None:
+    *_, tolerance = answers(HEALTHY, leader(1, hears=(2,)))
+    assert tolerance.startswith("warning: 1 broker, but no controller.")
+    assert tolerance.endswith("Bring back controller-3.")
+
+
+@pytest.mark.parametrize(
+    ("views", "expected"),
+    [
+        (
+            [leaderless(1, 2, 3)],
+            (
+                "outage: No. No controller that responds can reach a majority. "
+                "Bring back controller-2 or controller-3."
+            ),
+        ),
+        ([leaderless(1, 3), leaderless(2, 3)], "outage: No. The quorum has not elected a leader"),
+        ([leader(1, is_confirmed=False)], "unknown: Unknown. No majority confirms"),
+        ([], "unknown: Unknown. No active controller can be reached."),
+    ],
+)
+def test_stale_isrs_never_count_as_writable(views: list[OwnView], expected: str) -> None:
+    metadata, writes, tolerance = answers(HEALTHY, *views)
+    assert metadata.startswith(expected)
+    assert writes.startswith("unknown: Unknown.")
+    assert not tolerance.startswith("ok")
+
+
+def test_uneven_leadership_is_mentioned_once_all_replicas_are_back() -> None:
+    uneven = cluster(non_preferred_leader_count=4)
+    assert health_wording.imbalance(uneven)[0].startswith("4 partitions have a leader other than")
+    uneven.under_replicated_partition_count = 1
+    assert health_wording.imbalance(uneven) == health_wording.imbalance(HEALTHY) == []
