@@ -69,6 +69,12 @@ def test_after_a_disk_error_the_outcome_of_a_call_is_unknown(error: KlammError) 
     assert type(convert(error)) is CommitUnknownError
 
 
+@pytest.mark.parametrize("resource", ["CLUSTER", "GROUP", "TOPIC"])
+def test_a_call_that_acls_forbid_fails_with_permission_denied(resource: str) -> None:
+    error = ApiError(ErrorCode[f"{resource}_AUTHORIZATION_FAILED"], "no ACL allows it")
+    assert rpc_status.to_status(status.to_status(error)).code is grpc.StatusCode.PERMISSION_DENIED
+
+
 @pytest.mark.parametrize("code", sorted(set(ErrorCode) - {ErrorCode.NOT_CONTROLLER}))
 def test_every_kafka_error_has_its_code(code: ErrorCode) -> None:
     back = convert(ApiError(code, "why"))
