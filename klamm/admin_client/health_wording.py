@@ -32,7 +32,7 @@ def to_json(health: Health, quorum: QuorumStatus) -> dict[str, dict[str, Any]]:
             **asdict(health.writes),
         },
         "tolerance": {
-            "question": "What else may fail?",
+            "question": "Can it survive more failures?",
             "headline": _spare_nodes(health.tolerance),
             "detail": " ".join(_tolerance(health)),
             **asdict(health.tolerance),
@@ -61,7 +61,7 @@ def _metadata(metadata: Metadata, quorum: QuorumStatus) -> Iterator[str]:
     elif quorum.verdict is Verdict.NO_LEADER:
         yield "The quorum has not elected a leader yet."
     elif quorum.electable:  # The controllers that did not respond may only be out of our reach.
-        yield "No controller that responds can reach a majority."
+        yield "The controllers that respond cannot reach a majority."
     else:
         yield "The quorum has no majority."
     if not 0 < metadata.voters_needed < len(metadata.bring_back):
@@ -110,9 +110,11 @@ def _spare_nodes(tolerance: Tolerance) -> str:
     if tolerance.controllers is None:
         return brokers.capitalize()
     if not tolerance.controllers:
-        return f"{brokers}, but no controller" if tolerance.brokers else "Nothing"
-    conjunction = " and" if tolerance.brokers else ", but"
-    return f"{counted(tolerance.controllers, 'controller')}{conjunction} {brokers}"
+        return f"{brokers}, but no controller" if tolerance.brokers else "No"
+    controllers = counted(tolerance.controllers, "controller")
+    if not tolerance.brokers:
+        return f"{controllers}, but no broker"
+    return f"Yes: {controllers} and {brokers}"
 
 
 def _tolerance(health: Health) -> Iterator[str]:

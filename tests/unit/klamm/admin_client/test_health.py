@@ -36,7 +36,7 @@ def answers(description: pb.DescribeClusterResponse | None, *views: OwnView) -> 
         pytest.param(
             HEALTHY,
             "ok: Yes. Writes with acks=all work on all 6 partitions.",
-            "ok: 1 controller and 1 broker. All replicas are in sync.",
+            "ok: Yes: 1 controller and 1 broker. All replicas are in sync.",
             id="healthy",
         ),
         pytest.param(
@@ -95,7 +95,7 @@ def test_a_failed_standby_is_a_warning() -> None:
         (
             [leaderless(1, 2, 3)],
             (
-                "outage: No. No controller that responds can reach a majority. "
+                "outage: No. The controllers that respond cannot reach a majority. "
                 "Bring back controller-2 or controller-3."
             ),
         ),

@@ -17,6 +17,6 @@ def test_it_shows_how_many_controllers_may_fail(capsys: pytest.CaptureFixture[st
     )
     assert run(["status", "--controller", "c1:9093"], controllers.network()) == 0
     said = capsys.readouterr().out
-    assert re.search(r"What else may fail\? +Nothing\. .*Bring back controller-3\.", said)
+    assert re.search(r"Can it survive more failures\? +No\. .*Bring back controller-3\.", said)
     states = re.findall(r"^controller-\d +(\w+)", said, re.MULTILINE)
     assert states == ["standby", "active", "unreachable"]
