@@ -100,7 +100,7 @@ def test_commands_find_their_certificates(
     assert "User:CN=admin" in capsys.readouterr().out
 
 
-# The same test as in plain text, with another `cluster`. `make secure-kills` runs all of them.
+# The same test as in plain text, with another `cluster`. `make evidence` runs all of them.
 
 
 def test_a_controller_and_a_partition_leader_are_killed(cluster: Running) -> None:

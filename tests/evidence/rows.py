@@ -1,0 +1,55 @@
+"""The commands that run before a release, in the order in which they run."""
+
+from typing import NamedTuple
+
+
+class Need(NamedTuple):
+    """Something that a row requires, with a shell command that succeeds if it is available."""
+
+    what: str
+    check: str
+
+
+class Row(NamedTuple):
+    name: str
+    minutes_max: float
+    command: str
+    """A shell command, which runs in the repository's root with the virtual environment active."""
+    needs: tuple[Need, ...] = ()
+    keeps_output: bool = False
+    """Whether its standard output is committed, because pages quote figures from it."""
+
+
+ROOT_USER = Need("root", 'test "$(id -u)" = 0')
+KAFKA = Need("Java and `make kafka-jars`", "java -version && test -d build/kafka-jars")
+MAVEN = Need("Maven", "mvn --version")
+NPM = Need("npm", "npm --version")
+DOCKER = Need("a Docker engine", "docker info")
+KUBERNETES = Need("Helm and a Kubernetes cluster", "helm version && kubectl get nodes")
+
+
+def _long_tests(selection: str) -> str:
+    return f'make test-long PYTEST_ARGS="{selection}"'
+
+
+CHECKS = (
+    Row("long-unit-tests", 30, _long_tests("--ignore tests/sim --ignore tests/process")),
+    Row("long-process-tests", 90, _long_tests("tests/process"), (ROOT_USER, KAFKA)),
+    Row("planted-bugs", 120, _long_tests("tests/sim -k planted")),
+    Row("exhaustive-searches", 180, _long_tests("tests/sim -k 'not planted'")),
+    Row("simulators", 45, "make sim SECONDS=1800"),
+    Row("fuzzers", 60, "make fuzz INPUTS=100000"),
+    Row("secure-kills", 30, "KLAMM_SECURE=1 pytest -n 2 --dist loadgroup -m kills tests/process"),
+    Row("kafka-suite", 120, "make client-suites SUITES=kafka ARGS=--anew", (MAVEN,)),
+    Row("client-suites", 60, 'make client-suites SUITES="kafka-python aiokafka confluent-kafka"'),
+    Row("soak-controllers", 30, "python -m tests.process.soak --seconds 1200", (ROOT_USER,)),
+    Row("soak-power", 30, "python -m tests.process.power --seconds 1200", (ROOT_USER,)),
+    Row("soak-cluster", 135, "make soak-cluster SECONDS=7200", keeps_output=True),
+    Row("kubernetes", 60, "make test-kubernetes", (KUBERNETES,)),
+    Row("release", 60, "make release", (DOCKER,)),
+    Row("yardstick", 120, "python -m benchmarks.yardstick --needed", (NPM,), keeps_output=True),
+)
+
+BENCHMARKS = (Row("compare", 60, "python -m benchmarks.beside_kafka", (KAFKA,), keeps_output=True),)
+
+ROWS = (*CHECKS, *BENCHMARKS)

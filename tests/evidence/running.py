@@ -1,0 +1,119 @@
+"""Runs one row within its time limit."""
+
+import os
+import platform
+import re
+import signal
+import subprocess
+import sys
+import sysconfig
+import tempfile
+import time
+from contextlib import suppress
+from pathlib import Path
+
+from tests.evidence.results import OUTPUTS, Outcome, Result
+from tests.evidence.rows import Need, Row
+
+LOGS = Path("build/evidence")
+
+CHECK_S_MAX = 30
+CLEAN_UP_S_MAX = 30
+"""How long an interrupted command may take to stop its nodes, before it is killed."""
+SUMMARY_CHARACTERS_MAX = 200
+
+
+def run(row: Row, root: Path, commit: str) -> Result:
+    """Run a row in the repository at `root`, with its output in a log under `LOGS`."""
+    began_s = time.monotonic()
+    if missing := [need.what for need in row.needs if not _is_available(need, root)]:
+        outcome = Outcome.SKIPPED
+        summary = f"needs {', and '.join(missing)}"
+    else:
+        outcome, summary = _execute(row, root)
+    return Result(
+        outcome=outcome,
+        command=row.command,
+        commit=commit,
+        date=time.strftime("%Y-%m-%d"),
+        machine=_machine(),
+        seconds=round(time.monotonic() - began_s),
+        summary=summary,
+    )
+
+
+def _is_available(need: Need, root: Path) -> bool:
+    try:
+        subprocess.run(
+            need.check, shell=True, cwd=root, capture_output=True, timeout=CHECK_S_MAX, check=True
+        )
+    except subprocess.SubprocessError:
+        return False
+    return True
+
+
+def _execute(row: Row, root: Path) -> tuple[Outcome, str]:
+    log = root / LOGS / f"{row.name}.log"
+    output = log.with_suffix(".out") if row.keeps_output else log
+    log.parent.mkdir(parents=True, exist_ok=True)
+    log.write_text("")
+    output.write_text("")
+    with log.open("a") as stderr, output.open("a") as stdout:
+        process = subprocess.Popen(
+            row.command,
+            shell=True,
+            cwd=root,
+            env=_environment(),
+            stdin=subprocess.DEVNULL,
+            stdout=stdout,
+            stderr=stderr,
+            start_new_session=True,
+        )
+    try:
+        status = process.wait(60 * row.minutes_max)
+    except subprocess.TimeoutExpired:
+        return Outcome.TIMED_OUT, f"stopped at its limit of {row.minutes_max:g} minutes"
+    finally:
+        _stop(process)
+    if status == 0 and row.keeps_output:
+        (root / OUTPUTS).mkdir(parents=True, exist_ok=True)
+        (root / OUTPUTS / f"{row.name}.txt").write_text(_read(output, root))
+    lines = [line.strip("= ") for line in _read(log, root).splitlines()]
+    own_lines = [line for line in lines if line and not re.match(r"make(\[\d+\])?: ", line)]
+    summary = own_lines[-1][:SUMMARY_CHARACTERS_MAX] if own_lines else f"exit status {status}"
+    return Outcome.FAILED if status else Outcome.PASSED, summary
+
+
+def _environment() -> dict[str, str]:
+    """Activate the virtual environment, and keep the variables of `make evidence` from the row."""
+    of_make = ("MAKEFLAGS", "MAKELEVEL", "MAKEOVERRIDES", "ARGS", "ROWS")
+    inherited = {name: value for name, value in os.environ.items() if name not in of_make}
+    return inherited | {"PATH": f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"}
+
+
+def _stop(process: subprocess.Popen[bytes]) -> None:
+    """Interrupt the command as Ctrl-C would, and then kill whatever is left of it."""
+    with suppress(ProcessLookupError, subprocess.TimeoutExpired):
+        os.killpg(process.pid, signal.SIGINT)
+        process.wait(CLEAN_UP_S_MAX)
+    with suppress(ProcessLookupError):
+        os.killpg(process.pid, signal.SIGKILL)
+    process.wait()
+
+
+def _read(path: Path, root: Path) -> str:
+    """Read a log without this machine's paths, which should not be committed."""
+    text = path.read_text(errors="replace").replace(f"{root}/", "")
+    return text.replace(f"{tempfile.gettempdir()}/", "$TMPDIR/")
+
+
+def _machine() -> str:
+    models = []
+    with suppress(OSError):
+        models = re.findall(r"model name\s*: (.*)", Path("/proc/cpuinfo").read_text())
+    is_optimized = "--enable-optimizations" in (sysconfig.get_config_var("CONFIG_ARGS") or "")
+    return (
+        f"{os.cpu_count()} cores of {models[0] if models else platform.machine()}, "
+        f"{platform.system()}, Python {platform.python_version()}"
+        f"{' (optimized build)' if is_optimized else ''}"
+    )

@@ -1,0 +1,71 @@
+"""`make evidence` records what really happened, and continues where it stopped."""
+
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from tests.evidence import results
+from tests.evidence.__main__ import main
+from tests.evidence.results import OUTPUTS, PAGE, RESULTS
+from tests.evidence.rows import ROWS, Need, Row
+
+ROOT = Path(__file__).resolve().parents[3]
+
+TABLE = (
+    Row("fails", 1, "echo 2 failed in $PWD/tests; exit 1"),
+    Row("hangs", 0.001, "tail -f /dev/null"),
+    Row("lacks", 1, "true", (Need("a unicorn", "false"),)),
+    Row("measures", 1, "echo progress >&2; echo run $$", keeps_output=True),
+)
+
+
+@pytest.fixture
+def repository(tmp_path: Path) -> Path:
+    for path in (RESULTS, PAGE):
+        (tmp_path / path).parent.mkdir(parents=True)
+    (tmp_path / RESULTS).write_text("{}")
+    script = "git init -q && git -c user.name=a -c user.email=a@b commit -qm a --allow-empty"
+    subprocess.run(script, shell=True, cwd=tmp_path, check=True)
+    return tmp_path
+
+
+@pytest.mark.slow
+def test_each_outcome_is_recorded_with_its_reason(repository: Path) -> None:
+    assert main([], repository, TABLE) == 1
+    assert main(["fails", "--note", "A known bug."], repository, TABLE) == 0
+    lines = (repository / PAGE).read_text().splitlines()[-len(TABLE) :]
+    cells = [line.strip("| ").split(" | ") for line in lines]
+    assert [(row[1], row[-1]) for row in cells] == [
+        ("**failed**", "2 failed in tests. A known bug."),
+        ("**timed out**", "stopped at its limit of 0.001 minutes"),
+        ("**skipped**", "needs a unicorn"),
+        ("passed", "[output](../../benchmarks/recorded/measures.txt)"),
+    ]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("arguments", "runs_again"), [([], False), (["measures"], True), (["--restart"], True)]
+)
+def test_a_row_that_passed_runs_again_only_on_request(
+    repository: Path, arguments: list[str], runs_again: bool
+) -> None:
+    output = repository / OUTPUTS / "measures.txt"
+    assert main(["measures"], repository, TABLE) == 0
+    first = output.read_text()
+    assert first.startswith("run ")
+    main(arguments, repository, TABLE)
+    assert (output.read_text() != first) == runs_again
+
+
+@pytest.mark.slow
+def test_uncommitted_code_is_not_recorded_as_a_commit(repository: Path) -> None:
+    (repository / "fix.py").touch()
+    with pytest.raises(SystemExit, match=r"fix\.py"):
+        main([], repository, TABLE)
+
+
+def test_the_page_shows_the_recorded_results() -> None:
+    expected = results.page(ROWS, results.load(ROOT))
+    assert (ROOT / PAGE).read_text() == expected, "run `make evidence ARGS=--page`"
