@@ -1,20 +1,21 @@
-"""What a voter does if its disk is full, or does not finish an fsync.
+"""How a voter handles a full disk or an fsync that hangs.
 
-Full disk: the event whose effects could not be written is dropped. That is safe if only requests
-were sent before, since any message may be lost. The caller gets an error, and `DiskFull` is
-stepped. Then a leader resigns, so that a voter with free space can lead; a follower fetches less,
-after a pause; a candidate waits.
+When the disk is full, the driver drops the event whose effects it could not write, returns an error
+to the caller, and reports `DiskFull`. Dropping the event is safe as long as only requests were sent
+for it, because any request may be lost anyway. A leader then resigns so that a voter with free
+space can take over. A follower pauses and fetches smaller amounts, and a candidate waits.
 
-Fsync that does not finish: such a leader could not save its vote when that is needed. And a leader
-that is cut off from some voters may need a sick disk for each commit, its own or a follower's. It
-still hears a majority, whose members refuse to elect another leader.
+A hanging fsync causes two problems. A leader with such a disk could not save its vote if an
+election needed it. Also, a leader that is cut off from some voters may depend on the slow disk (its
+own or a follower's) for every commit. That leader still hears from a majority, so those voters will
+not elect a replacement. The leader therefore monitors its own progress:
 
-    append ──▶ progress_due_ms = now + disk_timeout_ms ──▶ more is durable here, and committed:
-                                                           a new deadline
-    the deadline has passed, and a majority of the others might do without this leader ──▶ resign
+    records are appended ──▶ progress_due_ms = now + disk_timeout_ms
+    more records are both committed and durable locally ──▶ the deadline restarts
+    the deadline passes, and the other voters might manage without this leader ──▶ resign
 
-If a majority waits for slow disks, another leader would not help, so this one stays. After it has
-resigned, it does not become a candidate until everything that it appended is durable.
+If a majority of the disks are slow, a new leader would not help, so the leader stays. A leader that
+resigns does not run for election again until everything it appended is durable.
 """
 
 from controller.raft import resign
@@ -26,16 +27,17 @@ from klamm.common.ids import Offset
 from klamm.common.quorum.events import LossReason
 
 DISK_FULL_MS = 3_000
-"""How long a voter does not become a candidate after its disk was full."""
+"""How long a voter avoids running for election after finding its disk full."""
 
 DISK_FULL_RETRY_MS = (250, 500)
 """Shortest and longest pause before a follower fetches again after its disk was full."""
 
 
 def can_drop_event(effects: Effects, failed: Effect) -> bool:
-    """Whether the event that caused `effects` may be dropped after `failed` found the disk full.
+    """Whether an event can be dropped after its effect `failed` hit a full disk.
 
-    True if only requests were sent before it: these, and their responses, may be lost anyway.
+    This is safe if all the effects before `failed` were requests, because the protocol already
+    tolerates losing a request or its response.
     """
     done = effects[: effects.index(failed)]
     return all(isinstance(effect, SendRequest) for effect in done)
@@ -77,10 +79,12 @@ def watch_progress(before: RaftState, after: RaftState, moment: Moment) -> RaftS
 
 
 def stands_in_the_way(state: RaftState, role: Leader, moment: Moment) -> bool:
-    """Whether this leader should resign because a disk has kept it from making progress.
+    """Whether this leader should resign because a slow disk is blocking its progress.
 
-    That is so if the others commit without it, or if they might: a majority of the voters has
-    records on disk that the leader still waits for, or is not heard, and may only be cut off.
+    Once the progress deadline has passed, the leader resigns if the other voters are committing
+    without it, or if enough of them to form a majority might be able to. A voter counts as able if
+    it has already flushed records that are still uncommitted, or if it is silent, since it may be
+    healthy and merely cut off from this leader.
     """
     if moment.now_ms < role.progress_due_ms:
         return False
@@ -99,5 +103,5 @@ def stands_in_the_way(state: RaftState, role: Leader, moment: Moment) -> bool:
 
 
 def _settled_offset(state: RaftState) -> Offset:
-    """The end of the records that are both committed and durable on this disk."""
+    """Return the offset up to which the log is both committed and durable on this disk."""
     return min(state.flushed, state.high_watermark)

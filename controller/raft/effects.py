@@ -20,7 +20,7 @@ class SaveQuorumState:
     epoch: Epoch
     voted_for: ReplicaKey | None
     leader: NodeId
-    """The leader that is known at this time. For information only; elections need the other two."""
+    """The current leader, if known. It is only a hint; safety depends on the epoch and the vote."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -43,12 +43,13 @@ class AppendControl:
     granting_voters: tuple[NodeId, ...]
     voters: VoterSet | None
     cause: ElectionCause | None = None
-    """Why the leader stood. `step` does not know that: its caller adds `narration.cause`."""
+    """Why the leader ran for election. The caller of `step` fills this in from
+    `narration.cause`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AppendVoters:
-    """Append a control batch with a Voters record. The change takes effect at once."""
+    """Append a control batch with a Voters record. The new voter set takes effect immediately."""
 
     base_offset: Offset
     epoch: Epoch
@@ -65,7 +66,7 @@ class AppendFetched:
 
 @dataclass(frozen=True, slots=True)
 class Truncate:
-    """Remove the records at `to` and after it."""
+    """Remove all records from offset `to` onwards."""
 
     to: Offset
 
@@ -98,10 +99,10 @@ class VerifySnapshot:
 
 @dataclass(frozen=True, slots=True)
 class InstallSnapshot:
-    """Atomically and durably give the downloaded snapshot its name, and empty the log, which
-    continues at the snapshot's end.
+    """Install the downloaded snapshot, and reset the log to start at the snapshot's end offset.
 
-    After a crash there is either the old log with its snapshots, or the new snapshot.
+    This must be atomic and durable: a crash leaves either the old log and its snapshots, or the new
+    snapshot.
     """
 
     snapshot_id: OffsetAndEpoch
@@ -109,7 +110,7 @@ class InstallSnapshot:
 
 @dataclass(frozen=True, slots=True)
 class TrimLog:
-    """Let the log begin at this snapshot. Older snapshots and segments may be deleted."""
+    """Advance the log start to this snapshot. Older snapshots and segments may be deleted."""
 
     to: OffsetAndEpoch
 
@@ -133,7 +134,7 @@ class SendResponse:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SendRecords:
-    """Send `response` with the log's batches from `start_offset` on."""
+    """Send `response` together with the log's batches starting at `start_offset`."""
 
     call: int
     response: FetchResponse
@@ -143,7 +144,7 @@ class SendRecords:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SendChunk:
-    """Send `response` with the snapshot's bytes from `response.position` on."""
+    """Send `response` together with the snapshot's bytes starting at `response.position`."""
 
     call: int
     response: FetchSnapshotResponse
@@ -152,8 +153,10 @@ class SendChunk:
 
 @dataclass(frozen=True, slots=True)
 class LoadSnapshot:
-    """Replace the state machine's state by this snapshot; commits continue at its end. Never sent
-    to a leader."""
+    """Tell the state machine to replace its state with this snapshot.
+
+    Later commits continue from the snapshot's end offset. This never happens on a leader.
+    """
 
     snapshot_id: OffsetAndEpoch
 
@@ -175,14 +178,14 @@ class Claim:
 
 @dataclass(frozen=True, slots=True)
 class Renounce:
-    """Tell the state machine that it does not lead `epoch` any more, even if there was no Claim."""
+    """Tell the state machine that it no longer leads `epoch`. This can occur without a Claim."""
 
     epoch: Epoch
 
 
 @dataclass(frozen=True, slots=True)
 class AcceptProposal:
-    """Tell the caller that its proposal was appended. It may be lost if the epoch ends too soon."""
+    """Tell the caller that its proposal was appended, although it is not yet committed."""
 
     call: int
     end_offset: Offset
@@ -197,7 +200,7 @@ class ProposalRefusal(Enum):
 
 @dataclass(frozen=True, slots=True)
 class RefuseProposal:
-    """Tell the caller that its proposal was refused, and that nothing was appended."""
+    """Tell the caller that its proposal was rejected and nothing was appended."""
 
     call: int
     why: ProposalRefusal
@@ -205,8 +208,7 @@ class RefuseProposal:
 
 
 class ChangeRefusal(Enum):
-    """Why a change of the voters was refused. Nothing was appended. The values are shown to
-    users."""
+    """Why a voter change was rejected. The values are shown to users."""
 
     NOT_LEADER = "this controller is not the leader"
     NOT_CLAIMED = "the leader has not committed anything in its epoch yet"
@@ -225,27 +227,29 @@ class ChangeRefusal(Enum):
 
 @dataclass(frozen=True, slots=True)
 class AcceptChange:
-    """Tell the caller that the voters are as requested. The record will be committed, or be lost if
-    this leader's epoch ends first."""
+    """Tell the caller that the log now contains the requested voter set.
+
+    The record can still be lost if this leader's epoch ends before it is committed.
+    """
 
     call: int
     end_offset: Offset
-    """End offset of the record with the voters."""
+    """The offset just after the Voters record."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RefuseChange:
-    """Tell the caller that its change of the voters was refused, and that nothing was appended."""
+    """Tell the caller that its voter change was rejected and nothing was appended."""
 
     call: int
     why: ChangeRefusal
     message: str
-    """The reason for the user, with ids and numbers."""
+    """An explanation for the user, including the relevant ids and numbers."""
 
 
 @dataclass(frozen=True, slots=True)
 class AnswerRead:
-    """Tell the caller its read index: how far a state must include the log to be up to date."""
+    """Give the caller its read index: the offset to apply the log up to before serving the read."""
 
     call: int
     index: Offset
@@ -253,7 +257,7 @@ class AnswerRead:
 
 @dataclass(frozen=True, slots=True)
 class RefuseRead:
-    """Refuse the caller's read: this voter does not lead, or too many reads wait."""
+    """Reject a read because this voter is not the leader or too many reads are pending."""
 
     call: int
 
@@ -270,8 +274,10 @@ class TransferRefusal(Enum):
 
 @dataclass(frozen=True, slots=True)
 class RefuseTransfer:
-    """Tell the caller that the transfer has failed. Unless it says NOT_LEADER, this voter leads
-    on."""
+    """Tell the caller that the leadership transfer failed.
+
+    This voter remains the leader unless the reason is NOT_LEADER.
+    """
 
     call: int
     why: TransferRefusal
@@ -279,8 +285,10 @@ class RefuseTransfer:
 
 @dataclass(frozen=True, slots=True)
 class HandOver:
-    """Tell the caller that this voter has resigned in favour of `successor`, which has the whole
-    log and now starts an election. The election may still fail."""
+    """Tell the caller that this voter resigned in favour of `successor`.
+
+    The successor has the whole log and now starts an election, which it could still lose.
+    """
 
     call: int
     successor: NodeId

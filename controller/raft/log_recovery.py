@@ -1,51 +1,51 @@
-"""Recovery of a voter whose log has lost records that it had acknowledged. It follows the leader
-without a vote until it has them again.
+"""Recovery of a voter whose log lost records that it had acknowledged.
+
+Such a voter follows the leader, but does not vote until it has the records again.
 
     restore(recovery_reason="…") ──▶ Recovering(reason)
-        gives no votes or pre-votes, and is never a candidate. It fetches, and its fetches
-        acknowledge what it has
-    a leader responds to a fetch of this process ──▶ target = the end of that leader's log
-    everything up to the target is durable, and a record of the leader's epoch is committed
-        ──▶ a normal voter
+        The voter grants no votes or pre-votes and never runs for election. It still fetches, and
+        its fetches acknowledge the records that it has.
+    a leader answers a fetch sent since the restart ──▶ target = that leader's log end offset
+    the log is durable up to the target, and a record from the leader's epoch is committed
+        ──▶ a normal voter again
 
-Why this is safe. Let A be the recovering voter, s the epoch in its vote file (which is intact), and
-r a record that A had acknowledged to the leader of epoch e, e ≤ s, and has lost. If r is committed
-with the help of that acknowledgement, now or later, A must have r again before it votes. Let A
-finish its recovery under B, the leader of epoch b ≥ s.
+To see why this is safe, suppose voter A acknowledged record r to the leader of epoch e, and then
+lost r. If that acknowledgement helps to commit r, now or later, A must get r back before it votes.
+Suppose A finishes recovering under B, the leader of epoch b. A's quorum-state file is intact, so b
+≥ e, which leaves two cases:
 
-    b = e   B itself had sent r to A, so r was in B's log before A restarted. A leader never
-            truncates its log, so r is below the log end in B's first response to the restarted A,
-            which is the target. This holds even if B notices the loss late.
-    b > e   Some voter X both acknowledged r in epoch e and voted for B in epoch b. If X had r when
-            it voted, B has r too (Raft, section 5.4), from before the start of its epoch. If X = A,
-            it voted before the loss, since it gives no votes while it recovers, and had r at that
-            time. Any other X that lost r in between had finished its own recovery before it voted,
-            under a leader of an earlier epoch than b, so by induction over epochs it had r again.
-            So r is in B's log below the start of B's epoch, and below the target.
+    b = e   B itself sent r to A, so r was in B's log before A restarted. A leader never truncates
+            its log, so r is below the target, which is the log end offset in B's first response
+            after the restart. This holds even if B notices the loss late.
+    b > e   Majorities overlap, so some voter X both acknowledged r in epoch e and voted for B in
+            epoch b. If X had r when it voted, B already had r when it was elected (Raft, section
+            5.4), so r is below the target. And X did have r. If X is A, it voted before the loss,
+            because it does not vote while recovering. If X is another voter that lost r, it
+            finished recovering in an epoch before b, so by induction it had r again.
 
-So after the recovery, A's log has every acknowledged record that matters. The condition that a
-record of the leader's epoch is committed shows in addition that a majority still follows this
-leader. If the vote file itself is lost, see `controller/quorum/disk/startup_recovery.py`: the voter
-continues in an epoch in which it has never voted.
+After recovery, A therefore has every acknowledged record that matters. Waiting for a commit in the
+leader's epoch also confirms that a majority follows that leader. If the quorum-state file is lost
+too, the voter continues in an epoch in which it has never voted; see
+`controller/quorum/disk/startup_recovery.py`.
 
-A voter with an empty log may have a new disk in place of one that was wiped. With statically
-configured voters, the two cannot be told apart. Two such voters, or one and a voter that is far
-behind, could elect a leader without the committed records (KAFKA-14077). So a voter with an empty
-log has no vote either, until it has recovered from a leader, or all other voters have responded
-that their logs are empty too:
+An empty log needs the same care. With statically configured voters, a brand-new voter looks exactly
+like one whose disk was wiped. Two wiped voters, or a wiped voter and one that is far behind, could
+elect a leader that lacks committed records (KAFKA-14077). So a voter with an empty log does not
+vote until it has either recovered from a leader or heard from every other voter that their logs are
+empty too:
 
     no leader heard ──▶ pre-vote to all others ── all logs are empty ──▶ first start: a normal voter
 
-Why this is safe too. If a record was committed with this voter's help, it is in the log of the
-leader that sent it, or of a later leader. One of the others would have responded that its log is
-not empty, unless it had lost its disk as well. Votes that the old disk had given do not count
-either. By the pre-vote, the others have learned the new disk's id, and ignore votes of the old
-disk; a voter that knew the old disk before does not respond that its log is empty. Since the vote
-file is lost as well, this voter may have forgotten votes for later leaders. Therefore its fetches
-do not count as acknowledgements until a Voters record names its new disk; see `voters`.
+This is also safe. Any record that this voter helped to commit is in the log of the leader that sent
+it, or of a later leader. That voter would have reported a non-empty log, unless it lost its disk as
+well. Votes cast with the old disk do no harm either. The pre-vote tells the other voters the new
+directory id, so they ignore votes from the old disk, and a voter that already knew the old disk
+never reports an empty log to the new one. Finally, the wiped voter may have forgotten that it voted
+for a later leader, so its fetches do not count as acknowledgements until a Voters record lists its
+new disk; see `voters`.
 
-If a majority has lost records, an administrator must decide, because nobody knows what was
-committed.
+If a majority of the voters lose records, nobody knows what was committed, and an administrator must
+step in.
 """
 
 from controller.raft.effects import Effects, SendRequest
@@ -57,16 +57,17 @@ from klamm.common.frozen import replace
 from klamm.common.ids import LOG_START, Epoch, Offset
 
 FIRST_START_DELAY_MS = (10, 30)
-"""Shortest and longest delay before the first election, so that the other voters can find out too
-that all logs are empty."""
+"""Minimum and maximum delay before a new cluster's first election. It gives the other voters time
+to discover that all the logs are empty."""
 
 
 def on_fetch_response(state: RaftState, response: FetchResponse) -> RaftState:
-    """Set the target of the recovery from a leader's response to a fetch of this process.
+    """Set the recovery target to the log end offset in a leader's fetch response.
 
-    The smallest log end counts that the leader has sent in its epoch: its log only grows, so the
-    smallest is the first, unless a wrong response named an end that is too high. A response that
-    contradicts itself, with a log end below what it contains, is ignored.
+    The target is the smallest end offset that the leader has reported in its epoch. A leader's log
+    only grows, so this is normally the first one, but taking the minimum also corrects a corrupt
+    value that was too high. An end offset that is too low to agree with the rest of the response is
+    ignored.
     """
     recovering = state.recovering
     end = response.log_end_offset
@@ -79,10 +80,10 @@ def on_fetch_response(state: RaftState, response: FetchResponse) -> RaftState:
 
 
 def _least_log_end(state: RaftState, response: FetchResponse) -> Offset:
-    """The smallest possible end of the leader's log, according to the rest of its response."""
+    """Return a lower bound on the leader's log end offset, based on the rest of its response."""
     shown = [state.high_watermark, response.high_watermark]
     if response.diverging is None and response.snapshot_id is None:
-        # The leader has everything that we have; the batches follow it.
+        # The logs agree, so the leader has at least everything that we have.
         shown.append(state.log.end_offset)
     shown += [Offset(batch.base_offset + batch.count) for batch in response.batches]
     return max(shown)
@@ -102,8 +103,11 @@ def finish_recovery(state: RaftState) -> RaftState:
 
 
 def ask_for_empty_logs(state: RaftState) -> Effects:
-    """Ask all others whether their logs are empty. This is a pre-vote, since any voter answers it,
-    and it changes nothing."""
+    """If our log is empty, ask the other voters whether their logs are empty too.
+
+    The question is sent as a pre-vote, which every voter answers without changing its epoch or
+    vote.
+    """
     if not _has_nothing(state):
         return ()
     request = VoteRequest(epoch=state.epoch, log_end=state.log.end, pre_vote=True)
@@ -113,7 +117,7 @@ def ask_for_empty_logs(state: RaftState) -> Effects:
 def on_pre_vote_request(
     state: RaftState, sender: ReplicaKey, request: VoteRequest, moment: Moment
 ) -> RaftState:
-    """Ask the others again soon whether their logs are empty, if ours and the sender's are."""
+    """Repeat the empty-log check soon if a pre-vote shows that its sender is empty too."""
     role = state.role
     if not _has_nothing(state) or not isinstance(role, Unattached):
         return state
@@ -150,7 +154,8 @@ def _has_nothing(state: RaftState) -> bool:
 def _has_committed(state: RaftState, epoch: Epoch) -> bool:
     """Whether a record of this epoch is known to be committed."""
     if state.log.start.epoch == epoch:
-        # The log begins at a snapshot, whose last record is committed and of this epoch.
+        # The log starts at a snapshot whose last record is from this epoch, and snapshots contain
+        # only committed records.
         return True
     start = state.log.start_of(epoch)
     return start is not None and state.high_watermark > start

@@ -1,4 +1,4 @@
-"""Messages between replicas. Every response has the responder's epoch and the leader that it knows.
+"""Messages between replicas. Every response includes the responder's epoch and known leader.
 
     Vote                candidate → voters      requests a vote or a pre-vote (KIP-996)
     BeginQuorumEpoch    leader → voters         announces the leader of an epoch
@@ -19,7 +19,7 @@ from klamm.common.quorum.events import LossReason
 
 
 class Refusal(IntEnum):
-    """Why a request was refused; the numbers are those of klamm.v1.QuorumError."""
+    """Why a request was rejected. The values match klamm.v1.QuorumError."""
 
     NONE = 0
     FENCED_LEADER_EPOCH = 1
@@ -38,14 +38,14 @@ class Refusal(IntEnum):
 WRONG_PEER = frozenset(
     {Refusal.INCONSISTENT_CLUSTER_ID, Refusal.INVALID_VOTER_KEY, Refusal.DUPLICATE_VOTER}
 )
-"""Errors that show that the response comes from the wrong node: one of another cluster, one with
-another id, or one with this node's id. Its epoch and leader are ignored."""
+"""Errors that mean we reached the wrong node: it belongs to another cluster, is not the voter we
+expected, or shares our id. The epoch and leader in such a response are ignored."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class VoteRequest:
     epoch: Epoch
-    """The candidate's epoch, or for a pre-vote the epoch that the sender is in."""
+    """The epoch that the candidate wants to lead or, for a pre-vote, the sender's current epoch."""
     log_end: OffsetAndEpoch
     pre_vote: bool = False
 
@@ -100,7 +100,7 @@ class FetchRequest:
     max_bytes: int
     max_wait_ms: int
     read_round: int = 0
-    """The last read round in this leader's responses, in this epoch; see `reads`."""
+    """The latest read round that the follower has received in this epoch; see `reads`."""
     recovering: bool = False
     """Whether the follower has lost records and does not vote; see `log_recovery`."""
 
@@ -126,15 +126,15 @@ class FetchResponse:
     log_end_offset: Offset = Offset(-1)  # noqa: RUF009
     """End of the leader's log at the time of the response; -1 if not given."""
     diverging: OffsetAndEpoch | None = None
-    """Where the follower's log diverges from the leader's, if it does: it must truncate to this
-    offset, or lower."""
+    """Set if the follower's log diverges from the leader's. The follower must truncate to this
+    offset or earlier."""
     snapshot_id: OffsetAndEpoch | None = None
-    """The snapshot that the follower must fetch, if the leader's log begins after the end of its
-    own."""
+    """The snapshot to download, if the follower's log is empty or ends before the leader's
+    starts."""
     successors: tuple[NodeId, ...] = ()
     """The successors that a resigned leader names, as in EndQuorumEpoch."""
     resign_reason: LossReason = field(default=LossReason.RESIGNED, compare=False)
-    """With `successors`: why it has resigned."""
+    """Why the leader resigned. Meaningful only if `successors` is set."""
     read_round: int = 0
     batches: tuple[FetchedBatch, ...] = ()
     data: object = None
@@ -143,7 +143,7 @@ class FetchResponse:
 
 @dataclass(frozen=True, kw_only=True)
 class FetchSnapshotRequest:
-    """Requests a chunk of a snapshot, from the byte at `position` on."""
+    """A request for the chunk of a snapshot that starts at byte `position`."""
 
     epoch: Epoch
     snapshot_id: OffsetAndEpoch
@@ -167,7 +167,7 @@ class FetchSnapshotResponse:
 
 
 def refused(request: "Request", refusal: Refusal, epoch: Epoch, leader: NodeId) -> "Response":
-    """The response that refuses a request of any kind."""
+    """Build an error response of the type that matches `request`."""
     match request:
         case VoteRequest():
             return VoteResponse(refusal=refusal, epoch=epoch, leader=leader)

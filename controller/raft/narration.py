@@ -1,9 +1,10 @@
-"""Says what a step has meant: the Raft events for people, and the cause of an election.
+"""Derives diagnostic events and the cause of an election from Raft steps.
 
     narrate(last leader, step) ──▶ (last leader, events)
     cause(last leader)         ──▶ for the LeaderChange record
 
-It only looks at steps. What it remembers is not in the Raft state, so no rule can depend on it.
+This module only observes. Its memory (`LastLeader`) is kept outside the Raft state, so that no
+consensus rule can depend on it.
 """
 
 from collections.abc import Iterator
@@ -37,18 +38,18 @@ from klamm.common.quorum.events import (
 )
 
 BACKLOG_MS = 1_000
-"""A message that is read this soon after a pause of the process may have arrived during it."""
+"""A message read within this time after a process pause may have arrived during the pause."""
 
 
 class LastLeader(NamedTuple):
-    """The last leader that this process has heard or lost, which may be this node."""
+    """The most recent leader known to this process, which may be this node itself."""
 
     node_id: NodeId = NO_NODE
     epoch: Epoch = NO_EPOCH
     heard_ms: int | None = None
-    """When its last message as the leader arrived; None if none has."""
+    """When we last received a message from that node as leader, or None if we never did."""
     loss: LossReason = LossReason.NO_EARLIER_LEADER
-    """Why it was lost; UNSPECIFIED while it leads."""
+    """Why the leader was lost, or UNSPECIFIED if it is still the leader."""
 
 
 def narrate(
@@ -59,15 +60,15 @@ def narrate(
     effects: Effects,
     now_ms: int,
 ) -> tuple[LastLeader, tuple[RaftEvent, ...]]:
-    """Describe one step.
+    """Derive diagnostic events from one Raft step.
 
     Args:
-        last: The result of the previous call; `LastLeader()` after a start.
+        last: The result of the previous call, or `LastLeader()` for the first call.
         before, event, after, effects: The input and output of `step`.
         now_ms: The monotonic time of the step.
 
     Returns:
-        The last leader, and what has happened, in order. A step of replication has no events.
+        The updated `LastLeader` and the events, in order. Routine replication produces no events.
     """
     leader = after.leader
     is_same_leader = leader == before.leader and after.epoch == before.epoch
@@ -94,13 +95,13 @@ def narrate(
 
 
 def cause(last: LastLeader, now_ms: int, resumed_ms: int | None = None) -> ElectionCause:
-    """Why this node has stood for the election that it has just won.
+    """Return why this node ran in the election that it just won.
 
     Args:
-        last: The result of `narrate` for that step.
-        now_ms: The time of that step, on a clock that stands still while this process is paused.
-        resumed_ms: When its latest long pause ended, if it had one. It is unknown how long ago a
-            message from before or during that pause arrived.
+        last: The result of `narrate` for the winning step.
+        now_ms: The time of that step, on a clock that stops while this process is paused.
+        resumed_ms: When the process last resumed from a long pause, if ever. The age of a message
+            that arrived before or during the pause is unknown.
     """
     heard_ms = last.heard_ms
     if heard_ms is not None and resumed_ms is not None and heard_ms < resumed_ms + BACKLOG_MS:
@@ -113,7 +114,7 @@ def cause(last: LastLeader, now_ms: int, resumed_ms: int | None = None) -> Elect
 
 
 def _is_from_leader(event: Event, leader: NodeId) -> bool:
-    """Whether the event is a message in which this node says that it leads."""
+    """Whether the event is a message from `leader` in which it claims to be the leader."""
     if isinstance(event, ResponseReceived):
         return event.sender == leader == event.response.leader
     return (
@@ -124,7 +125,7 @@ def _is_from_leader(event: Event, leader: NodeId) -> bool:
 
 
 def _resignation(event: Event) -> LastLeader | None:
-    """The leader that resigns with this message, if one does."""
+    """Return the resigning leader if this event announces a resignation."""
     match event:
         case RequestReceived(sender=sender, request=EndQuorumEpochRequest() as request):
             return LastLeader(sender.node_id, request.epoch, loss=request.reason)
@@ -136,13 +137,16 @@ def _resignation(event: Event) -> LastLeader | None:
 def _on_resignation(
     last: LastLeader, before: RaftState, event: Event, now_ms: int
 ) -> tuple[LastLeader, tuple[RaftEvent, ...]]:
-    """A leader's own reason replaces what was observed before it arrived, such as a refused
-    fetch."""
+    """Record the reason that a leader gave for resigning.
+
+    It overrides any reason that we inferred earlier, for example from a rejected fetch.
+    """
     resigned = _resignation(event)
     if resigned is None or resigned.epoch < before.epoch:
         return last, ()
     resigned = resigned._replace(heard_ms=now_ms)
-    if (last.epoch, last.loss) == (resigned.epoch, resigned.loss):  # It is sent in two ways.
+    # A resignation arrives twice: in EndQuorumEpoch and in a fetch response.
+    if (last.epoch, last.loss) == (resigned.epoch, resigned.loss):
         return resigned, ()
     news = RaftEvent(
         kind=EventKind.LOST_LEADER,
@@ -154,7 +158,7 @@ def _on_resignation(
 
 
 def _loss(before: RaftState, event: Event, after: RaftState) -> LossReason:
-    """Why the leader of `before` is not the leader of `after`."""
+    """Return why this step lost the leader that was known in `before`."""
     if isinstance(after.role, Resigned) and after.role.end_request is not None:
         return after.role.end_request.reason
     resigned = _resignation(event)
@@ -187,7 +191,7 @@ def _lost(before: RaftState, after: RaftState, loss: LossReason) -> RaftEvent:
 
 
 def _campaign(before: RaftState, event: Event, after: RaftState) -> Iterator[RaftEvent]:
-    """The steps of this node's own election."""
+    """Yield the events that describe this node's own election attempt."""
     granted = _granted(before, event)
     if _has_failed(before, event, after):
         assert isinstance(before.role, Prospective | Candidate)
@@ -195,7 +199,8 @@ def _campaign(before: RaftState, event: Event, after: RaftState) -> Iterator[Raf
             kind=EventKind.TOO_FEW_VOTES,
             epoch=before.epoch,
             pre_vote=isinstance(before.role, Prospective),
-            # Not `granted`: a vote that ends the attempt has not counted, such as a new disk's.
+            # `granted` would be wrong here. If this response ended the attempt, its vote did not
+            # count, for example because it came from a new disk.
             granting_voters=tuple(sorted(before.role.granted)),
         )
     match after.role:
@@ -216,7 +221,7 @@ def _campaign(before: RaftState, event: Event, after: RaftState) -> Iterator[Raf
 
 
 def _granted(before: RaftState, event: Event) -> tuple[NodeId, ...]:
-    """Who has said yes to this node's election or pre-vote, with the response in this event."""
+    """Return the voters that granted our vote or pre-vote request, including in this event."""
     if not isinstance(before.role, Prospective | Candidate):
         return ()
     match event:
@@ -226,7 +231,7 @@ def _granted(before: RaftState, event: Event) -> tuple[NodeId, ...]:
 
 
 def _has_failed(before: RaftState, event: Event, after: RaftState) -> bool:
-    """Whether an election or pre-vote has ended because no majority has said yes."""
+    """Whether this step ended an election or pre-vote for lack of a majority."""
     if after.epoch != before.epoch or after.leader != NO_NODE or isinstance(event, RequestReceived):
         return False
     match before.role:
@@ -240,7 +245,7 @@ def _has_failed(before: RaftState, event: Event, after: RaftState) -> bool:
 def _ballot(
     before: RaftState, event: RequestReceived, after: RaftState, effects: Effects
 ) -> Iterator[RaftEvent]:
-    """This voter's response to a request for a vote or a pre-vote."""
+    """Yield an event that describes how this voter answered a vote or pre-vote request."""
     request = event.request
     assert isinstance(request, VoteRequest)
     responses = (effect.response for effect in effects if isinstance(effect, SendResponse))
@@ -249,7 +254,8 @@ def _ballot(
         return
     refusal = VoteRefusal.UNSPECIFIED
     if not response.vote_granted:
-        # The voter has decided in the candidate's epoch, but a recovery may have ended since.
+        # Try `after` first, because the voter decided after entering the candidate's epoch. Fall
+        # back to `before` in case log recovery finished later in the same step.
         found = vote.why_refused(after, event.sender, request)
         refusal = found or vote.why_refused(before, event.sender, request) or refusal
     yield RaftEvent(
@@ -262,7 +268,10 @@ def _ballot(
 
 
 def _truncation(before: RaftState, after: RaftState, effects: Effects) -> Iterator[RaftEvent]:
-    """The state counts an installed snapshot as a truncation too, so the effects decide."""
+    """Yield an event for each Truncate effect.
+
+    The state's truncation count is not enough, because it also counts installed snapshots.
+    """
     for effect in effects:
         if isinstance(effect, Truncate):
             yield RaftEvent(

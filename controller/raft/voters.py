@@ -1,25 +1,23 @@
-"""The set of voters with their disks (directory ids) and endpoints (KIP-853), and its history in
-the log.
+"""The voter set, with each voter's directory id and endpoint (KIP-853), and its history.
 
-The configured voters have ids, but no directory ids. The first leader writes a Voters record with
-its own disk and those that it has heard from. Later leaders add the disk of each voter that they
-hear from for the first time, once it has a complete log (`membership.record_disk`). After the first
-Voters record, only voters whose disk is named count, for votes, acknowledgements and read rounds.
-Otherwise a wiped disk, which has forgotten its votes for a later leader, could help an earlier
-leader that has never heard of the new disk. Why this is safe:
+A directory id identifies a disk. A Voters record *names* a disk if it lists that directory id. The
+static configuration has no directory ids, so the first leader writes a Voters record that names its
+own disk and the disks it has heard from. Leaders add each remaining voter's disk once that voter
+fetches and is not recovering (`membership.record_disk`).
 
-    two records that name disks
-        One names all disks of the other, and possibly more, since a disk stays until its voter is
-        removed. Majorities of the two sets share at least one id, and both sets name the same disk
-        for it.
-    no disk is named yet
-        A candidate with an empty log accepts votes from any disk. A leader that has committed a
-        record has its first Voters record on the disks of a majority that also voted for it. Each
-        of these disks refuses that candidate from then on, and one that had voted for the candidate
-        before never followed the leader. So until then, no other disk may help. One that is
-        recovering and named in the first record counts only once that record is committed without
-        it (`RaftState.was_named`). A disk counts as new only if no other voter has heard from an
-        older one (`vote._answer`).
+After the first Voters record, only named disks count towards votes, acknowledgements and read
+rounds. Otherwise a wiped disk, having forgotten its vote for a newer leader, could help an older
+leader to commit. Naming disks gradually is safe in both of the cases that can arise:
+
+- Two nodes use different Voters records. A disk stays named until its voter is removed, so the
+  later record names every disk in the earlier one. Any two majorities therefore share a voter, and
+  both records name the same disk for that voter.
+- A candidate has an empty log, and so accepts votes from any disk. If some leader has committed a
+  record, its first Voters record is on a majority of the disks. Each of those disks now rejects the
+  candidate, and a disk that voted for the candidate first would not have followed that leader. The
+  argument requires that no replacement disk helps to commit the first record. So a recovering disk
+  counts only after that record is committed without it (`RaftState.was_named`), and an empty disk
+  skips recovery only if no other voter knew an older disk for the same node (`vote._answer`).
 """
 
 from dataclasses import dataclass, replace
@@ -29,15 +27,15 @@ from klamm.common.ids import DirectoryId, NodeId, Offset
 from klamm.common.metadata.records import Endpoint
 
 BOOTSTRAP = Offset(-1)
-"""Offset of the configured voters in the history: before all records."""
+"""The placeholder offset of the configured voters in a `VoterHistory`, before all records."""
 
 REMOVED_MAX = 64
-"""The most removed replicas that a set remembers; beyond that, the oldest is forgotten."""
+"""Maximum number of removed replicas that a voter set remembers. The oldest is dropped first."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReplicaKey:
-    """A node together with its disk. The same node with another disk is another replica."""
+    """Identifies a replica by node and disk. A node with a new disk is a different replica."""
 
     node_id: NodeId
     directory_id: DirectoryId | None = None
@@ -48,9 +46,9 @@ class ReplicaKey:
 class Voter:
     node_id: NodeId
     directory_id: DirectoryId | None = None
-    """The id of its disk; None until a leader has learned it, and any disk of the node counts."""
+    """The id of the voter's disk, or None (matching any disk) until a leader records it."""
     endpoint: Endpoint | None = None
-    """Endpoint of its gRPC server."""
+    """The endpoint of the voter's gRPC server."""
 
 
 @dataclass(frozen=True)
@@ -59,9 +57,9 @@ class VoterSet:
 
     voters: tuple[Voter, ...]
     removed: tuple[ReplicaKey, ...] = ()
-    """Removed voters with their disks, the last removed at the end. They cannot become voters again
-    unless an administrator asks for that (KAFKA-19850). The list is part of the Voters record, and
-    so in the log and in every snapshot."""
+    """Replicas that were removed from the voter set, oldest first. They can rejoin only if an
+    administrator readmits them (KAFKA-19850). The list is part of the Voters record, so it survives
+    in the log and in snapshots."""
 
     def __post_init__(self) -> None:
         ids = [voter.node_id for voter in self.voters]
@@ -75,8 +73,7 @@ class VoterSet:
 
     @cached_property
     def named_ids(self) -> frozenset[NodeId]:
-        """Ids of the voters whose disk is known. Only test for membership: the order is not
-        deterministic."""
+        """The ids of the voters with a known directory id. Do not rely on the iteration order."""
         return frozenset(voter.node_id for voter in self.voters if voter.directory_id is not None)
 
     @cached_property
@@ -91,7 +88,7 @@ class VoterSet:
         return self._voter_by_id.get(node_id)
 
     def admits(self, key: ReplicaKey) -> bool:
-        """Whether this replica is a voter. One with another disk than the voter's is not."""
+        """Whether this replica is a voter. Its directory id must match, if the voter has one."""
         voter = self.find(key.node_id)
         if voter is None:
             return False
@@ -101,14 +98,14 @@ class VoterSet:
         return known is given or known is None or known == given
 
     def with_disk(self, key: ReplicaKey) -> "VoterSet":
-        """The set with this replica's disk, if none was known for its id."""
+        """Return a copy with this replica's directory id filled in, if it was unknown."""
         voter = self.find(key.node_id)
         if voter is None or voter.directory_id is not None or key.directory_id is None:
             return self
         return self.with_updated(replace(voter, directory_id=key.directory_id))
 
     def with_endpoints(self, endpoints: "VoterSet") -> "VoterSet":
-        """The same voters, with endpoints from `endpoints` for those that have none."""
+        """Return a copy with any missing endpoints filled in from `endpoints`."""
 
         def found(voter: Voter) -> Voter:
             other = endpoints.find(voter.node_id)
@@ -119,20 +116,20 @@ class VoterSet:
         return replace(self, voters=tuple(found(voter) for voter in self.voters))
 
     def with_updated(self, voter: Voter) -> "VoterSet":
-        """The set with this voter in place of the one with the same id."""
+        """Return a copy in which `voter` replaces the voter with the same id."""
         assert voter.node_id in self.ids, f"{voter.node_id} is not a voter"
         others = (other for other in self.voters if other.node_id != voter.node_id)
         return replace(self, voters=_sorted_by_id((*others, voter)))
 
     def with_voter(self, voter: Voter) -> "VoterSet":
-        """The set with an additional voter, which is deleted from `removed`."""
+        """Return a copy with this voter added, and no longer listed in `removed`."""
         assert voter.node_id not in self.ids, f"{voter.node_id} is a voter already"
         key = ReplicaKey(node_id=voter.node_id, directory_id=voter.directory_id)
         removed = tuple(replica for replica in self.removed if replica != key)
         return VoterSet(_sorted_by_id((*self.voters, voter)), removed)
 
     def without_voter(self, node_id: NodeId) -> "VoterSet":
-        """The set without this voter, which is added to `removed` if its disk is known."""
+        """Return a copy without this voter, listing it in `removed` if its disk is known."""
         voter = self.find(node_id)
         assert voter is not None, f"{node_id} is not a voter"
         removed = self.removed
@@ -153,10 +150,10 @@ def _same(one: Voter, other: Voter | None) -> bool:
 
 
 def share_majority(one: VoterSet, other: VoterSet) -> bool:
-    """Whether each majority of one set has a voter in common with each majority of the other.
+    """Whether every majority of one set overlaps every majority of the other.
 
-    A voter without a known disk counts as the same as the one with the same id; two different known
-    disks are different voters.
+    Two entries are the same voter if their node ids match, unless both have directory ids and those
+    differ.
     """
     common = sum(_same(voter, other.find(voter.node_id)) for voter in one.voters)
     outside = len(one.voters) - common, len(other.voters) - common
@@ -166,19 +163,20 @@ def share_majority(one: VoterSet, other: VoterSet) -> bool:
 
 
 VoterHistory = tuple[tuple[Offset, VoterSet], ...]
-"""Offset and content of each Voters record, in ascending order. The last is in force as soon as it
-is appended, whether committed or not. The first are the configured voters, at offset BOOTSTRAP."""
+"""The offset and voter set of each Voters record, in log order. The first entry holds the
+configured voters, at offset BOOTSTRAP. The last entry is in effect, whether or not it is
+committed."""
 
 
 def start_at(history: VoterHistory, start: Offset) -> VoterHistory:
-    """The history after the log was trimmed to `start`. The set that was in force there is kept."""
+    """Return the history for a log trimmed to `start`, keeping the set in effect at that offset."""
     before = [entry for entry in history[1:] if entry[0] < start]
     later = tuple(entry for entry in history[1:] if entry[0] >= start)
     return (history[0], *before[-1:], *later)
 
 
 def voters_at(history: VoterHistory, end: Offset) -> VoterSet:
-    """The voters in force when the log ended at `end`."""
+    """Return the voter set that was in effect when the log ended at `end`."""
     return [voters for offset, voters in history if offset < end][-1]
 
 
@@ -194,13 +192,13 @@ class AddVoter:
     voter: Voter
     """The new voter, with its directory id."""
     readmit: bool = False
-    """Whether to add it even if this disk was removed before."""
+    """Whether to add the voter even if its disk was previously removed from the voter set."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RemoveVoter:
     key: ReplicaKey
-    """The voter to remove. Without a directory id, it matches any disk of that node."""
+    """The voter to remove. A key without a directory id matches any disk on that node."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -208,9 +206,10 @@ class UpdateVoter:
     """Change a voter's endpoint."""
 
     voter: Voter
-    """The voter with its new endpoint. Its directory id must be the present one, or None."""
+    """The voter with its new endpoint. The directory id must be unchanged or None."""
 
 
 VoterChange = AddVoter | RemoveVoter | UpdateVoter
-"""One change of the voters. Replacing a voter's disk takes two, remove and add: with a single
-record, the old and the new disk could each form a majority with half of the others."""
+"""A single change to the voter set. Replacing a disk takes two changes, a removal and an addition.
+If one record did both, the old and new disks could each form a majority with half of the other
+voters."""
