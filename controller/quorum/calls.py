@@ -1,8 +1,8 @@
-"""Matches each pending call or request with its result from the consensus code, by a number.
+"""Connects callers to the results that the consensus code produces for them.
 
-    new call number, with a future ─▶ event ─▶ step ─▶ effect with that number ─▶ future completed
-
-If a caller stops waiting, its number is removed, and the effect is ignored.
+Each call gets a unique number and a future. The number goes into `step` with the event and comes
+back in an effect, which completes the future. If the caller has stopped waiting by then, the effect
+is ignored.
 """
 
 import asyncio
@@ -58,7 +58,7 @@ from klamm.common.ids import NO_NODE, Epoch, NodeId, Offset
 from klamm.common.telemetry import metrics
 
 PROPOSALS_TIMED_MAX = 4_096
-"""The most proposals whose commit latency is measured at the same time."""
+"""Maximum number of uncommitted proposals whose commit latency is being measured."""
 
 Answer = SendRecords | SendResponse | SendChunk
 
@@ -67,7 +67,7 @@ _T = TypeVar("_T")
 
 
 class Calls:
-    """The calls of one node, while they wait for the driver or for their results."""
+    """Tracks the local calls and peer requests that are waiting for a result from the driver."""
 
     def __init__(
         self,
@@ -77,7 +77,11 @@ class Calls:
         post: Callable[[Event], None],
         submit: Callable[[Event | Group], None],
     ) -> None:
-        """`post` queues an event. `submit` queues a call, or raises OverloadedError."""
+        """Create an empty table of calls.
+
+        Both `post` and `submit` queue an event for the driver, but `submit` may raise
+        OverloadedError.
+        """
         self._numbers = count(1)
         self.proposals = Proposals(applier.complete_when_applied, submit, self._numbers)
         self._requests: dict[int, asyncio.Future[Response]] = {}
@@ -91,11 +95,12 @@ class Calls:
         self._timed: deque[tuple[Offset, int]] = deque()
 
     async def request(self, sender: ReplicaKey, request: Request) -> Response:
-        """Pass on a request from another replica, and wait for the response. Cancel this call if
-        the replica has disconnected.
+        """Pass another replica's request to the driver and wait for the response.
+
+        Cancel this call if the replica disconnects.
 
         Raises:
-            OverloadedError: The queue or the disk is full, or this node stops.
+            OverloadedError: The queue or the disk is full, or this node is shutting down.
         """
         call = next(self._numbers)
         try:
@@ -110,22 +115,21 @@ class Calls:
         return await self._call(self._changes, call, VoterChangeRequested(call, change, roll_call))
 
     async def read_index(self) -> Offset:
-        """The read index, if this voter is the leader.
+        """Return the read index. Only the leader can do this.
 
         Raises:
-            NotControllerError: This voter does not lead, or lost leadership meanwhile.
+            NotControllerError: This voter is not the leader, or lost leadership while waiting.
             OverloadedError: The queue is full.
         """
         call = next(self._numbers)
         return await self._call(self._reads, call, ReadRequested(call))
 
     async def transfer(self, epoch: Epoch, target: NodeId | None) -> NodeId | TransferRefusal:
-        """Transfer leadership. Returns the successor, which now starts an election, or why it was
-        refused.
+        """Transfer leadership, and return the chosen successor or the reason for failure.
 
         Raises:
-            OverloadedError: The queue is full, or this node stops.
-            CommitUnknownError: This node stops; leadership may have been transferred.
+            OverloadedError: The queue is full, or this node is shutting down.
+            CommitUnknownError: This node is shutting down; leadership may have been transferred.
         """
         call = next(self._numbers)
         return await self._call(self._transfers, call, TransferRequested(call, epoch, target))
@@ -138,7 +142,7 @@ class Calls:
         finally:
             del waiting[call]
 
-    # For the driver.
+    # Called by the driver.
 
     def respond(self, effect: Answer, log_end: Offset) -> None:
         """Complete a request from another replica with its response."""
@@ -157,7 +161,7 @@ class Calls:
             resolve(caller, replace(effect.response, data=data))
 
     def complete(self, effect: Reply, state: RaftState) -> None:
-        """Complete a call from this process."""
+        """Deliver a result to a caller in this process."""
         match effect:
             case AcceptProposal(call, end_offset):
                 if len(self._timed) < PROPOSALS_TIMED_MAX:
@@ -189,7 +193,7 @@ class Calls:
             metrics.RAFT_COMMIT_LATENCY.observe((now_ms - since_ms) / 1_000)
 
     def fail_for_full_disk(self, event: Event, error: NoSpaceError) -> None:
-        """Fail the call of an event that was dropped because the disk is full."""
+        """Report a full disk to the caller whose event had to be dropped."""
         match event:
             case ProposalMade(call=call):
                 self.proposals.refuse(call, partial(disk_full, error))
@@ -199,8 +203,11 @@ class Calls:
                 fail(self._requests.get(call), OverloadedError(str(error)))
 
     def stop(self, epoch: Epoch) -> None:
-        """Fail all pending calls, since the node stops. All but reads and requests may have taken
-        effect."""
+        """Fail all pending calls because the node is shutting down.
+
+        Proposals, voter changes and transfers get CommitUnknownError, since they may have taken
+        effect.
+        """
         for caller in self._requests.values():
             fail(caller, OverloadedError("the node is shutting down"))
         for read in self._reads.values():

@@ -1,8 +1,7 @@
-"""Control records of the metadata log and its snapshots: LeaderChange, Voters, snapshot header,
-footer.
+"""Builds and parses control records: LeaderChange, Voters, and snapshot headers and footers.
 
-A leader's first batch is a control batch with a LeaderChange record, and a Voters record if the
-voters have changed. The values are messages of `proto/klamm/v1/records.proto`.
+A leader's first batch is a control batch that contains a LeaderChange record, plus a Voters record
+if the voter set changed. The record values are defined in `proto/klamm/v1/records.proto`.
 """
 
 from collections.abc import Iterator
@@ -26,11 +25,11 @@ from klamm.common.quorum.events import ElectionCause, LossReason
 from klamm.v1 import records_pb2 as pb
 
 ENDPOINT_CHARACTERS_MAX = 255
-"""The most characters in a host name, as in DNS, and in a listener name."""
+"""Maximum length of a host name (the DNS limit) or a listener name."""
 PORT_MAX = 65_535
 
 HEADER_RECORDS = Offset(2)
-"""Records in the first batch of a snapshot; the data begin at this offset."""
+"""The number of records in a snapshot's first batch, and so the offset at which its data starts."""
 
 
 def build_control_batch(effect: AppendControl | AppendVoters, timestamp_ms: int) -> bytes:
@@ -72,7 +71,7 @@ def build_snapshot_header(
         epoch: The epoch of the snapshot's id.
         last_timestamp_ms: Timestamp of the last record that the snapshot includes.
         timestamp_ms: The current time.
-        backup: Set for backups: the cluster and offset that it comes from.
+        backup: For a backup, the cluster and offset that it was taken from.
     """
     header = pb.SnapshotHeaderRecord(
         version=FORMAT, last_contained_log_timestamp_ms=last_timestamp_ms, backup=backup
@@ -98,10 +97,10 @@ def snapshot_pieces(
     timestamp_ms: int,
     backup: pb.BackupOrigin | None = None,
 ) -> Iterator[tuple[bytes, Offset]]:
-    """Yield the batches of a whole snapshot file, each with the offset after it.
+    """Yield each batch of a snapshot file together with its end offset.
 
-    An empty batch is a point where the caller may pause. See `build_snapshot_header` for the
-    arguments.
+    Empty byte strings are yielded too, to give the caller a chance to pause. See
+    `build_snapshot_header` for the arguments.
     """
     epoch = image.provenance.epoch
     end = HEADER_RECORDS
@@ -120,10 +119,10 @@ def snapshot_pieces(
 
 
 def describe_batches(data: bytes | memoryview) -> tuple[FetchedBatch, ...]:
-    """Offsets, epoch and Voters records of each batch. Only control batches are parsed.
+    """Return the offsets, epoch and Voters records of each batch, parsing only control batches.
 
     Raises:
-        CorruptBatchError: `data` contains something else than batches.
+        CorruptBatchError: `data` is not a valid sequence of batches.
         ValueError: A Voters record is invalid.
     """
     return tuple(
@@ -194,7 +193,7 @@ def _key_from_wire(wire: pb.RemovedVoter) -> ReplicaKey:
 
 
 def endpoint_from_wire(at: pb.Endpoint) -> Endpoint:
-    """Convert an endpoint from a peer.
+    """Parse and validate an endpoint received from a peer.
 
     Raises:
         ValueError: Its host, name or port is invalid.
@@ -210,7 +209,7 @@ def endpoint_from_wire(at: pb.Endpoint) -> Endpoint:
 
 
 def voter_from_wire(wire: pb.Voter) -> Voter:
-    """Convert a voter from a peer.
+    """Parse and validate a voter received from a peer.
 
     Raises:
         ValueError: Its directory id or endpoint is invalid.

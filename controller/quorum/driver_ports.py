@@ -1,5 +1,6 @@
-"""Interfaces for the driver's disk and peers. Implemented in `disk/` and `wire/`, and by the
-simulator.
+"""The driver's interfaces to its disk and its peers.
+
+`disk/` and `wire/` provide the real implementations, and the simulator has its own.
 """
 
 from collections.abc import Callable
@@ -24,8 +25,11 @@ Flushed = Callable[[Offset | BaseException], None]
 
 
 class Store(Protocol):
-    """The voter's disk. `flush` and async methods wait for it; the others write to the page
-    cache."""
+    """The interface to a voter's disk.
+
+    Appends only write to the page cache, and `flush` makes them durable. The async methods wait for
+    the disk.
+    """
 
     async def save(self, effect: SaveQuorumState) -> None: ...
 
@@ -42,8 +46,7 @@ class Store(Protocol):
     def ends_batch(self, offset: Offset) -> bool: ...
 
     def flush(self, done: Flushed) -> None:
-        """Start an fsync at once. `done` is called once, by the event loop, and never within this
-        call."""
+        """Start an fsync. The event loop calls `done` exactly once, after this returns."""
         ...
 
     async def keep_bounds(self) -> None: ...
@@ -55,7 +58,7 @@ class Store(Protocol):
     async def mark_recovered(self) -> None: ...
 
     def append_chunk(self, effect: AppendChunk) -> bool:
-        """Write a chunk of a download. False: the disk is full, and the download was deleted."""
+        """Write a downloaded chunk. On a full disk, delete the download and return False."""
         ...
 
     def abandon(self, snapshot_id: OffsetAndEpoch) -> None: ...
@@ -71,15 +74,15 @@ class Store(Protocol):
     def delete(self, snapshot_id: OffsetAndEpoch) -> None: ...
 
     def read_chunk(self, snapshot_id: OffsetAndEpoch, position: int, max_bytes: int) -> bytes:
-        """Read bytes of a snapshot; empty if there is no such snapshot, or it ends there."""
+        """Read bytes from a snapshot. The result is empty at end of file or if the file is gone."""
         ...
 
 
 class Peers(Protocol):
-    """The other voters. Responses and failures are reported as events."""
+    """The interface for sending requests to other voters. Results come back as events."""
 
     def bind(self, post: Callable[[Event], None]) -> None:
-        """Set the receiver of the events ResponseReceived, RequestFailed and StreamLost."""
+        """Set the callback that receives ResponseReceived, RequestFailed and StreamLost events."""
         ...
 
     def use(self, voters: VoterSet) -> None:

@@ -1,8 +1,9 @@
-"""Endpoints of controllers, as they advertise them, including those that the log does not have.
+"""Remembers the endpoints that controllers advertise, whether or not they are in the log.
 
-Each fetch contains the sender's endpoint. So an administrator does not have to enter the endpoint
-and directory id of a new voter, and a voter that has moved reports it with its first fetch.
-BeginQuorumEpoch contains the leader's endpoint, for followers whose log is not up to date.
+Every fetch includes the sender's endpoint and directory id. An administrator therefore does not
+need to enter them when adding a voter, and a voter that moves reports its new address with its
+first fetch. BeginQuorumEpoch includes the leader's endpoint, for followers whose log is out of
+date.
 """
 
 from dataclasses import dataclass
@@ -12,14 +13,14 @@ from klamm.common.ids import NodeId
 from klamm.common.metadata.records import Endpoint
 
 ENDPOINTS_MAX = 64
-"""The most endpoints that are remembered; beyond that, the oldest is forgotten."""
+"""Maximum number of remembered endpoints. The oldest is dropped first."""
 
 
 @dataclass(slots=True)
 class _Known:
     endpoint: Endpoint
     first: int
-    """Sequence number of the first message with this endpoint; `last` is that of the latest."""
+    """The sequence number of the first message that advertised this endpoint."""
     last: int
 
 
@@ -52,13 +53,12 @@ class EndpointDirectory:
     def find(
         self, node_id: NodeId, since: ReplicaKey | None = None
     ) -> tuple[tuple[ReplicaKey, Endpoint], ...]:
-        """The disks and endpoints that have used this node id, the most recent first.
+        """Return the disks and endpoints that have used this node id, newest first.
 
         Args:
-            node_id: The node id.
-            since: Another disk of the same node, or None. If it is known, only disks are returned
-                that were heard after its first message, since a disk that it replaced is silent
-                from then on.
+            node_id: The node to look up.
+            since: One of the node's disks. If given, leave out the disks that have been silent
+                since this one first appeared, because it has replaced them.
         """
         other = None if since is None else self._known.get(since)
         return tuple(

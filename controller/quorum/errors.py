@@ -1,4 +1,4 @@
-"""Converts the consensus code's refusals into errors. All are definite: nothing was appended."""
+"""Converts rejections from the consensus code to definite errors, meaning nothing was appended."""
 
 import asyncio
 from typing import TypeVar, assert_never

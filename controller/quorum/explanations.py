@@ -1,6 +1,6 @@
-"""Why this controller knows no leader or has no vote, and advice for its log. Pure.
+"""Pure functions that work out why this controller has no leader or cannot vote.
 
-`klamm/common/quorum/wording.py` has the words for the reasons.
+The user-facing text for each reason is in `klamm/common/quorum/wording.py`.
 """
 
 from collections.abc import Sequence
@@ -21,7 +21,7 @@ def why_no_leader(
     has_log: bool,
     foreign: Sequence[Peer] = (),
 ) -> NoLeader:
-    """The reason of a controller that knows no leader.
+    """Return the most likely reason why a controller has no leader.
 
     Args:
         voters: The voters that it knows.
@@ -54,8 +54,11 @@ def why_no_leader(
 
 
 def advise_without_leader(state: RaftState) -> str:
-    """What to do about a controller that has known no leader for a long time. It cannot tell
-    whether the others have one, so it must not suggest that the quorum is lost."""
+    """Return advice to log when this controller has had no leader for a long time.
+
+    The other controllers may still have a leader, so the advice must not assume that the quorum is
+    lost.
+    """
     if state.log.end_offset > LOG_START:
         return (
             "either this controller is cut off from the others, or too few voters run and have a "
@@ -66,7 +69,7 @@ def advise_without_leader(state: RaftState) -> str:
 
 
 def why_no_vote(state: RaftState, now_ms: int) -> NoVote | None:
-    """Why a controller has no vote at this monotonic time; None if it has one."""
+    """Return why a controller cannot vote at monotonic time `now_ms`, or None if it can."""
     me = state.config.me
     if state.recovering is not None:
         return NoVote(reason=NoVoteReason.RECOVERING, detail=state.recovering.reason)
@@ -84,8 +87,10 @@ def why_no_vote(state: RaftState, now_ms: int) -> NoVote | None:
 
 
 def explain_other_voters(state: RaftState) -> str:
-    """How controller.quorum.voters differs from the voters of the quorum, and what to do; empty if
-    it does not."""
+    """Explain how controller.quorum.voters differs from the actual voters, and how to fix that.
+
+    Returns an empty string if they match.
+    """
     listed = sorted(state.config.voters.ids)
     actual = sorted(state.voters.ids)
     if not actual or listed == actual:

@@ -1,16 +1,15 @@
-"""The interface of the state machine of the quorum, and the values and errors of `Quorum`.
+"""The interface that a replicated state machine implements, and the types that `Quorum` uses.
 
     active controller ──propose(epoch, base_offset, records)──▶ Quorum ──▶ the log, on a majority
                       ◀──on_commit, on_claim, on_renounce──────        StateMachine
 
-    on_snapshot(id, …)     replaces all batches below its end: after a restart, or if this
-                           controller is far behind
-    on_commit(batches)     on every controller, all committed batches, in order, each once
-    on_claim(epoch, end)   this controller leads, and has received everything committed before
-    on_renounce(epoch)     it does not lead any more
+    on_snapshot(id, …)     replaces the state after a restart, or if this controller is far behind
+    on_commit(batches)     delivers each committed batch once, in order, on every controller
+    on_claim(epoch, end)   this controller is now the leader and has applied the whole log
+    on_renounce(epoch)     this controller is no longer the leader
 
-Errors are definite (nothing was appended) or indefinite (it may still be committed); see
-`klamm/common/errors.py`.
+An error is either definite (nothing was appended) or indefinite (the records may still be
+committed); see `klamm/common/errors.py`.
 """
 
 from collections.abc import Iterator
@@ -23,16 +22,16 @@ from klamm.common.errors import DefiniteError
 from klamm.common.ids import Epoch, NodeId, Offset, OffsetAndEpoch
 
 PROPOSAL_BYTES_MAX = 8 * 1024 * 1024
-"""The most bytes in one proposal, which is one batch and must fit into one fetch."""
+"""Maximum size of a proposal. It is written as one batch, which must fit in one fetch response."""
 
 PROPOSAL_RECORDS_MAX = 10_000
-"""The most records in one proposal."""
+"""Maximum number of records in a proposal."""
 
 
 class LogMovedError(DefiniteError):
-    """The proposal's base offset is not the end of the log. Nothing was appended.
+    """The proposal's base offset does not match the log end offset, so nothing was appended.
 
-    Decide again with the present state, and propose at `end_offset`.
+    Recompute the records from the current state, and propose them at `end_offset`.
     """
 
     def __init__(self, end_offset: Offset) -> None:
@@ -41,7 +40,7 @@ class LogMovedError(DefiniteError):
 
 
 class VotersUnchangedError(DefiniteError):
-    """A change of the voters was refused, and nothing was appended."""
+    """A voter change was rejected, and nothing was appended."""
 
     def __init__(self, why: ChangeRefusal, message: str) -> None:
         super().__init__(message)
@@ -59,7 +58,7 @@ class Peer:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Transferred:
-    """The result of a transfer of leadership."""
+    """The result of a leadership transfer."""
 
     former: NodeId
     leader: NodeId
@@ -78,16 +77,18 @@ class SnapshotPoint:
 
 
 class StateMachine(Protocol):
-    """Raft's state machine: it receives the committed records. `DecisionLog` implements it. Its
-    methods are called one after the other, in the order of the log, and must not block."""
+    """Raft's state machine, which receives the committed records. `DecisionLog` implements it.
+
+    Its methods are called one at a time, in log order, and must not block.
+    """
 
     async def on_snapshot(
         self, snapshot_id: OffsetAndEpoch, pieces: Iterator[tuple[memoryview, ...]]
     ) -> None:
-        """Replace the state by this snapshot. `on_commit` continues at its end.
+        """Replace the state with this snapshot. `on_commit` then continues from its end offset.
 
-        Never called while this controller leads. The new state must take effect only at the end of
-        `pieces`. If they raise an error, the old state stays.
+        This is never called on the leader. Switch to the new state only after consuming all of
+        `pieces`, and keep the old state if iterating raises an error.
 
         Args:
             snapshot_id: End of the snapshot.
@@ -97,14 +98,14 @@ class StateMachine(Protocol):
         ...
 
     def on_commit(self, batches: tuple[memoryview, ...]) -> None:
-        """Apply committed batches, including control batches. Each batch is passed once, without
-        gaps."""
+        """Apply committed batches, including control batches. Each is delivered once, in order."""
         ...
 
     def on_claim(self, epoch: Epoch, end_offset: Offset) -> None:
-        """Become the leader of `epoch`. `on_commit` has had the whole log, up to `end_offset`.
+        """Start acting as the leader of `epoch`.
 
-        The first proposal of the epoch has `end_offset` as its base offset.
+        `on_commit` has already delivered the whole log up to `end_offset`, which is the base offset
+        to use for the first proposal.
         """
         ...
 

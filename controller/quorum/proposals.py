@@ -2,19 +2,20 @@
 
     propose(base 10, 2 records) ─┐
     propose(base 12, 1 record)  ─┼─▶ ProposalMade(base 10, 7 records) ─▶ one batch, one fsync
-    propose(base 13, 4 records) ─┘      accepted: each gets its own end offset; refused: all are
+    propose(base 13, 4 records) ─┘      accepted: each gets its own end offset; rejected: all fail
 
-A proposal does not wait for others. The first one enters the driver's queue at once, and later ones
-join it until the driver takes it from there. So an idle quorum appends each proposal by itself, and
-a busy one appends several together. This is Kafka's BatchAccumulator, without linger.
+A proposal never waits for company. The first one enters the driver's queue immediately as a
+*group*, and later proposals join that group until the driver picks it up. An idle quorum therefore
+appends each proposal on its own, while a busy quorum batches them. This is Kafka's BatchAccumulator
+without the linger time.
 
 Callers that also wait for the commit are passed on to the applier after the append, so that they
 are woken only once.
 
 The records of one proposal are always in the same batch, since they were decided together.
 
-If a proposal is refused, later ones that were based on it are refused too, even if the log has
-grown to their base offset by other records.
+When a proposal is rejected, the proposals already queued after it are rejected too, because they
+may depend on it. This holds even if other records happen to bring the log to their base offset.
 """
 
 import asyncio
@@ -30,23 +31,23 @@ from klamm.common.ids import Epoch, Offset
 from klamm.common.log.records import NewRecord
 
 GROUP_RECORDS_MAX = 10_000
-"""The most records in one batch of several proposals."""
+"""Maximum number of records in a batch that combines several proposals."""
 
 GROUP_BYTES_MAX = 512 * 1024
-"""The most bytes in one batch of several proposals: half of what followers fetch at a time."""
+"""Maximum size of a batch that combines several proposals. It is half the followers' fetch size."""
 
 PROPOSALS_MAX = 1_024
-"""The most proposals that wait to be appended; more are refused."""
+"""Maximum number of proposals waiting to be appended. Additional proposals are rejected."""
 
 IMPOSSIBLE_OFFSET = Offset(-1)
-"""An offset at which no log ends, so that the proposal is refused."""
+"""A base offset that can never match the log, used to force a proposal's rejection."""
 
 
 class Waiting(NamedTuple):
     """A caller that waits for the result of its proposal."""
 
     end_offset: Offset
-    """End offset of its records."""
+    """The end offset of the proposal's records."""
     future: asyncio.Future[Offset]
     commit_ms: int | None
     """How long to wait for the commit; None to wait for the append only."""
@@ -68,7 +69,7 @@ class Group:
 
 
 class Proposals:
-    """The proposals that are neither appended nor refused yet."""
+    """Tracks proposals until they are appended or rejected."""
 
     def __init__(
         self,
@@ -76,12 +77,13 @@ class Proposals:
         submit: Callable[["Group"], None],
         numbers: Iterator[int],
     ) -> None:
-        """
+        """Create an empty set of proposals.
+
         Args:
-            appended: `appended(epoch, end_offset, future, timeout_ms)` is called for each appended
-                proposal whose caller waits for the commit.
+            appended: Called as `appended(epoch, end_offset, future, timeout_ms)` for each appended
+                proposal whose caller is also waiting for the commit.
             submit: Adds a group to the driver's queue, or raises OverloadedError.
-            numbers: New call numbers.
+            numbers: The source of unique call numbers.
         """
         self._appended = appended
         self._submit = submit
@@ -91,7 +93,7 @@ class Proposals:
         """The group that new proposals may join: the last one, until the driver takes it."""
         self._count = 0
         self.refused_proposals = 0
-        """Number of refused groups."""
+        """The number of groups rejected so far."""
 
     def add(
         self,
@@ -104,8 +106,8 @@ class Proposals:
 
         Args:
             epoch: The epoch in which the caller leads.
-            base_offset: The proposal is refused if the log does not end here.
-            records: At least one.
+            base_offset: The proposal is rejected if the log does not end here.
+            records: The records to append. Must not be empty.
             commit_ms: How long to wait for the commit after the append; None to wait for the append
                 only.
 
@@ -114,7 +116,7 @@ class Proposals:
 
         Raises:
             ApiError: RECORD_LIST_TOO_LARGE.
-            OverloadedError: Too many proposals wait, or the driver's queue is full.
+            OverloadedError: Too many proposals are waiting, or the driver's queue is full.
         """
         if self._count >= PROPOSALS_MAX:
             raise OverloadedError(f"{PROPOSALS_MAX} proposals are waiting to be appended")
@@ -170,7 +172,7 @@ class Proposals:
                 self._appended(group.epoch, end_offset, future, commit_ms)
 
     def refuse(self, call: int, why: Callable[[], Exception]) -> None:
-        """Fail the proposals of a group that was refused, each with an error of its own."""
+        """Fail every proposal in a rejected group, calling `why` to create each exception."""
         self.refused_proposals += 1
         for waiter in self._end(call).waiting:
             fail(waiter.future, why())

@@ -1,12 +1,12 @@
-"""The quorum, as one controller sees and uses it.
+"""`Quorum`, the interface through which a controller uses the replicated log.
 
 quorum = Quorum.open(config, files=…, clock=…, rng=…)       recovers from the disk
 server.add(SERVICE, quorum.register)                        before the server starts
 await quorum.run(machine)                                   until cancelled
 await quorum.resign(…); …; await quorum.close()             orderly shutdown
 
-Errors are definite (nothing was appended) or indefinite (it may still be committed); see
-`klamm/common/errors.py`.
+An error is either definite (nothing was appended) or indefinite (the records may still be
+committed); see `klamm/common/errors.py`.
 """
 
 import asyncio
@@ -71,10 +71,11 @@ from klamm.v1 import quorum_pb2_grpc as pb_grpc
 SERVICE = "klamm.v1.QuorumService"
 
 CONFIRM_MS = 2_000
-"""How long a leader waits for a majority to confirm it, by default. One fetch timeout."""
+"""Default time to wait for a majority to confirm leadership. It equals the default fetch
+timeout."""
 
 READ_RETRY_S = (0.002, 0.05)
-"""First and longest pause between attempts to get a read index. It doubles each time."""
+"""Initial and maximum backoff between attempts to get a read index."""
 
 _log = logs.logger("controller.quorum")
 
@@ -105,7 +106,7 @@ class Quorum:
         self._service.on_fetch = peers.on_fetch
         self._service.no_vote = lambda: self.no_vote
         self.no_vote_while_joining: Callable[[], NoVote | None] = lambda: None
-        """With auto-join, it returns the reason that takes the place of all others."""
+        """A hook for auto-join. If it returns a reason, `no_vote` reports that reason instead."""
 
     @classmethod
     def open(
@@ -118,14 +119,14 @@ class Quorum:
         transport: Transport | None = None,
         resumed_ms: Callable[[], int | None] = lambda: None,
     ) -> "Quorum":
-        """Recover from the disk. Must be called within the event loop.
+        """Recover this controller's Raft state from disk. Requires a running event loop.
 
         Args:
             config: Identity, peers, and where the log is.
             files: The disk.
-            clock, rng: For timeouts and their random part.
-            transport: Opens connections to the others; None for plain text.
-            resumed_ms: Returns `RunningClock.resumed_ms`, if `clock` stands still in pauses.
+            clock, rng: The sources of time and of timeout jitter.
+            transport: Opens connections to other controllers. None means plaintext.
+            resumed_ms: Returns `RunningClock.resumed_ms`, if `clock` stops during process pauses.
 
         Raises:
             StartError: The log or the vote is damaged, lost or unreadable.
@@ -179,7 +180,7 @@ class Quorum:
         """Take part in the quorum until cancelled.
 
         Raises:
-            StorageError: The disk failed. The process must end; the next start checks the disk.
+            StorageError: The disk failed. The process must exit; the next start checks the disk.
         """
         await self._driver.run(machine)
 
@@ -198,7 +199,7 @@ class Quorum:
 
     @property
     def leader(self) -> NodeId:
-        """The leader; NO_NODE if none is known, or the known one is not heard any more."""
+        """The leader's id, or NO_NODE if there is no known leader or contact with it was lost."""
         return self._driver.state.leader
 
     @property
@@ -212,13 +213,13 @@ class Quorum:
 
     @property
     def recovering(self) -> str:
-        """Why this voter has no vote until its log is recovered; empty if it has one."""
+        """Why this voter must recover its log before voting, or an empty string if it need not."""
         recovering = self._driver.state.recovering
         return "" if recovering is None else recovering.reason
 
     @property
     def high_watermark(self) -> Offset:
-        """End of what this controller knows to be committed (exclusive)."""
+        """The offset just after the last record that this controller knows to be committed."""
         return self._driver.state.high_watermark
 
     @property
@@ -238,7 +239,7 @@ class Quorum:
         """Whether the disk has no space for the log to grow.
 
         Raises:
-            StorageError.
+            StorageError: The free space could not be determined.
         """
         return self._store.is_full()
 
@@ -254,13 +255,13 @@ class Quorum:
 
     @property
     def snapshot_files(self) -> SnapshotFiles:
-        """The directory of snapshots. Write a new one from header to footer, then `finish` it in a
-        thread."""
+        """The snapshot files. To add one, write it in full and then call `finish` in a thread."""
         return self._store.snapshots
 
     def snapshot_point(self, end_offset: Offset) -> SnapshotPoint | None:
-        """Header data for a snapshot of everything below `end_offset`; None if that snapshot is not
-        needed.
+        """Return the id and voters for a snapshot that ends at `end_offset`.
+
+        Returns None if that snapshot already exists or the log has been trimmed past it.
 
         Raises:
             ValueError: That offset is not committed, or is within a batch.
@@ -286,9 +287,9 @@ class Quorum:
         self._driver.post(SnapshotWritten(snapshot_id=snapshot_id, size_bytes=size_bytes))
 
     def trim(self, to: OffsetAndEpoch) -> bool:
-        """Let the log begin at this snapshot. Older snapshots and segments are deleted soon.
+        """Advance the log start to this snapshot, so that older snapshots and segments get deleted.
 
-        Returns False, and does nothing, while another node downloads an older snapshot.
+        Returns False and does nothing while another node is catching up from an older snapshot.
         """
         if self._service.downloads.any_before(to):
             return False
@@ -320,14 +321,16 @@ class Quorum:
 
     @property
     def earlier_leader(self) -> tuple[NodeId, Epoch] | None:
-        """The leader and epoch of the other voters, if this controller has no leader and a later
-        epoch. This lasts only if they do not accept this controller as a voter: otherwise they
-        would soon move to the later epoch."""
+        """The leader and epoch that other voters follow, if we are leaderless in a later epoch.
+
+        Normally the other voters would soon move to our epoch, so this persists only if they do not
+        accept this controller as a voter.
+        """
         return self._peers.earlier_leader() if self.leader == NO_NODE else None
 
     @property
     def foreign(self) -> tuple[Peer, ...]:
-        """The voters at whose addresses a controller with another cluster id responds."""
+        """The voters whose addresses are answered by a controller from a different cluster."""
         return tuple(peer for peer in self.peers if peer.node_id in self._peers.foreign())
 
     @property
@@ -345,19 +348,19 @@ class Quorum:
 
     @property
     def no_leader_reason(self) -> str:
-        """`no_leader` for people, with what to do; empty if this controller knows a leader."""
+        """A user-facing explanation of `no_leader` with advice, or "" if there is a leader."""
         why = self.no_leader
         return "" if why is None else wording.no_leader(self.node_id, why)
 
     @property
     def no_vote(self) -> NoVote | None:
-        """Why this controller has no vote; None if it has one."""
+        """Why this controller cannot vote, or None if it can."""
         now_ms = self._clock.monotonic_ms()
         return self.no_vote_while_joining() or why_no_vote(self._driver.state, now_ms)
 
     @property
     def no_vote_reason(self) -> str:
-        """`no_vote` for people, with how it gets one; empty if this controller has a vote."""
+        """A user-facing explanation of `no_vote` with advice, or "" if this controller can vote."""
         why = self.no_vote
         return "" if why is None else wording.no_vote(self.node_id, why)
 
@@ -370,40 +373,39 @@ class Quorum:
     ) -> Awaitable[Offset]:
         """Append the records as one atomic batch at exactly `base_offset`.
 
-        The proposal is made by this call itself, before its result is awaited. Proposals are
-        appended in the order of the calls. So several may be pending, each beginning at the end of
-        the one before.
+        The proposal is queued as soon as you call this method, even before you await the result.
+        Proposals are appended in call order, so you can pipeline several, each starting where the
+        previous one ends.
 
         Args:
-            commit_ms: Also wait until the records are committed, for at most this time; None: only
-                until they are in the log.
+            commit_ms: How long to wait for the commit. If None, wait only for the append.
 
         Returns:
             The end offset of the records.
 
         Raises:
             NotControllerError: This controller does not lead `epoch`, or has not claimed it yet.
-            LogMovedError: The log ends at another offset.
-            OverloadedError: Too many events wait, or too many records are not committed yet.
+            LogMovedError: The log ends at a different offset.
+            OverloadedError: Too much is queued or uncommitted, or leadership is being transferred.
             ApiError: The proposal exceeds PROPOSAL_BYTES_MAX or PROPOSAL_RECORDS_MAX.
-            CommitUnknownError: As `wait_committed`.
+            CommitUnknownError: See `wait_committed`.
         """
         return self._driver.calls.proposals.add(epoch, base_offset, tuple(records), commit_ms)
 
     @property
     def refused_proposals(self) -> int:
-        """Number of refused proposals so far. It is updated before the callers get their errors.
+        """A counter that increases when proposals are rejected, before their callers are notified.
 
-        If it has changed, decisions that were based on a pending proposal must be made again, even
-        if the log happens to end at the expected offset.
+        If it changes, any decision that was based on a pending proposal must be recomputed, even if
+        the log happens to end at the expected offset.
         """
         return self._driver.calls.proposals.refused_proposals
 
     async def check_endpoint(self, voter: NodeId, endpoint: Endpoint, timeout_ms: int) -> None:
-        """Check that this node of this cluster responds at the endpoint.
+        """Check that the controller at `endpoint` is `voter` and belongs to this cluster.
 
         Raises:
-            ApiError: No node responds there, or another one, which the message names.
+            ApiError: Nothing responds at the endpoint, or a different node does.
         """
         await probe.check_endpoint(
             self._peers.connect,
@@ -414,17 +416,17 @@ class Quorum:
         )
 
     async def supported_by(self, voter: Peer, timeout_ms: int) -> Supported:
-        """The features that a voter supports, from its response.
+        """Ask a voter which features it supports.
 
         Raises:
-            ApiError: It does not respond in time, or another node does.
+            ApiError: The voter did not respond in time, or a different node responded.
         """
         return await probe.supported_by(
             self._peers.connect, cluster_id=self.cluster_id, peer=voter, timeout_ms=timeout_ms
         )
 
     async def call_roll(self, change: VoterChange, timeout_ms: int) -> int:
-        """Find out which voters of the set after `change` follow this leader now.
+        """Hold a roll call to check which of the voters that `change` would leave are alive.
 
         Waits until more answers would make no difference, the epoch ends, or the timeout has
         passed. It never waits for a voter that the change removes.
@@ -445,15 +447,15 @@ class Quorum:
         return roll_call
 
     async def change_voters(self, change: VoterChange, roll_call: int | None) -> Offset:
-        """Append the changed set of voters, and return the end offset of that record.
+        """Append a Voters record for `change`, and return its end offset.
 
-        The change is in force at once, but not committed yet. A change without effect is accepted.
-        A majority of the new set must have answered `roll_call`, the result of `call_roll`.
+        The change takes effect immediately, but is not yet committed. A no-op change succeeds. A
+        majority of the new voter set must have answered `roll_call`, which `call_roll` returns.
 
         Raises:
-            NotControllerError: This controller does not lead.
-            VotersUnchangedError: The change was refused.
-            OverloadedError: Too many events wait.
+            NotControllerError: This controller is not the leader.
+            VotersUnchangedError: The change was rejected.
+            OverloadedError: The driver's queue is full.
         """
         return await self._driver.calls.change_voters(change, roll_call)
 
@@ -464,13 +466,13 @@ class Quorum:
 
     @property
     def lost_voters(self) -> tuple[NodeId, ...]:
-        """The voters that are not healthy; see `membership.Tolerance`. Only the leader knows."""
+        """The unhealthy voters (see `membership.Tolerance`). Meaningful only on the leader."""
         return membership.unhealthy(self._driver.state, self.voters, self._moment())
 
     def preview_voters(
         self, change: VoterChange, roll_call: int | None = None
     ) -> membership.Preview:
-        """What a change of the voters would do, as this controller sees it."""
+        """Return what a voter change would do, without applying it."""
         return membership.preview(self._driver.state, change, self._moment(), roll_call)
 
     def not_ready(self, key: ReplicaKey) -> membership.Refused | None:
@@ -486,9 +488,9 @@ class Quorum:
         return Moment(now_ms=self._clock.monotonic_ms(), draw=0.0)
 
     async def wait_committed(self, epoch: Epoch, end_offset: Offset, timeout_ms: int) -> None:
-        """Return when the records proposed in `epoch` below `end_offset` are committed.
+        """Wait until the records proposed in `epoch` before `end_offset` are committed.
 
-        on_commit has received them by then.
+        They have been passed to `on_commit` by the time this returns.
 
         Raises:
             CommitUnknownError: The epoch ended or the timeout passed. The records may still be
@@ -497,10 +499,10 @@ class Quorum:
         await self._driver.applier.wait(epoch, end_offset, timeout_ms)
 
     async def read_index(self, timeout_ms: int) -> Offset:
-        """Get the read index: the high watermark of a leader that still led after this call began.
+        """Return the read index: the high watermark of a leader confirmed after this call started.
 
-        A standby asks the leader. A read from a state that includes the log up to there is
-        linearizable.
+        A read is linearizable if it uses a state that includes the log up to this offset. A standby
+        gets the index from the leader.
 
         Raises:
             UnreachableError: No leader confirmed it in time.
@@ -508,7 +510,7 @@ class Quorum:
         pause_s, pause_s_max = READ_RETRY_S
         try:
             async with asyncio.timeout(timeout_ms / 1_000):
-                # Without tenacity, which takes longer than a read.
+                # Retry by hand, because tenacity's overhead exceeds the cost of the read itself.
                 while (found := await self._try_read_index(timeout_ms)) is None:
                     await asyncio.sleep(self._rng.uniform(0, pause_s))
                     pause_s = min(2 * pause_s, pause_s_max)
@@ -520,13 +522,14 @@ class Quorum:
         return found
 
     async def confirm_leadership(self, epoch: Epoch, timeout_ms: int = CONFIRM_MS) -> None:
-        """Return when a majority has confirmed, after this call began, that this controller leads
-        `epoch`. What it knew at the call was then the latest state of the cluster.
+        """Wait for a majority to confirm that this controller still leads `epoch`.
+
+        Success proves that no newer leader had committed anything when the call started.
 
         Raises:
-            NotControllerError: It does not lead `epoch` any more.
+            NotControllerError: This controller no longer leads `epoch`.
             UnreachableError: No majority confirmed it in time.
-            OverloadedError: Too many events wait.
+            OverloadedError: The driver's queue is full.
         """
         try:
             async with asyncio.timeout(timeout_ms / 1_000):
@@ -549,7 +552,7 @@ class Quorum:
             return None
         asked = asyncio.create_task(self._peers.read_index(self.leader, timeout_ms / 1_000))
         replaced = asyncio.create_task(self.wait_leader(self.epoch, timeout_ms))
-        try:  # A leader whose machine is lost would never respond.
+        try:  # Also watch for a new leader, since a dead machine never responds.
             await asyncio.wait((asked, replaced), return_when=asyncio.FIRST_COMPLETED)
             answer = asked.result() if asked.done() else None
         finally:
@@ -587,8 +590,10 @@ class Quorum:
         )
 
     async def describe(self, timeout_ms: int) -> pb.DescribeQuorumResponse:
-        """The quorum as its leader sees it. A standby asks the leader, and returns its own view if
-        that fails."""
+        """Describe the quorum as the leader sees it.
+
+        A standby asks the leader, and falls back to its own view if that fails.
+        """
         leader = self.leader
         if timeout_ms > 0 and leader not in (NO_NODE, self.node_id):
             answer = await self._peers.describe(leader, timeout_ms / 1_000)
@@ -597,26 +602,26 @@ class Quorum:
         return self._service.describe()
 
     async def transfer(self, to: NodeId, timeout_ms: int) -> Transferred:
-        """Transfer leadership, and return when `to` leads and has committed its first record.
+        """Transfer leadership to `to`, and wait until it has committed its first record as leader.
 
-        Proposals are refused with OverloadedError until the transfer is over. Those made before are
-        committed first. Nothing happens if `to` leads already.
+        Earlier proposals are committed first, and new ones fail with OverloadedError during the
+        transfer. Nothing happens if `to` is already the leader.
 
         Raises:
-            NotControllerError: This controller does not lead.
-            ApiError: VOTER_NOT_FOUND: `to` is not a voter. PREFERRED_LEADER_NOT_AVAILABLE: it does
-                not respond or is behind, and this controller continues to lead.
-                REASSIGNMENT_IN_PROGRESS: another transfer is in progress. NEW_LEADER_ELECTED:
-                leadership was given up, but another controller than `to` leads.
-            UnreachableError: As `confirm_leadership`.
-            IndefiniteError: The new leader was not known before the timeout.
+            NotControllerError: This controller is not the leader.
+            ApiError: VOTER_NOT_FOUND if `to` is not a voter. PREFERRED_LEADER_NOT_AVAILABLE if it
+                is unresponsive or lagging, in which case this controller remains the leader.
+                REASSIGNMENT_IN_PROGRESS if another transfer is running. NEW_LEADER_ELECTED if a
+                controller other than `to` won the election.
+            UnreachableError: See `confirm_leadership`.
+            IndefiniteError: The timeout expired before a new leader was known.
         """
         began_ms = self._clock.monotonic_ms()
         epoch = self.epoch
         if self.leader != self.node_id:
             raise NotControllerError(self.leader, epoch)
         if to == self.node_id or to not in self.voters.ids:
-            # The response only reports a state, which a former leader knows no longer.
+            # These cases are answered from local state, which is stale if we have been deposed.
             await self.confirm_leadership(epoch, timeout_ms)
         if to != self.node_id:
             await self._transfer(epoch, to, timeout_ms)
@@ -673,11 +678,10 @@ class Quorum:
         )
 
     async def resign(self, timeout_ms: int) -> None:
-        """Transfer leadership to the voter with the most complete log, and return when another
-        controller leads, or the timeout has passed.
+        """Hand leadership to an up-to-date voter, and wait for a new leader or the timeout.
 
-        If no voter can take over, leadership is given up anyway. Returns at once if this controller
-        does not lead. It continues to follow and to vote.
+        If no voter can take over, this controller resigns anyway. It keeps following and voting
+        afterwards. Returns immediately if this controller is not the leader or is the only voter.
         """
         epoch = self.epoch
         if self.leader != self.node_id or not self._driver.state.others:

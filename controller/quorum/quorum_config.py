@@ -13,18 +13,18 @@ from klamm.common.metadata.records import Endpoint
 from klamm.common.rpc.liveness import FOLLOWER_FETCH_WAIT_MS
 
 FETCH_BYTES_MAX = 1024 * 1024
-"""The most bytes in a response to a voter's fetch; it always has at least one batch."""
+"""Size limit for a response to a voter's fetch. The first batch is sent even if it is larger."""
 
 
 SEGMENT_SHARE = 4
 SEGMENT_BYTES_MIN = 1024 * 1024
-"""The size of segments: `metadata.max.retention.bytes` divided by SEGMENT_SHARE, but at least
-SEGMENT_BYTES_MIN. Only whole segments can be deleted, and never the active one."""
+"""Segments are capped at `metadata.max.retention.bytes` / SEGMENT_SHARE, but the cap is never below
+this size. Retention needs small segments, because it can delete only whole, inactive ones."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class QuorumConfig:
-    """What a controller's quorum code needs to know."""
+    """The settings that `Quorum` needs."""
 
     raft: RaftConfig
     cluster_id: str
@@ -38,20 +38,18 @@ class QuorumConfig:
 
     @property
     def has_peers(self) -> HasPeers:
-        """Whether other voters exist, according to the voters on disk, or else to this
-        configuration."""
+        """A function that checks for other voters on disk, falling back to this config."""
         others = any(node_id != self.raft.me for node_id in self.raft.voters.ids)
         return peers_of(self.raft.me, configured=others or bool(self.bootstrap))
 
     @property
     def is_voter(self) -> IsVoter:
-        """A function that says whether this node is a voter, by its disk or else this
-        configuration."""
+        """A function that checks if this node is a voter on disk, or else in this config."""
         return voter_if_named(self.raft.key, self.raft.voters)
 
     @staticmethod
     def from_config(config: ControllerConfig, directory_id: DirectoryId) -> "QuorumConfig":
-        """Extract the quorum's settings. `directory_id` is that of the metadata log's directory."""
+        """Extract the quorum's settings. `directory_id` identifies the metadata log directory."""
         voters = (
             Voter(
                 node_id=voter.voter_id,

@@ -1,4 +1,4 @@
-"""The recent Raft events of this controller, in memory, for its log and for DescribeQuorum."""
+"""Logs this controller's Raft events, and keeps the recent ones in memory for DescribeQuorum."""
 
 from klamm.common.clock import Clock
 from klamm.common.quorum.event_wording import describe_event
@@ -8,11 +8,11 @@ from klamm.common.telemetry import logs
 _log = logs.logger("controller.quorum")
 
 ENTRIES_MAX = 100
-"""The oldest entries beyond this number are dropped. An election takes about five."""
+"""How many entries to keep. An election produces about five."""
 
 REPEAT_MS = 5_000
-"""An event that comes again within this time is a repetition, whatever has happened in between, as
-when a link works in only one direction."""
+"""Identical events within this time share one entry, even if other events came in between. A
+one-way network link, for example, produces such repeating cycles."""
 
 _ATTEMPTS = frozenset(
     {
@@ -22,11 +22,11 @@ _ATTEMPTS = frozenset(
         EventKind.REFUSED_VOTE,
     }
 )
-"""These events repeat for as long as some voter finds no leader."""
+"""The kinds of event that keep repeating for as long as a voter cannot find a leader."""
 
 
 class RecentEvents:
-    """The latest entries, in the order in which their events have last happened."""
+    """A bounded list of Raft events, ordered by when each last occurred."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
@@ -37,8 +37,11 @@ class RecentEvents:
         return tuple(self._entries)
 
     def add(self, event: RaftEvent) -> None:
-        """Keep and log an event. A repetition is counted in its entry, which becomes the last one.
-        A repeated attempt is logged only at DEBUG."""
+        """Record and log an event.
+
+        A repeated event increments the count of its existing entry and moves that entry to the end.
+        Repeated election attempts are logged only at DEBUG.
+        """
         now_ms = self._clock.wall_ms()
         earlier = self._take_repeated(event, now_ms)
         entry = EventEntry(

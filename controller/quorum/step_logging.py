@@ -14,7 +14,7 @@ _log = logs.logger("controller.quorum")
 DISK_FULL_QUIET_MS = 10_000
 
 LEADERLESS_MS = 10_000
-"""How long a controller may know no leader before it warns."""
+"""How long a controller goes without a leader before logging a warning."""
 
 LEADERLESS_LOG_INTERVAL_MS = 60_000
 
@@ -128,8 +128,7 @@ class StepLogger:
             )
 
     def log_full_disk(self, error: NoSpaceError) -> None:
-        """Log only the first failure after ten seconds without one, since many events fail while
-        the disk is full."""
+        """Log a full disk once per episode. An episode ends after ten seconds without a failure."""
         now_ms = self._clock.monotonic_ms()
         if now_ms >= self._disk_full_ms + DISK_FULL_QUIET_MS:
             _log.error(
@@ -153,8 +152,7 @@ class StepLogger:
         )
 
     def log_damaged_snapshot(self, error: CorruptSnapshotError) -> None:
-        """Log a damaged snapshot. The state in memory is intact, and a new snapshot will be written
-        from it."""
+        """Log a damaged snapshot, which will be replaced using the intact state in memory."""
         metrics.RAFT_LOG_DAMAGE.inc()
         _log.error("a snapshot is damaged; a new one will replace it", reason=str(error))
 

@@ -1,19 +1,21 @@
-"""The quorum-bounds file: lower bounds for the log's end and the vote's epoch. It is stored apart
-from log and vote, to detect if these are lost.
+"""The quorum-bounds file, which lets a voter detect that it lost its log or its vote.
+
+The file records how far the log and the epoch have advanced, and is stored outside the log's
+directory:
 
     <metadata.log.dir>/quorum-bounds
         {"endOffset":812,"epoch":7,"epochCeiling":1000,"distrust":"","data_version":1,"crc32c":"…"}
 
-endOffset     The log was durable up to here. If it ends earlier, acknowledged records are lost,
-              whether the log was truncated, removed or damaged. Updated every few seconds, so only
-              the part after it may have been torn by a crash.
-epoch         The vote file had at least this epoch. One with an earlier epoch is an old copy.
-epochCeiling  This voter has never entered a later epoch; it is raised before that happens. If the
-              vote file is lost, the voter continues in the epoch after the ceiling, in which it has
-              certainly not voted. Any voter may enter a later epoch at any time, so this costs one
-              election, and never leads to a second vote.
-distrust      Why the log is not complete: it has lost acknowledged records, and has not recovered
-              them yet. Written before the damaged part is truncated.
+    endOffset     The log was durable up to this offset, so a shorter log has lost acknowledged
+                  records. The value is updated every few seconds. A crash can tear only the part of
+                  the log that comes after it.
+    epoch         The quorum-state file had reached this epoch, so a file with an earlier epoch is a
+                  stale copy.
+    epochCeiling  This voter has never been in a later epoch, because it raises the ceiling first.
+                  If quorum-state is lost, the voter continues in the epoch after the ceiling, where
+                  it cannot have voted. That costs one election, but rules out voting twice.
+    distrust      If not empty, the reason why the log is missing acknowledged records. It is
+                  written before the damaged part of the log is truncated.
 """
 
 import asyncio
@@ -34,7 +36,7 @@ from klamm.common.log.files import FSYNC_THREADS, Files
 QUORUM_BOUNDS = "quorum-bounds"
 
 EPOCH_STRIDE = 1_000
-"""How far `epoch_ceiling` is raised at a time: this many elections cost one write of the file."""
+"""How far above the current epoch the ceiling is set, so that elections rarely need to raise it."""
 
 BOUNDS_EVERY_MS = 2_000
 """How often the file is updated while records are appended."""
@@ -53,7 +55,7 @@ class Bounds:
     epoch: Epoch = Epoch(0)  # noqa: RUF009 - an int
     epoch_ceiling: Epoch = Epoch(0)  # noqa: RUF009
     recovery_reason: str = ""
-    """Why the log is not complete; empty if it is."""
+    """Why the log is incomplete, or an empty string if it is complete."""
 
     def with_ceiling_above(self, epoch: Epoch) -> "Bounds":
         """These bounds with `epoch_ceiling` raised above `epoch`."""
@@ -75,8 +77,8 @@ class Bounds:
         """Parse the content of the file.
 
         Raises:
-            LaterVersionError: It is of a later version.
-            ValueError: It is not what was written.
+            LaterVersionError: A newer version of Klamm wrote the file.
+            ValueError: The file is damaged.
         """
         fields = decode_json(data)
         check_version(fields, _DATA_VERSION)
@@ -115,11 +117,11 @@ class BoundsFile:
         self._lock = asyncio.Lock()
         self._write_in_thread = partial(wrap(self._write_file), executor=FSYNC_THREADS)
         self._writing = threading.Lock()
-        """Held during a write: a cancelled call's thread may still write when the node stops."""
+        """Serializes writes. At shutdown, a cancelled call's thread may still be writing."""
         self._reached = (bounds.end_offset, bounds.epoch)
 
     def write_now(self, bounds: Bounds) -> None:
-        """Write the file, durably. Only allowed when all other calls have ended, or were cancelled.
+        """Write the file durably. All other calls must have finished or been cancelled.
 
         Raises:
             OSError: The disk failed.
@@ -129,8 +131,7 @@ class BoundsFile:
         self._reached = (bounds.end_offset, bounds.epoch)
 
     def on_reached(self, end_offset: Offset, epoch: Epoch) -> None:
-        """Record the durable end of the log and the saved epoch. `keep_updated` writes them to disk
-        later."""
+        """Note the durable log end offset and saved epoch, for `keep_updated` to write."""
         self._reached = (end_offset, epoch)
 
     async def keep_updated(self) -> None:
@@ -149,12 +150,12 @@ class BoundsFile:
                 try:
                     await self._write(bounds)
                 except OSError as error:
-                    # The old content is still correct, only not up to date.
+                    # A full disk is harmless here, because the old bounds remain valid.
                     if not lacks_room(error, Operation.WRITE):
                         raise StorageFailedError(f"cannot write {self._path}: {error}") from error
 
     async def raise_ceiling(self, epoch: Epoch) -> None:
-        """Raise `epoch_ceiling` durably if it is below `epoch`, before a vote in it is saved.
+        """Ensure that the ceiling on disk covers `epoch`. Call this before saving that epoch.
 
         Raises:
             OSError: The disk failed.
@@ -165,7 +166,7 @@ class BoundsFile:
             await self._write(self.bounds.with_ceiling_above(epoch))
 
     async def lower_end(self, to: Offset) -> None:
-        """Lower the recorded end of the log durably, before the log is truncated to `to`.
+        """Durably lower the recorded log end offset. Call this before truncating the log to `to`.
 
         Raises:
             OSError: The disk failed.

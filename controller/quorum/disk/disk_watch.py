@@ -11,7 +11,7 @@ from klamm.common.ids import Offset
 
 
 class DiskWatch:
-    """Ends the node when the disk fails or the log is damaged."""
+    """Stops the node when the disk fails or the log is damaged."""
 
     def __init__(self, store: Store, logger: StepLogger) -> None:
         self._store = store
@@ -19,10 +19,10 @@ class DiskWatch:
         self._broken: asyncio.Future[BaseException] = asyncio.get_running_loop().create_future()
 
     async def run(self, has_peers: Callable[[], bool]) -> None:
-        """Run until cancelled.
+        """Run the background checks until cancelled.
 
         Args:
-            has_peers: Whether other voters exist at this time, which may have what is lost here.
+            has_peers: Returns whether there are other voters to refetch lost records from.
 
         Raises:
             StorageError: The disk failed, or the log is damaged. The next start recovers it.
@@ -37,7 +37,7 @@ class DiskWatch:
             raise group.exceptions[0] from None
 
     def fail(self, error: BaseException) -> None:
-        """End the node with this error."""
+        """Stop the node by making `run` raise this error."""
         if not self._broken.done():
             self._broken.set_result(error)
 
@@ -45,7 +45,7 @@ class DiskWatch:
         """Read whole batches of the log.
 
         Raises:
-            StorageError: They are damaged or cannot be read. The node ends, too.
+            StorageError: The batches are damaged or unreadable. This also stops the node.
         """
         with self._ending():
             return self._store.read(start, max_bytes, up_to)
@@ -54,14 +54,17 @@ class DiskWatch:
         """Whether a batch of the log ends at `offset`.
 
         Raises:
-            StorageError: As `read`.
+            StorageError: The log is damaged or unreadable. This also stops the node.
         """
         with self._ending():
             return self._store.ends_batch(offset)
 
     async def _scrub(self, has_peers: Callable[[], bool]) -> None:
-        """Read the log again and again to find damage. Damage ends a node that has peers, so that
-        its next start fetches the lost records; otherwise it is only logged."""
+        """Continuously reread the log to detect corruption.
+
+        If there are other voters, corruption stops the node so that it refetches the records on
+        restart. A single voter only logs the problem.
+        """
         try:
             await self._store.scrub()
         except CorruptLogError as error:

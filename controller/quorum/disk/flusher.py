@@ -1,8 +1,8 @@
 """Runs the fsyncs of the metadata log. One fsync covers many appends (group commit).
 
-An append starts an fsync at once, unless one is in progress; everything appended meanwhile shares
-the next one. The fsync starts within the call that appends, since another turn of the event loop
-would delay every commit.
+An append starts an fsync immediately unless one is already running. Everything appended during an
+fsync shares the next one. The fsync is started from the appending call itself, because waiting for
+another event loop iteration would delay every commit.
 """
 
 import asyncio
@@ -41,14 +41,14 @@ class Flusher:
         self._unflushed = False
         self._flushing = False
         self._idle: asyncio.Future[None] | None = None
-        """What `paused` waits for: it is completed when the fsync in progress has ended."""
+        """Completes when the running fsync finishes. `paused` waits on it."""
         self._stopped = False
         self._paused = False
         self._out_of_files = False
         """Whether the last fsync failed because too many files are open."""
 
     def sync(self) -> None:
-        """Start an fsync for what was appended, or have the next one include it."""
+        """Start an fsync now or, if one is running or fsyncs are paused, as soon as possible."""
         if self._flushing or self._stopped or self._paused:
             self._unflushed = True
             return
@@ -68,8 +68,7 @@ class Flusher:
             self._flush_again()
 
     def _flush_again(self) -> None:
-        """Start the next fsync. Called by the event loop, so an error of the log must be handled
-        here."""
+        """Start the next fsync from a callback, where no caller could catch an error."""
         try:
             self.sync()
         except StorageError as error:
@@ -82,7 +81,7 @@ class Flusher:
 
     @asynccontextmanager
     async def paused(self) -> AsyncIterator[None]:
-        """A context in which no fsync is in progress, so that the log can be truncated."""
+        """Wait for the running fsync and hold off new ones, so that the log can be truncated."""
         while self._flushing:
             self._idle = asyncio.get_running_loop().create_future()
             await self._idle

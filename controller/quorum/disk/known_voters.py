@@ -1,7 +1,8 @@
-"""Finds the latest voters on a damaged disk, before anything is truncated. Reads only.
+"""Finds the latest voter set on a damaged disk, without modifying anything.
 
-They show whether another voter may have the lost records. The configuration may be outdated, since
-voters are added and removed at runtime.
+Startup recovery needs to know whether another voter could supply the lost records before it
+truncates the log. The configuration may be out of date, because voters can be added and removed at
+runtime.
 """
 
 from collections.abc import Callable, Iterator
@@ -24,22 +25,22 @@ from klamm.common.log.records import CorruptBatchError
 from klamm.common.log.snapshot import CorruptSnapshotError, SnapshotFiles
 
 HasPeers = Callable[[VoterSet | None], bool]
-"""A function that says whether another voter may have the records that this disk has lost. Its
-argument is the latest set of voters on this disk, or None if there is none."""
+"""A function that returns whether another voter may have the records that this disk lost. It
+receives the latest voter set found on the disk, or None if there is none."""
 
 IsVoter = Callable[[VoterSet | None], bool]
-"""A function that says whether this disk belongs to a voter; its argument is that of HasPeers."""
+"""A function that returns whether this disk belongs to a voter, given the voter set found on it."""
 
 _LOG_SUFFIX = ".log"
 _MAGIC = bytes([MAGIC])
 _MAGIC_POSITION = 16
 _CHECK_PASSES_MAX = 8
-"""Limit for the work on damaged files, in multiples of their size: a damaged batch length may cause
-the same bytes to be checked several times."""
+"""Limits how many bytes are checksummed, as a multiple of the file size. Corrupt batch lengths
+could otherwise cause the same bytes to be checked over and over."""
 
 
 def no_peers(known: VoterSet | None) -> bool:
-    """A HasPeers that always says no, so that nothing is truncated on a disk that is used alone."""
+    """A `HasPeers` that always returns False, so that damage raises instead of being truncated."""
     del known
     return False
 
@@ -59,7 +60,7 @@ def peers_of(me: NodeId, *, configured: bool) -> HasPeers:
 
 
 def always_voter(known: VoterSet | None) -> bool:
-    """An IsVoter that always says yes, for tools that open a disk outside of the quorum."""
+    """An `IsVoter` that always returns True, for offline tools."""
     del known
     return True
 
@@ -120,7 +121,7 @@ def _in_segments(files: Files, directory: Path) -> Iterator[tuple[Offset, VoterS
 
 
 def _sound_batches(data: bytes) -> Iterator[bytes]:
-    """Intact control batches, also after damaged parts of the file."""
+    """Yield the intact control batches, skipping over any damaged parts of the file."""
     start = 0
     budget_bytes = _CHECK_PASSES_MAX * len(data)
     while 0 <= start <= len(data) - HEADER_BYTES and budget_bytes > 0:
@@ -141,5 +142,5 @@ def _sound_batches(data: bytes) -> Iterator[bytes]:
 
 
 def _next_magic(data: bytes, start: int) -> int:
-    """Possible position of the next batch after `start`; negative if there is none."""
+    """Return the next position after `start` where a batch could begin, or a negative number."""
     return data.find(_MAGIC, start + 1 + _MAGIC_POSITION) - _MAGIC_POSITION

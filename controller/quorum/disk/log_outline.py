@@ -4,9 +4,10 @@
     epoch   1        1       1       1            2        2
     kind    leader   voters  data    idle         leader   idle
 
-Consecutive records of one epoch and kind are one run, so an idle leader's NoOp records never push
-out the others. The outline is updated with each append, so that a request reads nothing from the
-disk. After a restart it begins at the latest snapshot.
+A *run* is a sequence of consecutive records with the same epoch and kind. Grouping records into
+runs keeps an idle leader's NoOp records from crowding out everything else. The outline is updated
+on every append, so serving it needs no disk reads. After a restart, it starts at the latest
+snapshot.
 """
 
 from collections import deque
@@ -20,12 +21,12 @@ from klamm.v1 import quorum_pb2 as pb
 from klamm.v1 import records_pb2
 
 RUNS_MAX = 64
-"""The outline has this many of the latest runs."""
+"""How many of the most recent runs the outline keeps."""
 
 _NO_OP = records_pb2.MetadataRecord(no_op=records_pb2.NoOpRecord()).SerializeToString()
 _NO_OP_FIELDS = encode_records([NewRecord(_NO_OP)], 0)[1:-1]
-"""The bytes of a batch's first record between its length and its headers, if it is a NoOp record.
-Comparing them is several times faster than decoding the record."""
+"""The encoded form of a NoOp record, without its length and headers. Comparing against these bytes
+is several times faster than decoding the record."""
 
 _CONTROL_KINDS: dict[int | None, pb.LogRunKind.ValueType] = {
     ControlType.LEADER_CHANGE: pb.LOG_RUN_KIND_LEADER_CHANGE,
@@ -69,7 +70,7 @@ class LogOutline:
                 self._add(header.base_offset, header.next_offset, epoch, kind)
 
     def truncate(self, to: Offset) -> None:
-        """Remove the records at `to` and after it."""
+        """Remove all records from offset `to` onwards."""
         removed = [run for run in self._runs if run.end_offset > to]
         self._truncated = [replace(run, start_offset=max(run.start_offset, to)) for run in removed]
         while self._runs and self._runs[-1].start_offset >= to:
@@ -100,7 +101,7 @@ def _is_no_op(header: BatchHeader, batch: memoryview) -> bool:
     """Whether a batch has only a NoOp record."""
     if header.records_count != 1 or len(batch) == HEADER_BYTES:
         return False
-    # The record's length is a varint. With its headers, a NoOp record may need a second byte.
+    # Skip the record's varint length, which can take two bytes if the record has headers.
     fields_at = HEADER_BYTES + (2 if batch[HEADER_BYTES] & 0x80 else 1)
     fields = batch[fields_at : fields_at + len(_NO_OP_FIELDS)]
     return fields == _NO_OP_FIELDS

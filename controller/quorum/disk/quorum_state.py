@@ -1,4 +1,6 @@
-"""The quorum-state file: epoch and vote, in Kafka's JSON, version 1 (KIP-853), with a checksum.
+"""The quorum-state file, which stores the epoch and vote.
+
+It uses version 1 of Kafka's JSON format (KIP-853), with an added checksum:
 
 {"leaderId":2,"leaderEpoch":7,"votedId":2,"votedDirectoryId":"…","data_version":1,"crc32c":"…"}
 """
@@ -21,7 +23,7 @@ _KEYS = frozenset({*_NUMBERS, "votedDirectoryId", "data_version"})
 
 
 def format_state(state: SaveQuorumState | SavedState) -> bytes:
-    """The content of the file."""
+    """Serialize the epoch, vote and leader for the quorum-state file."""
     voted = state.voted_for
     disk = None if voted is None else voted.directory_id
     return encode_json(
@@ -36,11 +38,11 @@ def format_state(state: SaveQuorumState | SavedState) -> bytes:
 
 
 def parse_state(data: bytes) -> SavedState:
-    """Parse a file written by `format_state`, or by Kafka, which has no checksum.
+    """Parse a quorum-state file. Files written by Kafka, which have no checksum, are accepted.
 
     Raises:
-        LaterVersionError: It has a later version.
-        ValueError: It is damaged.
+        LaterVersionError: The file has a newer format version.
+        ValueError: The file is damaged.
     """
     fields = decode_json(data, _KEYS)
     check_version(fields, _DATA_VERSION)

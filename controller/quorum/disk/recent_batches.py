@@ -1,7 +1,7 @@
-"""Caches the newest batches of a log in memory, for readers at its end.
+"""An in-memory cache of the log's newest batches.
 
-Followers, observers and the state machine read each batch shortly after it was written. Batches
-from the disk have to be verified; those in this cache were built or verified by this process.
+Followers, observers and the state machine all read a batch shortly after it is written. A read from
+disk has to verify checksums, whereas this process has already built or verified every cached batch.
 """
 
 import struct
@@ -11,7 +11,7 @@ from klamm.common.ids import Offset
 from klamm.common.log.files import Buffer
 
 TAIL_BYTES_MAX = 4 * 1024 * 1024
-"""Limit for the cached bytes. The last batch is always cached."""
+"""Maximum size of the cache. The newest batch is kept even if it is larger."""
 
 TAIL_BATCHES_MAX = 1_024
 
@@ -48,14 +48,15 @@ class Tail:
             self._size_bytes -= len(oldest)
 
     def clear(self) -> None:
-        """Empty the cache, after the log was truncated or starts at another offset."""
+        """Empty the cache. Call this when the log is truncated or replaced by a snapshot."""
         self._batches.clear()
         self._size_bytes = 0
 
     def read(self, start: Offset, max_bytes: int, up_to: Offset) -> bytes:
-        """Return whole batches from `start` on that end at or before `up_to`, at least one.
+        """Return whole batches between offsets `start` and `up_to`, up to `max_bytes` in total.
 
-        Empty if no cached batch begins at `start`: read the log instead.
+        The first batch is returned even if it exceeds `max_bytes`. The result is empty if no cached
+        batch begins at `start`, in which case the caller should read from disk.
         """
         found: list[bytes] = []
         at = start

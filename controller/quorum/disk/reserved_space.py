@@ -1,7 +1,7 @@
 """Reserves disk space for votes and for the next snapshot.
 
-If the log used all space, no vote could be saved, and no snapshot written after which old segments
-could be deleted. So for the log, the disk is full a little earlier.
+If the log filled the disk, the voter could neither save a vote nor write the snapshot that would
+let it delete old segments. Log appends therefore fail a little before the disk is actually full.
 """
 
 from pathlib import Path
@@ -20,7 +20,7 @@ checked before each append."""
 
 
 class ReservedSpace:
-    """Refuses appends to the metadata log that would use the reserved disk space."""
+    """Rejects appends to the metadata log that would use the reserved disk space."""
 
     def __init__(self, files: Files, directory: Path, snapshots: SnapshotFiles) -> None:
         self._files = files
@@ -29,7 +29,7 @@ class ReservedSpace:
         self._left_bytes = 0
         """Bytes that may be appended before the next check."""
         self._refused_bytes = 0
-        """Size of the last append that was refused."""
+        """The size of the last rejected append."""
         self._snapshot_bytes = 0
 
     def take(self, size_bytes: int) -> None:
@@ -51,11 +51,10 @@ class ReservedSpace:
         self._refused_bytes = 0
 
     def is_full(self) -> bool:
-        """Whether the disk still has no room for the last refused append, or for any if none was
-        refused.
+        """Whether the log has no room to grow, or still too little for the last rejected append.
 
         Raises:
-            OSError.
+            OSError: The free space could not be determined.
         """
         return self._free_bytes() < max(self._refused_bytes, 1)
 
@@ -64,7 +63,7 @@ class ReservedSpace:
         return free - min(RESERVE_BYTES_MAX, total // RESERVE_SHARE) - self._next_snapshot()
 
     def _next_snapshot(self) -> int:
-        """Estimated size of the next snapshot, from that of the latest."""
+        """Estimate the size of the next snapshot as 25% more than the latest snapshot."""
         try:
             latest = self._snapshots.list()[-1:]
             self._snapshot_bytes = sum(

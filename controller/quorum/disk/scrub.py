@@ -1,5 +1,6 @@
-"""Reads the stored snapshots again and again, slowly, in a thread. So damage is found while this
-node still has the state in memory, and can write another snapshot.
+"""Scrubs snapshots: slowly rereads them in a background thread to detect corruption.
+
+The aim is to find damage while this node still has the state in memory and can write a replacement.
 
     a snapshot ─▶ read SCRUB_BYTES ─▶ pause ─▶ … ─▶ its footer ─▶ the next snapshot
                       └─ wrong checksum ─▶ reported once, and no longer served
@@ -15,7 +16,7 @@ from klamm.common.log.snapshot import CorruptSnapshotError, SnapshotFiles
 
 SCRUB_BYTES = 256 * 1024
 SCRUB_EVERY_MS = 1_000
-"""Pause between two reads. With 256 KiB each second, a gigabyte takes about an hour."""
+"""The pause between reads. At 256 KiB per second, scrubbing a gigabyte takes about an hour."""
 
 
 class SnapshotScrub:
@@ -39,7 +40,7 @@ class SnapshotScrub:
             found: Called once for each damaged snapshot.
 
         Raises:
-            OSError: One cannot be read.
+            OSError: A snapshot cannot be read.
         """
         while True:
             await _pause()
@@ -55,7 +56,7 @@ class SnapshotScrub:
             while await wrap(_read_some)(positions):
                 await _pause()
         except CorruptSnapshotError as error:
-            if snapshot_id in self._snapshots.list():  # It was not deleted meanwhile.
+            if snapshot_id in self._snapshots.list():  # Ignore a snapshot that was deleted.
                 self._damaged.add(snapshot_id)
                 found(error)
         except OSError:
@@ -64,7 +65,7 @@ class SnapshotScrub:
 
 
 def _read_some(positions: Iterator[int]) -> bool:
-    """Continue reading for SCRUB_BYTES. Returns False at the end of the snapshot."""
+    """Verify the next SCRUB_BYTES of a snapshot. Return False once it has all been read."""
     begun = None
     for position in positions:
         if begun is None:

@@ -2,22 +2,22 @@
 
     quorum-bounds ─▶ log, snapshots ─▶ vote ─▶ write again what is valid ─▶ RecoveredDisk
 
-A torn tail of the log is truncated, and reported. The system writes pages in any order, so after a
-power failure there may be intact batches behind missing ones. After the bound in quorum-bounds,
-sectors of zeros therefore count as a torn tail as well, and the voter keeps its vote. Otherwise no
-voter might have a vote after a power failure of all.
+A torn write at the end of the log is truncated and reported, and the voter keeps its vote. The
+operating system writes pages in any order, so a power failure can leave intact batches after
+missing ones. Zeroed sectors beyond the end offset in quorum-bounds therefore also count as a torn
+write. Otherwise, a cluster-wide power failure could leave no voter able to vote.
 
-With any other damage, or if the log ends before the bound, acknowledged records are lost. This is
-first written to quorum-bounds. Then the log is truncated, and the voter fetches the rest again,
-without a vote until it is complete (`controller/raft/log_recovery.py`).
+Any other damage, or a log that ends before the offset in quorum-bounds, means that acknowledged
+records were lost. The voter first records that fact in quorum-bounds and then truncates the log. It
+does not vote until it has refetched the records (see `controller/raft/log_recovery.py`).
 
-A vote file that is lost, damaged or an old copy is replaced by the first epoch in which this voter
-has certainly not voted. The node does not start if that epoch is unknown, if nobody has the lost
-records, or if it has lost its vote file and is not a voter.
+If the quorum-state file is missing, damaged or stale, the voter skips ahead to an epoch in which it
+cannot have voted. The node refuses to start if it cannot determine such an epoch, if no other voter
+could supply its lost records, or if it lost quorum-state and is not a voter.
 
-If an fsync fails, the data may be in the page cache only, and the next fsync succeeds without
-writing them ("fsyncgate"). So the end of the log after the bound, and the small files, are written
-again before they are used.
+After a failed fsync, data can remain in the page cache only, and the next fsync can succeed without
+writing it ("fsyncgate"). Recovery therefore rewrites the tail of the log, quorum-state and
+quorum-bounds before relying on them.
 """
 
 from contextlib import suppress
@@ -56,14 +56,14 @@ METADATA_LOG = "__cluster_metadata-0"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RecoveredDisk:
-    """The valid content of a disk, all of it durable."""
+    """What startup recovery found to be valid on a disk. All of it is durable."""
 
     log: Log
     saved: SavedState
     bounds: BoundsFile
     snapshots: SnapshotFiles
     found: Found
-    """Log and snapshots after `reconcile`."""
+    """The log and snapshots that remain after `reconcile`."""
     notices: tuple[str, ...]
     """Messages about what was lost, truncated or replaced."""
 
@@ -72,12 +72,12 @@ class RecoveredDisk:
 
     @property
     def recovery_reason(self) -> str | None:
-        """Why this voter has no vote; None if it has one."""
+        """Why this voter must recover its log before voting, or None if the log is complete."""
         return self.bounds.bounds.recovery_reason or None
 
 
 def refuse_incomplete_restore(files: Files, metadata_log_dir: Path) -> None:
-    """Refuse to start, with a StartError, if a restore was interrupted."""
+    """Raise StartError if a restore into this directory was interrupted."""
     if files.exists(metadata_log_dir / RESTORING):
         raise StartError(
             f"{metadata_log_dir / RESTORING} exists: a restore into this directory did not "
@@ -86,8 +86,10 @@ def refuse_incomplete_restore(files: Files, metadata_log_dir: Path) -> None:
 
 
 def check_data_format(files: Files, metadata_log_dir: Path) -> None:
-    """Refuse data of another format, without writing anything. That includes a snapshot that was
-    copied into the directory. Damage is left to `open_disk`.
+    """Check that the directory uses a supported data format, without writing anything.
+
+    Snapshots are checked individually, since one may have been copied in from elsewhere. Damaged
+    files are left for `open_disk` to handle.
 
     Raises:
         StartError: See `check_format`.
@@ -102,8 +104,10 @@ def check_data_format(files: Files, metadata_log_dir: Path) -> None:
 
 
 def mark_new_disk(files: Files, metadata_log_dir: Path) -> None:
-    """Mark a new disk as one that may have replaced another. Must be done first, so that after a
-    crash the disk does not look like an old one.
+    """Record that this disk is new, and so may have replaced a wiped one.
+
+    Call this before writing anything else, so that a crash cannot leave the disk looking
+    trustworthy.
 
     Raises:
         OSError: The disk failed.
@@ -122,13 +126,13 @@ def open_disk(
     has_peers: HasPeers,
     is_voter: IsVoter = always_voter,
 ) -> RecoveredDisk:
-    """Recover log, snapshots and vote.
+    """Open a voter's log, snapshots and vote, and recover from any damage.
 
     Args:
         files: The disk.
         metadata_log_dir: Contains quorum-bounds, and the log's own directory.
-        config: The log's settings; those for damage and epochs are replaced.
-        has_peers: Whether other voters may have lost records. Called only if some are lost.
+        config: The log's settings. Corruption handling and epoch checksums are overridden.
+        has_peers: Whether other voters could supply lost records. Called only after damage.
         is_voter: Whether this disk belongs to a voter. Called only if its vote is lost.
 
     Raises:
@@ -194,7 +198,7 @@ class _StartupRecovery:
         except (CorruptCheckpointError, ValueError) as error:
             damage = f"{self._root / QUORUM_BOUNDS} is damaged: {error}"
             self._notices.append(damage)
-            # The lost file may have said that the log is not complete.
+            # Assume the worst: the damaged file may have said that the log is incomplete.
             return Bounds(recovery_reason=damage if self._has_peers else "")
         return self._known or Bounds()
 
@@ -215,7 +219,8 @@ class _StartupRecovery:
         self._notices += (
             f"truncated a torn write at the end of the metadata log: {cut}" for cut in _cuts(log)
         )
-        # Reconcile first: what a snapshot contains is not lost, even if the log lacks it.
+        # Reconcile first, because records that a snapshot covers are not lost even if the log lacks
+        # them.
         self._found = reconcile(self._snapshots, log, self._mark_damaged)
         self._notices += self._found.notices
         if known is not None and log.end_offset < known:
@@ -235,8 +240,11 @@ class _StartupRecovery:
         return Log.open(self._files, self._directory, self._config)
 
     def _mark_damaged(self, what: str) -> None:
-        """Record durably that the log is not complete. Must be done before anything is truncated,
-        since after a crash the log might look complete."""
+        """Durably record that the log is incomplete, or raise StartError if it cannot be refetched.
+
+        This must happen before truncating. Otherwise, a crash could leave a shortened log that
+        looks intact.
+        """
         if not self._has_peers:
             raise StartError(
                 f"{what}. No other voter has it: restore {self._directory} from a copy, "

@@ -7,8 +7,8 @@
             …-….checkpoint                  snapshots, see installs.py
             quorum-state                    see quorum_state.py; replaced as a whole
 
-Appends write to the page cache, on the event loop's thread. What waits for the disk (`flush`,
-`save`) runs in other threads.
+Appends write to the page cache from the event loop's thread. `flush` and `save`, which wait for the
+disk, run in worker threads.
 """
 
 import asyncio
@@ -67,11 +67,11 @@ class Loaded:
     voters: VoterHistory
     snapshots: tuple[HeldSnapshot, ...]
     recovery_reason: str | None
-    """Why this voter has no vote until its log is recovered; None if it has one."""
+    """Why this voter must recover its log before voting, or None if the log is complete."""
 
 
 class LogStore:
-    """A voter's real disk: the `driver_ports.Store` that `open` creates. Used on one event loop."""
+    """The file-based `driver_ports.Store`. Create it with `open`, and use it on one event loop."""
 
     def __init__(self, files: Files, opened: RecoveredDisk, clock: Clock) -> None:
         self._files = files
@@ -89,7 +89,8 @@ class LogStore:
         self._tail = Tail()
         self.outline = LogOutline()
         self._is_installing = False
-        """Stays True after a failure: the next start may then replace the log by a shorter one."""
+        """True while a snapshot is being installed, or if that failed. `close` then leaves the
+        bounds alone, because the next start may finish the installation and shorten the log."""
 
     @classmethod
     def open(
@@ -154,7 +155,7 @@ class LogStore:
         self._append(data)
 
     async def truncate(self, to: Offset) -> None:
-        """Remove the records at `to` and after it. Durable on return."""
+        """Remove all records from offset `to` onwards. Durable on return."""
         await self._writing(self._bounds.lower_end(to), Operation.WRITE)
         end = self._log.truncate_to(to)
         assert end == to, f"cannot truncate to {to}, within the batch that begins at {end}"
@@ -162,13 +163,14 @@ class LogStore:
         self.outline.truncate(to)
 
     def read(self, start: Offset, max_bytes: int, up_to: Offset) -> bytes:
-        """Read whole batches from `start` on, all below `up_to`; at least one, if there is one."""
+        """Read whole batches between `start` and `up_to`. The first one may exceed `max_bytes`."""
         kept = self._tail.read(start, max_bytes, up_to)
         return kept or self._log.read_verified(start, max_bytes, up_to)
 
     async def scrub(self) -> None:
-        """Read the whole log again and again, slowly, until cancelled. So damage is found while
-        other voters still have the records.
+        """Slowly reread the whole log in a loop, until cancelled.
+
+        The aim is to detect corruption while the other voters still have the records.
 
         Raises:
             CorruptLogError: The log is damaged.
@@ -185,10 +187,10 @@ class LogStore:
                 at = header.next_offset
 
     async def scrub_snapshots(self, found: Callable[[CorruptSnapshotError], None]) -> None:
-        """Verify the snapshots again and again. `found` is called once for each damaged one.
+        """Verify the snapshots in a loop, and call `found` once for each damaged snapshot.
 
         Raises:
-            StorageError: One cannot be read.
+            StorageError: A snapshot cannot be read.
         """
         try:
             await self.snapshot_scrub.run(found)
@@ -204,7 +206,7 @@ class LogStore:
         """Whether the disk has no space for the log to grow.
 
         Raises:
-            StorageError.
+            StorageError: The free space could not be determined.
         """
         with _disk("check", "the free space"):
             return self._reserved_space.is_full()
@@ -232,10 +234,10 @@ class LogStore:
         return await self._installs.verify(snapshot_id)
 
     async def install(self, snapshot_id: OffsetAndEpoch) -> None:
-        """Replace the log by a downloaded snapshot. Durable on return.
+        """Replace the log with a downloaded snapshot. Durable on return.
 
-        After a crash in between, the next start completes the installation if the snapshot has its
-        name already.
+        If the node crashes after the snapshot file is renamed, the next start completes the
+        installation.
         """
         self._is_installing = True
         await self._writing(self._bounds.lower_end(snapshot_id.offset))
@@ -259,7 +261,7 @@ class LogStore:
             self.snapshots.delete(snapshot_id)
 
     def read_chunk(self, snapshot_id: OffsetAndEpoch, position: int, max_bytes: int) -> bytes:
-        """Read bytes of a snapshot; empty if it does not exist or ends there."""
+        """Read bytes from a snapshot. The result is empty at end of file or if the file is gone."""
         with _disk("read", snapshot_id):
             return self.snapshots.read(snapshot_id, position, max_bytes)
 
@@ -321,7 +323,8 @@ class LogStore:
             )
         except OSError as error:
             if lacks_room(error, Operation.WRITE):
-                return  # The former bounds stay, as after a kill. They claim less, never more.
+                # The old bounds are still valid lower bounds, just as they are after a crash.
+                return
             raise StorageFailedError(
                 f"cannot write next to {self._log.directory}: {error}"
             ) from error
@@ -329,10 +332,10 @@ class LogStore:
     async def _writing(
         self, what: Awaitable[None], operation: Operation = Operation.OTHER, needed_bytes: int = 0
     ) -> None:
-        """Await a write.
+        """Await a write, and convert any OSError to a storage error.
 
         Raises:
-            NoSpaceError: The operation is a WRITE, and lacks room. Nothing has changed.
+            NoSpaceError: `operation` is WRITE and the disk is full. Nothing has changed.
             StorageError: The disk failed.
         """
         try:
@@ -349,8 +352,10 @@ class LogStore:
         self.outline.append(batches)
 
     def _voters(self) -> VoterHistory:
-        """The voters in the latest snapshot, and the Voters records in the log after it. The
-        outline is built from the same batches, so that they are read only once."""
+        """Read the voter history from the latest snapshot and the log that follows it.
+
+        This also builds the log outline, to avoid reading the same batches twice.
+        """
         self.outline.clear()
         found: VoterHistory = ()
         at = self._log.log_start_offset
@@ -372,8 +377,10 @@ class LogStore:
 
 
 def _replace(files: Files, path: Path, data: bytes) -> None:
-    """Replace a file. All steps run in one call in a thread, since switching threads takes as long
-    as writing to a fast disk, and each election waits for this.
+    """Atomically replace a file. Runs in a worker thread.
+
+    All the steps are in one call because every election waits for them, and a thread switch takes
+    as long as a write to a fast disk.
 
     Raises:
         OSError: The new file was not put in place: nothing has changed.

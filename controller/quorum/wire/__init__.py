@@ -1,11 +1,12 @@
-"""The quorum's messages over gRPC.
+"""The quorum's gRPC transport.
 
-service    the gRPC service: validates requests, and passes them to the driver. Observers get
-           committed records only (observers, downloads)
-peers      the clients: a stream of fetches to the leader, unary calls to voters
-addresses  the addresses of each peer: from the log, the configuration, and other peers
+service    the gRPC service, which validates requests and passes them to the driver
+observers  tracks the progress of brokers and other observers
+downloads  serves snapshots, and keeps them from being deleted during a download
+peers      the client side: a fetch stream to the leader, and unary calls to voters
+addresses  each peer's possible addresses, from the log, the configuration and other peers
 messages   converts between protobuf messages and the messages of `controller/raft`
 describe   builds the response to DescribeQuorum
 hearing    decides which controllers this one can hear, for that response
-probe      checks which node responds at an endpoint, before that is written to the log
+probe      checks which node responds at an endpoint before the endpoint is written to the log
 """

@@ -1,10 +1,12 @@
-"""The addresses at which the other controllers may be, and which of them is in use. Pure.
+"""Tracks the possible addresses of the other controllers, and which one is in use. Does no I/O.
 
-    recorded     in the log: the voter has advertised it. It is tried first
-    configured   in controller.quorum.voters or controller.quorum.bootstrap.servers
-    named        by a peer, as the leader's
+An address comes from one of three sources:
 
-Any of them may be wrong or outdated, so none replaces one of another kind.
+    recorded     the voter advertised it, and it is in the log; this one is tried first
+    configured   it is in controller.quorum.voters or controller.quorum.bootstrap.servers
+    named        a peer reported it as the leader's address
+
+Any source can be wrong or out of date, so all three are kept.
 """
 
 from collections.abc import Sequence
@@ -14,18 +16,19 @@ from klamm.common.config.listeners import format_address
 from klamm.common.ids import NodeId
 
 FIRST_BOOTSTRAP = -2
-"""The stand-in id of the first bootstrap server. The others count down from it, as in Kafka."""
+"""The placeholder id of the first bootstrap server. The rest count down from it, as in Kafka."""
 
 NAMED_MAX = 32
-"""The most controllers whose named address is remembered; beyond that, the oldest is forgotten."""
+"""Maximum number of peer-reported addresses to remember. The oldest is dropped first."""
 
 
 class Addresses:
-    """Each address is `host:port`."""
+    """The known addresses of the other controllers, each as `host:port`."""
 
     def __init__(self, configured: VoterSet | None, bootstrap: Sequence[str]) -> None:
         self.recorded: dict[NodeId, str] = {}
-        """The voters. While the log names none, they are the configured ones."""
+        """Each voter's address from the log, or from the configuration if the log has no voters
+        yet."""
         self._configured = {} if configured is None else _by_id(configured)
         self._bootstrap = {
             NodeId(FIRST_BOOTSTRAP - place): address for place, address in enumerate(bootstrap)
@@ -38,7 +41,7 @@ class Addresses:
         return {**self._bootstrap, **self._named, **self.recorded, **self._chosen}
 
     def record(self, voters: VoterSet) -> None:
-        """Set the voters. If the address of one has changed, the new address is used."""
+        """Update the voters, and switch to the new address of any voter that moved."""
         before = self.recorded
         self.recorded = _by_id(voters)
         for removed in before.keys() - self.recorded.keys():
@@ -50,32 +53,34 @@ class Addresses:
         }
 
     def name(self, node_id: NodeId, address: str) -> None:
-        """Remember an address that a peer has named. It is used at once unless the controller is a
-        voter."""
+        """Remember an address reported by a peer. For a voter, it serves only as a fallback."""
         if node_id not in self._named and len(self._named) >= NAMED_MAX:
             del self._named[next(iter(self._named))]
         self._named[node_id] = address
 
     def choose(self, voter: NodeId, address: str) -> None:
-        """Use this address of a voter, until another one is chosen or recorded."""
+        """Switch a voter to this address until another one is chosen or recorded."""
         if voter in self.recorded:
             self._chosen[voter] = address
 
     def of(self, voter: NodeId) -> list[str]:
-        """The distinct addresses of a voter, the recorded one first; empty if it is no voter."""
+        """Return a voter's distinct addresses, the recorded one first. A non-voter has none."""
         if voter not in self.recorded:
             return []
         known = (self.recorded[voter], self._configured.get(voter), self._named.get(voter))
         return list(dict.fromkeys(filter(None, known)))
 
     def after(self, voter: NodeId, address: str) -> str:
-        """The address of a voter to try after this one; the same if there is no other."""
+        """Return the voter's next address to try after `address`, wrapping around at the end."""
         known = self.of(voter) or [address]
         return known[(known.index(address) + 1) % len(known)] if address in known else known[0]
 
     def fallbacks(self, voter: NodeId, address: str) -> list[str]:
-        """Where to look for a voter that is not at this address. The bootstrap servers have no ids,
-        so it may be any of them that is not known as another voter."""
+        """Return other addresses to try for a voter that does not respond at `address`.
+
+        Bootstrap servers are configured without ids, so the result includes every bootstrap server
+        that is not known to be a different voter.
+        """
         known = self.of(voter)
         taken = {*known, *self.recorded.values()}
         unknown = [server for server in self._bootstrap.values() if known and server not in taken]

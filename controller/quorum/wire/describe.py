@@ -1,6 +1,4 @@
-"""The response to DescribeQuorum, as shown by `klamm quorum describe`; Kafka's API of the same
-name.
-"""
+"""Builds the DescribeQuorum response, which `klamm quorum describe` displays."""
 
 from collections.abc import Callable
 from functools import partial

@@ -1,9 +1,9 @@
 """Serves snapshots in chunks to followers and observers.
 
-While a snapshot is being downloaded, it is not deleted, and neither is the log after it. So a
-download over a slow link completes, and can continue with the log, even if newer snapshots are
-written meanwhile. They are released when the receiver has fetched enough of the log, or is silent
-for a minute.
+A download places a *hold* on its snapshot and on the log that follows it, which keeps them from
+being deleted. A replica on a slow link can therefore finish the download and continue from the log,
+even if newer snapshots are written meanwhile. The hold advances as the replica fetches the log, and
+expires a minute after its last chunk request.
 
 A snapshot that is damaged on this disk is not served; the receiver waits for the next one.
 """
@@ -29,7 +29,7 @@ from klamm.v1 import quorum_pb2 as pb
 _log = logs.logger("controller.quorum")
 
 DOWNLOADS_MAX = 32
-"""The most snapshot streams at the same time; more are refused, and retry."""
+"""Maximum number of concurrent snapshot streams. Additional callers are rejected and retry."""
 
 ReadChunk = Callable[[OffsetAndEpoch, int, int], bytes]
 
@@ -37,7 +37,8 @@ HELD_AFTER_CHUNK_MS = 60_000
 """How long a snapshot is kept after its last chunk was requested."""
 
 HOLDS_MAX = 1_024
-"""The most replicas for which snapshots are kept. Others may have to start with a newer one."""
+"""Maximum number of replicas with a hold. Other replicas may have to restart with a newer
+snapshot."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,12 +58,12 @@ class Downloads:
         self._scrub = scrub
         self._holds: dict[ReplicaKey, _Hold] = {}
         self._checks: dict[OffsetAndEpoch, asyncio.Task[bool | None]] = {}
-        """Verifications of the snapshots that were requested."""
+        """The verification task for each snapshot that has been requested."""
 
     def record_request(
         self, key: ReplicaKey, wanted: OffsetAndEpoch, snapshots: tuple[HeldSnapshot, ...]
     ) -> None:
-        """Record that `key` has requested a chunk of this snapshot, which may not exist."""
+        """Keep the snapshot that replica `key` is downloading from being deleted, if it exists."""
         if all(snapshot.snapshot_id != wanted for snapshot in snapshots):
             return
         if key not in self._holds and len(self._holds) >= HOLDS_MAX:
@@ -76,17 +77,16 @@ class Downloads:
         self._holds[key] = _Hold(end_offset, self._clock.monotonic_ms())
 
     def record_fetch(self, key: ReplicaKey, end_offset: Offset) -> None:
-        """Record that `key` has fetched the log from `end_offset` on."""
+        """Advance the hold of replica `key`, which is now fetching the log at `end_offset`."""
         hold = self._holds.get(key)
         if hold is not None and end_offset > hold.end_offset and key.node_id != NO_NODE:
             self._holds[key] = replace(hold, end_offset=end_offset)
 
     async def is_sound(self, wanted: OffsetAndEpoch, snapshots: tuple[HeldSnapshot, ...]) -> bool:
-        """Whether the snapshot is undamaged. It is verified once, as a whole, before its first byte
-        is sent.
+        """Whether the snapshot is intact and may be served.
 
-        The verification continues if the caller is cancelled, since otherwise each call would start
-        it again.
+        Each snapshot is verified once, on its first request. Verification continues even if the
+        caller is cancelled, so that retries do not restart it.
         """
         held = [snapshot.snapshot_id for snapshot in snapshots]
         self._checks = {key: check for key, check in self._checks.items() if key in held}
@@ -114,8 +114,10 @@ class Downloads:
 
 
 async def _check(snapshots: SnapshotFiles, snapshot_id: OffsetAndEpoch) -> bool | None:
-    """Verify a snapshot. Returns None if it could not be read, for example because too many files
-    are open; the next request tries again."""
+    """Return whether a snapshot is intact, or None if it could not be read.
+
+    Reading can fail temporarily, for example with too many open files, so the next request retries.
+    """
     try:
         await wrap(snapshots.verify)(snapshot_id)
     except CorruptSnapshotError as error:
@@ -133,7 +135,7 @@ async def _check(snapshots: SnapshotFiles, snapshot_id: OffsetAndEpoch) -> bool 
 def observe(
     state: RaftState, request: pb.FetchSnapshotRequest, read: ReadChunk
 ) -> pb.FetchSnapshotResponse:
-    """Respond to an observer with a chunk. Any controller can do that.
+    """Return a snapshot chunk for an observer. Any controller can serve this.
 
     Raises:
         ValueError: The request is invalid.

@@ -1,6 +1,6 @@
-"""Converts protobuf messages to those of `controller/raft` and back, and validates what peers send.
+"""Converts between protobuf and `controller/raft` messages, and validates what peers send.
 
-Functions raise ValueError for invalid messages, with a text for the log.
+An invalid message raises ValueError with a description that is suitable for logging.
 """
 
 from functools import lru_cache
@@ -45,7 +45,7 @@ SUCCESSORS_MAX = 64
 OFFSET_MAX = 2**62
 DIRECTORY_ID_BYTES = 16
 _DIRECTORIES_KEPT = 64
-"""How many parsed directory ids are cached. Every fetch contains one of the same few."""
+"""Size of the cache of parsed directory ids. The same few ids appear in every fetch."""
 
 SNAPSHOT_BYTES_MAX = 2**40
 
@@ -199,7 +199,7 @@ def response_to_wire(response: Response) -> WireResponse:
 
 def response_from_wire(wire: WireResponse) -> Response:
     refusal = _refusal(wire.error)
-    # A node that refuses a request during validation may not know an epoch.
+    # A node that rejects a request during validation may not know an epoch.
     epoch = Epoch(0) if refusal is not Refusal.NONE and wire.epoch < 0 else _epoch(wire.epoch)
     leader = NodeId(wire.leader_id)
     _check(leader >= NO_NODE, "leader_id", leader)
@@ -318,7 +318,7 @@ def log_end(wire: pb.OffsetAndEpoch) -> OffsetAndEpoch:
 
 
 def _snapshot_id(wire: pb.OffsetAndEpoch) -> OffsetAndEpoch:
-    """A snapshot id to fetch, which is never (0, 0)."""
+    """Parse the id of a snapshot to download, whose offset must be positive."""
     found = log_end(wire)
     _check(found.offset > 0 and found.epoch >= 0, "snapshot_id", found)
     return found
@@ -338,7 +338,7 @@ def _directory(data: bytes) -> DirectoryId | None:
 
 
 def _refusal(error: int) -> Refusal:
-    # Treat errors of a newer version as refusals.
+    # An unknown error code, perhaps from a newer version, still means that the request failed.
     return Refusal(error) if error in _KNOWN else Refusal.INVALID_REQUEST
 
 

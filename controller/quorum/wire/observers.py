@@ -1,5 +1,4 @@
-"""Tracks for DescribeQuorum the observers: brokers and others that follow the log without a
-vote."""
+"""Tracks observers (brokers and other non-voting readers of the log) for DescribeQuorum."""
 
 from dataclasses import dataclass
 
@@ -9,7 +8,7 @@ from klamm.common.ids import NO_NODE, Offset
 
 OBSERVERS_MAX = 4_096
 FORGOTTEN_AFTER_MS = 300_000
-"""How long an observer is listed after its last fetch; Kafka's value."""
+"""How long an observer stays listed after its last fetch. Kafka uses the same value."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -17,10 +16,10 @@ class Observer:
     key: ReplicaKey
     end_offset: Offset
     fetched_ms: int
-    """Time of its last fetch by the monotonic clock, which decides when it is forgotten."""
+    """The monotonic time of the observer's last fetch, used to expire it."""
     fetched_wall_ms: int
     fetched_high_watermark: Offset
-    """The leader's high watermark at the time of its last fetch."""
+    """The leader's high watermark at the time of the observer's last fetch."""
     caught_up_wall_ms: int
 
 
@@ -30,10 +29,11 @@ class Observers:
         self._seen: dict[ReplicaKey, Observer] = {}
 
     def update(self, key: ReplicaKey, end_offset: Offset, high_watermark: Offset) -> None:
-        """Record that an observer has fetched from `end_offset` on.
+        """Record an observer's fetch at `end_offset`.
 
-        While records are committed all the time, it may never reach the high watermark. So, as in
-        Kafka, it also counts as caught up at its last fetch if it has all that there was then.
+        Under constant writes, an observer may never quite reach the high watermark. So, as in
+        Kafka, if it now has everything that was committed at its previous fetch, it counts as
+        having been caught up at that time.
         """
         if key.node_id == NO_NODE:
             return
@@ -60,7 +60,7 @@ class Observers:
         )
 
     def list(self) -> tuple[Observer, ...]:
-        """The observers that were heard recently, by id."""
+        """Return the observers that fetched recently, ordered by id."""
         self._forget()
         return tuple(sorted(self._seen.values(), key=lambda observer: observer.key.node_id))
 

@@ -4,12 +4,14 @@
                 ├▶ Fetch                                    the stream to that peer
                 └▶ FetchSnapshot                            another stream, during a download
 
-When a stream ends, StreamLost is posted at once: if a process is killed, the kernel reports it
-within a millisecond. If a machine is lost, the stream is ended here, once the pings have ended
-and a fetch has had no response for LEADER_SILENCE_MS (`klamm/common/rpc/liveness.py`).
-Connections are opened in advance: elections do not wait for handshakes. A connection is replaced
-when the peer's host name has a new IP address, and when another node responds on it.
-While a voter has no connection, its other addresses are tried as well (`addresses.py`).
+When a fetch stream ends, StreamLost is posted immediately. If the peer's process is killed, its
+kernel closes the connection within a millisecond. If the whole machine is lost, this module closes
+the stream itself once pings have failed and a fetch has gone unanswered for LEADER_SILENCE_MS (see
+`klamm/common/rpc/liveness.py`).
+
+Connections are opened in advance so that elections do not wait for handshakes. A connection is
+replaced when the peer's host name resolves to a new IP address or the wrong node answers. While a
+voter is unreachable, its other addresses are tried too (see `addresses.py`).
 """
 
 import asyncio
@@ -62,22 +64,22 @@ ADDRESS_TIMEOUT_S = 1.0
 """How long a voter may be without a connection before its other addresses are tried."""
 
 WRONG_PEER_PAUSE_S = 0.25
-"""Between the response of another node and the next connection, which may reach it again."""
+"""How long to wait before reconnecting after the wrong node answered, since it may answer again."""
 
 PROBE_INTERVAL_S = 1.0
-"""Between two requests that only find out why a peer fails, for the log."""
+"""How often to probe a failing peer in order to log why it is failing."""
 
 ADDRESS_CHECK_S = 5.0
-"""Between two checks of a voter's recorded address, while another one is in use."""
+"""How often to retry a voter's recorded address while a fallback address is in use."""
 
 FOREIGN_S = 10.0
-"""How long a voter counts as foreign after another cluster has responded at its address."""
+"""How long a voter stays in `foreign()` after a different cluster answered at its address."""
 
 LEADS_S = 5.0
 """How long a peer counts as the leader after it has accepted a fetch."""
 
 WRONG_ADDRESS_LOG_S = 300.0
-"""The least time between two warnings about the address that one voter advertises."""
+"""Minimum interval between warnings about the same voter's advertised address."""
 
 _WRONG_PEER = {
     Refusal.INCONSISTENT_CLUSTER_ID: "a different cluster is responding at a voter's address",
@@ -94,7 +96,7 @@ SnapshotCall = grpc.aio.StreamStreamCall[pb.FetchSnapshotRequest, pb.FetchSnapsh
 
 
 class GrpcPeers:
-    """The connections to the other controllers: a `driver_ports.Peers`. Used on one event loop."""
+    """The gRPC implementation of `driver_ports.Peers`. Use it from one event loop."""
 
     def __init__(
         self,
@@ -108,23 +110,24 @@ class GrpcPeers:
         transport: Transport | None = None,
         pings: bool = True,
     ) -> None:
-        """
+        """Set up the client side. Connections are opened once `use` supplies the voters.
+
         Args:
-            me: This controller.
-            cluster_id: The id of its cluster.
-            request_timeout_ms: Timeout of a unary call.
-            endpoint: This controller's own endpoint, sent with requests.
-            bootstrap: `host:port` of bootstrap servers; see `addresses.FIRST_BOOTSTRAP` for ids.
-            configured: The configured voters. Their addresses are tried as well, if those in the
-                log fail: a voter may advertise a wrong one, or all may have moved while down.
-            transport: Opens the channels; None for plain text.
-            pings: Whether to ping peers, so that a lost machine ends the stream to it.
+            me: This controller's node id and directory id.
+            cluster_id: The cluster id to send with requests.
+            request_timeout_ms: The timeout for a unary call.
+            endpoint: This controller's own endpoint, which is sent with requests.
+            bootstrap: The `host:port` of each bootstrap server.
+            configured: The configured voters, whose addresses serve as fallbacks. The log's
+                addresses can be wrong, for example if all the voters moved while stopped.
+            transport: Opens the channels. None means plaintext.
+            pings: Whether to ping peers in order to detect a lost machine quickly.
         """
         self._pings = pings
         self._endpoint = endpoint
         self._addresses = Addresses(configured, bootstrap)
         self._wrong: set[tuple[NodeId, str]] = set()
-        """The peers and addresses at which another node has responded; each is logged once."""
+        """The (peer, address) pairs at which the wrong node answered. Each is logged once."""
         self._warned_s: dict[NodeId, float] = {}
         """When the last warning about each voter's advertised address was logged."""
         self._foreign_s: dict[NodeId, float] = {}
@@ -138,14 +141,17 @@ class GrpcPeers:
         self._peers: dict[NodeId, _Peer] = {}
         self._post: Post = lambda _: None
         self._tasks: dict[asyncio.Task[None], None] = {}
-        """The running tasks, as an ordered set, so that `close` ends them in a fixed order."""
+        """The running tasks, as an ordered set so that `close` cancels them deterministically."""
 
     def bind(self, post: Post) -> None:
         self._post = post
 
     def use(self, voters: VoterSet) -> None:
-        """Set the voters, and keep a connection to each of them except this node. That to the
-        leader stays even if it records another address, which nobody has checked."""
+        """Update the voter set, and keep a connection open to every other voter.
+
+        A working connection to the leader is kept even if the leader records a new address, because
+        nobody has verified that address.
+        """
         self._addresses.record(voters)
         for peer in self._peers.values():
             if peer.leads:
@@ -153,9 +159,11 @@ class GrpcPeers:
         self._connect_all()
 
     def add_endpoint(self, node_id: NodeId, endpoint: Endpoint) -> None:
-        """Add a controller's endpoint, received from a peer. For a voter, it is used only if that
-        cannot be reached, or another node is in its place: then our log or configuration is
-        outdated."""
+        """Remember a controller's endpoint that a peer reported.
+
+        For a voter, switch to it only if the current address is unreachable or the wrong node
+        answers there, which suggests that our log or configuration is out of date.
+        """
         address = format_address(endpoint.host, endpoint.port)
         self._addresses.name(node_id, address)
         peer = self._peers.get(node_id)
@@ -200,8 +208,10 @@ class GrpcPeers:
         )
 
     def silent(self) -> tuple[NodeId, ...]:
-        """The peers that have stopped responding, as when they are paused or cut off. Their
-        connections stay open for up to a minute."""
+        """Return the peers that stopped responding, for example because they are paused or cut off.
+
+        Their connections can stay open for up to a minute.
+        """
         return tuple(peer.node_id for peer in self._peers.values() if peer.is_silent)
 
     def on_fetch(self, node_id: NodeId) -> None:
@@ -218,7 +228,7 @@ class GrpcPeers:
         )
 
     def foreign(self) -> tuple[NodeId, ...]:
-        """The peers at whose addresses a controller with another cluster id responds."""
+        """Return the peers at whose addresses a different cluster recently answered."""
         return tuple(
             peer
             for peer, seen_s in self._foreign_s.items()
@@ -226,8 +236,10 @@ class GrpcPeers:
         )
 
     def earlier_leader(self) -> tuple[NodeId, Epoch] | None:
-        """The leader and epoch that other voters follow, if that epoch is earlier than this node's.
-        That lasts only a moment if they accept this node as a voter."""
+        """The leader and epoch that other voters follow, if that epoch is earlier than ours.
+
+        This is only momentary if they accept this node as a voter.
+        """
         leaders = (peer.earlier_leader for peer in self._peers.values())
         return next(filter(None, leaders), None)
 
@@ -267,7 +279,7 @@ class GrpcPeers:
         return await _unless_failed(peer.stub.DescribeQuorum(request, timeout=timeout_s))
 
     async def close(self) -> None:
-        """Close all streams and connections. Peers notice that at once."""
+        """Close all streams and connections, which the peers notice immediately."""
         for task in list(self._tasks):
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
@@ -290,7 +302,7 @@ class GrpcPeers:
         self._reconnect(peer)
 
     async def _connect_slowly(self, peer: "_Peer") -> None:
-        """Replace the connection if the link turns out too slow for the usual attempts."""
+        """Connect with a longer timeout if the link is too slow for normal connection attempts."""
         channel = None
         while channel is None:
             await peer.wait_until_disconnected()
@@ -300,8 +312,11 @@ class GrpcPeers:
             self._connect_all()
 
     async def _fall_back(self, peer: "_Peer") -> None:
-        """While a voter has no connection, look for it at its other addresses. The present one is
-        kept until the voter responds elsewhere, so a voter that comes back is found at once."""
+        """Try a voter's other addresses whenever it is disconnected.
+
+        The current channel is kept until the voter responds elsewhere, so a voter that comes back
+        at the same address is found immediately.
+        """
         while True:
             await peer.wait_until_disconnected()
             if not await peer.wait_until_connected(ADDRESS_TIMEOUT_S):
@@ -309,9 +324,12 @@ class GrpcPeers:
                     await self._try_address(peer, address, unless=lambda: peer.is_connected)
 
     async def _go_back(self, peer: "_Peer") -> None:
-        """Return to a voter's recorded address once it responds there, and warn until then. The
-        node at another address may have the voter's former disk. A stream from the leader is kept,
-        because its loss could cause an election."""
+        """Switch back to a voter's recorded address once it responds there, and warn until then.
+
+        Switching back matters because the node at a fallback address may be running on the voter's
+        old disk. A working stream to the leader is left alone, since closing it could trigger an
+        election.
+        """
         voter = peer.node_id
         while True:
             await asyncio.sleep(ADDRESS_CHECK_S)
@@ -335,8 +353,10 @@ class GrpcPeers:
     async def _try_address(
         self, peer: "_Peer", address: str, *, unless: Callable[[], bool]
     ) -> bool:
-        """Whether the voter responds at `address`. If so, that connection replaces the present one,
-        `unless` this is true by then."""
+        """Return whether the voter responds at `address`.
+
+        If it does, switch to that address, provided that `unless()` is still false.
+        """
         channel = self.connect(address)
         is_used = False
         try:
@@ -352,13 +372,14 @@ class GrpcPeers:
                 await channel.close()
 
     async def _responds(self, voter: NodeId, channel: grpc.aio.Channel) -> bool:
-        """Whether this voter of this cluster responds on a channel."""
+        """Whether the node on this channel is `voter` and belongs to this cluster."""
         response = await _unless_failed(self._probe(voter, channel))
         return response is not None and response.error == pb.QUORUM_ERROR_INVALID_REQUEST
 
     async def _probe(self, voter: NodeId, channel: grpc.aio.Channel) -> pb.ReadIndexResponse:
-        # The receiver checks that it is meant, and then rejects a caller without an id. So the
-        # request has no effect, and unlike DescribeQuorum it needs no further permission.
+        # The receiver first checks the cluster id and receiver id, and then rejects the request
+        # because the caller has no id. The probe therefore has no side effects and, unlike
+        # DescribeQuorum, needs no extra permission.
         caller = pb.Caller(cluster_id=self._cluster_id, node_id=NO_NODE, receiver_id=voter)
         stub: pb_grpc.QuorumServiceAsyncStub = pb_grpc.QuorumServiceStub(channel)
         request = pb.ReadIndexRequest(caller=caller)
@@ -385,7 +406,7 @@ class GrpcPeers:
             self._connect_all()
 
     def _reconnect(self, peer: "_Peer") -> None:
-        """Replace the connection by a new one, which looks up the host name anew."""
+        """Open a new connection to the peer, which resolves its host name again."""
         if self._remove(peer):
             self._connect_all()
 
@@ -430,7 +451,7 @@ class GrpcPeers:
 
 
 async def _unless_failed(call: Awaitable[Message]) -> Message | None:
-    """The response to a call of a task that outlives the connection; None if the call fails."""
+    """Await a gRPC call, and return None if it fails or its channel is closed."""
     try:
         return await call
     except grpc.aio.AioRpcError:
@@ -475,7 +496,7 @@ class _Peer:
         self.node_id = node_id
         self.address = address
         self.label: NodeId | str = address if node_id <= FIRST_BOOTSTRAP else node_id
-        """What the log calls it. The id of a bootstrap server is only a stand-in."""
+        """The peer's name in log messages: its id, or its address if it is a bootstrap server."""
         self._post_event = post
         self.channel = channel
         self.stub: pb_grpc.QuorumServiceAsyncStub = pb_grpc.QuorumServiceStub(self.channel)
@@ -485,24 +506,24 @@ class _Peer:
         self._asked_s: float | None = None
         """When the pending fetch, of records or of a snapshot, was sent; None if there is none."""
         self._silence_watch: asyncio.Task[None] | None = None
-        """Runs `_end_silent_streams` from the end of the pings until they return."""
+        """The task that runs `_end_silent_streams` while pings are failing."""
         self.is_silent = False
-        """Whether its pings have ended or a call has timed out, and it has not responded since."""
+        """True if pings failed or a call timed out, and the peer has not responded since."""
         self.has_pings = False
-        """Whether it responds to pings now."""
+        """Whether the peer is currently answering pings."""
         self.has_failed = False
         """Whether the last request has failed."""
         self._is_denied = False
         self.wrong_peer: asyncio.Future[Refusal] = asyncio.get_running_loop().create_future()
-        """Done when a response shows that another node is at this address."""
+        """Completes when a response shows that the wrong node is at this address."""
         self.tasks: list[asyncio.Task[None]] = []
-        """They end with the connection."""
+        """Background tasks to cancel when the connection closes."""
         self.has_fallbacks = False
-        """Whether the tasks include those that try the voter's other addresses."""
+        """Whether the tasks that try the voter's other addresses have been started."""
         self._accepted_s = -inf
-        """When it last accepted a fetch."""
+        """When the peer last accepted a fetch."""
         self.earlier_leader: tuple[NodeId, Epoch] | None = None
-        """The leader and epoch in its last response, if that epoch is earlier than this node's."""
+        """The leader and epoch in the peer's last unary response, if that epoch is before ours."""
 
     async def call(self, request: Request, wire: WireRequest, timeout_s: float) -> None:
         """Make a unary call, and post its response or failure."""
@@ -534,7 +555,7 @@ class _Peer:
         raise AssertionError(f"{request} is not a unary call")
 
     def fetch(self, request: FetchRequest, wire: pb.FetchRequest, timeout_s: float) -> None:
-        """Send a fetch on the stream, or on a new one if that still waits for another response."""
+        """Send a fetch, opening a new stream if the current one is closed or busy."""
         stream = self._stream
         if stream is None or stream.over or stream.busy:
             if stream is not None:
@@ -593,7 +614,7 @@ class _Peer:
 
     @property
     def leads(self) -> bool:
-        """Whether it has recently accepted a fetch, as only a leader does."""
+        """Whether the peer recently accepted a fetch, which only a leader does."""
         return asyncio.get_running_loop().time() - self._accepted_s < LEADS_S
 
     @property
@@ -601,7 +622,7 @@ class _Peer:
         return self.channel.get_state() is grpc.ChannelConnectivity.READY
 
     async def wait_until_connected(self, timeout_s: float) -> bool:
-        """Whether the connection is established within this time."""
+        """Wait for the connection to be established, and return False on timeout."""
         try:
             async with asyncio.timeout(timeout_s):
                 await self.channel.channel_ready()
@@ -615,14 +636,14 @@ class _Peer:
             await self.channel.wait_for_state_change(grpc.ChannelConnectivity.READY)
 
     async def keep_connected(self, transport: Transport) -> None:
-        """Keep the connection open, for when it is needed. Returns when it needs a new channel."""
+        """Keep the channel connected. Returns when the channel is outdated or closed."""
         with suppress(grpc.aio.UsageError):  # The channel was closed.
             while not transport.is_outdated(self.channel):
                 state = self.channel.get_state(try_to_connect=True)
                 await self.channel.wait_for_state_change(state)
 
     async def keep_pinging(self, transport: Transport) -> None:
-        """End the stream whenever the peer's pings have ended and it is silent, until cancelled."""
+        """Ping the peer until cancelled, and watch for overdue fetches whenever pings fail."""
         try:
             while True:
                 if await transport.wait_lost(self.address, self.channel, self._on_pings_began):
@@ -646,11 +667,11 @@ class _Peer:
             self._silence_watch = None
 
     async def _end_silent_streams(self) -> None:
-        """End the stream whenever a fetch is overdue, for PINGS_RETURN_MS from the first time.
+        """Close the stream each time a fetch is overdue, for PINGS_RETURN_MS after the first time.
 
-        Once is not enough, because a leader that can send but not receive announces itself again.
-        For ever is too long: a link that has become too slow for pings could never deliver a large
-        response.
+        Closing it once is not enough, because a leader that can send but not receive would announce
+        itself again. But this cannot continue forever, or a link that is merely too slow for pings
+        could never deliver a large response.
         """
         await self._wait_silent()
         with suppress(TimeoutError):
@@ -686,7 +707,7 @@ class _Peer:
 
 
 class _FetchStream:
-    """A stream with one pending fetch at a time. Its end is posted once, as StreamLost."""
+    """A stream that carries one fetch at a time, and posts StreamLost once if it breaks."""
 
     def __init__(self, peer: NodeId, call: FetchCall, post: Post, on_endpoint: OnEndpoint) -> None:
         self._on_endpoint = on_endpoint
@@ -720,7 +741,7 @@ class _FetchStream:
             await self._call.write(wire)  # If it fails, `_read` gets the error, too.
 
     async def _read(self) -> None:
-        """Read responses, and post each at once."""
+        """Read responses and post each one as it arrives."""
         with suppress(grpc.aio.AioRpcError, asyncio.InvalidStateError, asyncio.CancelledError):
             while isinstance(answer := await self._call.read(), pb.FetchResponse):
                 self._on_answer(answer)
@@ -763,7 +784,7 @@ class _FetchStream:
         if self._timer is not None:
             self._timer.cancel()
         self._call.cancel()
-        # A read or write of a cancelled call may never complete, and nothing else refers to them.
+        # A read or write on a cancelled call may never complete, so cancel those tasks too.
         self._reading.cancel()
         if self._writing is not None:
             self._writing.cancel()

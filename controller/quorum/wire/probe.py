@@ -18,17 +18,17 @@ from klamm.v1 import quorum_pb2 as pb
 from klamm.v1 import quorum_pb2_grpc as pb_grpc
 
 PROBE_MS = 5_000
-"""Timeout of the request."""
+"""The maximum time to wait for a probe's response."""
 
 
 async def check_endpoint(
     connect: Connect, *, cluster_id: str, voter: NodeId, endpoint: Endpoint, timeout_ms: int
 ) -> None:
-    """Check that `voter` of this cluster responds at `endpoint`.
+    """Check that the controller at `endpoint` is `voter` and belongs to this cluster.
 
     Raises:
-        ApiError: REQUEST_TIMED_OUT: no controller responds. INCONSISTENT_CLUSTER_ID,
-            INVALID_REQUEST: another controller responds, which the message names.
+        ApiError: REQUEST_TIMED_OUT if no controller responds, INCONSISTENT_CLUSTER_ID if it belongs
+            to a different cluster, or INVALID_REQUEST if it has a different node id.
     """
     address = format_address(endpoint.host, endpoint.port)
     answer = await _ask(connect, address, timeout_ms)
@@ -38,10 +38,10 @@ async def check_endpoint(
 async def supported_by(
     connect: Connect, *, cluster_id: str, peer: Peer, timeout_ms: int
 ) -> Supported:
-    """The features that a voter supports.
+    """Ask a voter which features it supports.
 
     Raises:
-        ApiError: As `check_endpoint`.
+        ApiError: See `check_endpoint`.
     """
     answer = await _ask(connect, peer.address, timeout_ms)
     _check_answer(answer, cluster_id, peer.node_id, peer.address)
