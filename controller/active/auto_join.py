@@ -1,13 +1,15 @@
-"""With `controller.quorum.auto.join.enable`, a controller asks to become a voter (KIP-853).
+"""Lets a controller add itself to the voters (`controller.quorum.auto.join.enable`, KIP-853).
 
-    it follows a leader, and is no voter ──▶ its disk was removed before ──▶ it stays an observer
-                 │
-                 ├── no voter has its id ──▶ ChangeVoters: add
-                 └── a voter has its id ──▶ wait until that disk is silent ──▶ ChangeVoters: replace
+A controller that follows a leader but is not a voter does one of the following:
 
-It sends the requests that an administrator would send, so the leader checks the same: the disk has
-copied the log before it gets a vote, and a majority of the voters commits each change. Without a
-leader nothing happens. See docs/decisions/037-auto-join.md.
+- If its disk was previously removed from the voter set, it remains an observer.
+- If no voter has its node id, it asks to be added.
+- If a voter has its node id with a different disk, it waits for that disk to stop fetching, and
+  then asks to replace it.
+
+It sends the same ChangeVoters requests as an administrator, so the same safety checks apply: the
+new disk must catch up before it can vote, and a majority must commit each change. Nothing happens
+without a leader. See docs/decisions/037-auto-join.md.
 """
 
 import asyncio
@@ -34,7 +36,7 @@ CHANGE_TIMEOUT_MS = 10_000
 """How long the leader may wait for this controller to catch up, in one attempt."""
 
 RESPONSE_MARGIN_MS = 2_000
-"""Time for the leader's own timeout error to arrive."""
+"""Extra time for the leader's timeout error to arrive before the client gives up."""
 
 
 class AutoJoin:
@@ -45,20 +47,20 @@ class AutoJoin:
         self._config = config
         self._transport = transport
         self._silent_in_epoch = NO_EPOCH
-        """The epoch of the last attempt, if the old voter with this node's id did not fetch
-        then."""
+        """The leader epoch of the last attempt if the old disk was silent then, otherwise
+        NO_EPOCH."""
         self.obstacle = ""
-        """Why the last attempt has failed; empty if none has."""
+        """Why the last attempt failed, or an empty string if it did not."""
 
     @property
     def is_pending(self) -> bool:
-        """Whether this controller still has to join. One that was removed does not join again."""
+        """Whether this controller still needs to join. A removed controller never rejoins."""
         voters = self._quorum.voters
         me = self._config.raft.key
         return not voters.admits(me) and me not in voters.removed
 
     def no_vote(self) -> NoVote | None:
-        """Why this controller has no vote yet; None unless it still has to join."""
+        """Return why this controller has not joined yet, or None if it is not trying to join."""
         if not self.is_pending:
             return None
         return NoVote(reason=NoVoteReason.JOINING, detail=self.obstacle)
@@ -82,10 +84,10 @@ class AutoJoin:
         self.obstacle = obstacle
 
     async def _join(self) -> str:
-        """Ask the leader for the change, or return why that has to wait.
+        """Ask the leader to make this controller a voter. Return "" or a reason to try again later.
 
         Raises:
-            KlammError: The change was refused, or has no response.
+            KlammError: The leader rejected the change or did not respond.
         """
         raft = self._config.raft
         described = await self._quorum.describe(self._config.request_timeout_ms)
@@ -96,7 +98,7 @@ class AutoJoin:
         )
         disks = {voter.node_id: voter.directory_id for voter in described.current_voters}
         if disks.get(raft.me) == me.directory_id:
-            return ""  # This controller has not fetched that record yet.
+            return ""  # We are already a voter, but have not fetched that Voters record yet.
         request = ChangeVotersRequest(add=me, timeout_ms=CHANGE_TIMEOUT_MS)
         if raft.me in disks:
             if not self._is_former_disk_gone(described):
@@ -114,14 +116,15 @@ class AutoJoin:
         return ""
 
     def _is_former_disk_gone(self, described: DescribeQuorumResponse) -> bool:
-        """Whether the voter with this node's id has not fetched for the fetch timeout.
+        """Whether the existing voter with our node id has been silent for a whole fetch timeout.
 
-        Otherwise a second process with the same id would remove a healthy voter. A new leader has
-        no fetch of any voter yet, so the same leader must say so at two attempts in a row.
+        This check keeps a second process with the same id from evicting a healthy voter. Every
+        voter looks silent to a newly elected leader, so the same leader must report the silence on
+        two consecutive attempts.
         """
         raft = self._config.raft
         fetched_ms = {row.node_id: row.last_fetch_timestamp_ms for row in described.current_voters}
-        # The leader's own row has the present time on its clock.
+        # The leader reports its current time as its own last fetch.
         now_ms = max(fetched_ms.values())
         is_silent = now_ms - fetched_ms[raft.me] > raft.fetch_timeout_ms
         before = self._silent_in_epoch

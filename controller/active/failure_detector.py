@@ -1,28 +1,36 @@
-"""Decides which brokers are lost, and which may hold a lease. Pure: time is an argument.
+"""Decides which brokers are lost and which may hold a lease. Does no I/O and reads no clock.
 
-    what the controller has seen of a broker                        it is lost
-    its connections have ended, and its port refuses connections    at once
-    its pings have ended, and its heartbeats have stopped           after BROKER_SILENCE_MS
-    the same, but of most brokers together                          after the session timeout
-    anything else                                                   after the session timeout
+A *lost* broker is one that should be fenced. The detector uses three signals. *Heartbeats* come
+from the broker's event loop. *Pings* are HTTP/2 messages that are answered even while that loop is
+busy; they *end* when their connection closes. *Port probes* show whether the broker's Kafka port
+still accepts connections.
+
+    what the controller observes                                  the broker is lost
+    its connections closed, and its port refuses new ones         immediately
+    its pings ended, and its heartbeats stopped                   after BROKER_SILENCE_MS
+    the pings of most brokers ended at the same time              after the session timeout
+    only its heartbeats stopped                                   after the session timeout
+
+Each broker's pings are in one of four states:
 
     ABSENT ──pings begin──▶ CONNECTED ──pings end──▶ ENDED ──most brokers' end──▶ ENDED_WITH_MOST
       ▲                                               │ ▲                               │ │
       │                                               │ └──── most brokers' return ─────┘ │
-      └──── heartbeats go on for PINGS_RETURN_MS ─────┴───────────────────────────────────┘
+      └── heartbeats continue for PINGS_RETURN_MS ────┴───────────────────────────────────┘
 
-Pings that begin lead to CONNECTED from every state. A heartbeat does not undo the end of the pings:
-a machine that falters often fails for good before they are back.
+A new ping connection leads to CONNECTED from any state. A single heartbeat does not clear ENDED,
+because a faltering machine often fails completely before its pings return.
 
-A broker with a lease acknowledges `acks=1` without its followers (`broker/control/lease.py`). So it
-is not lost, and keeps its partitions, until its lease has ended. A new active controller assumes
-that the former one has granted a lease to each broker just before the election.
+A *lease* lets a broker acknowledge `acks=1` writes without its followers (see
+`broker/control/lease.py`). Unless its process is known to be dead, a broker therefore keeps its
+partitions until its lease expires. A new active controller assumes that its predecessor granted
+every broker a lease just before the election.
 
-Standbys are told of pings and ports, too, so that they know who is lost when they are elected.
-Times are those of a `RunningClock`, so no broker is blamed for a pause of the controller.
+Standbys track pings and ports too, so they already know which brokers are lost when they are
+elected. Times come from a `RunningClock`, so a controller pause is not blamed on the brokers.
 
-The timings are in `klamm/common/rpc/liveness.py`. Why this is safe:
-docs/decisions/042-one-failure-detector.md.
+The timeouts are defined in `klamm/common/rpc/liveness.py`, and
+docs/decisions/042-one-failure-detector.md explains why this is safe.
 """
 
 from collections.abc import Iterable, Mapping
@@ -46,16 +54,16 @@ Brokers = Mapping[NodeId, BrokerImage]
 
 
 class Pings(Enum):
-    """What a broker's pings say about it. Only in ENDED does a short silence count against it."""
+    """The state of a broker's pings. Only in ENDED can a short silence get the broker fenced."""
 
     ABSENT = auto()
-    """Nothing: they have not begun, or the broker has long been heard without them."""
+    """No information: pings never started, or the broker keeps sending heartbeats without them."""
     CONNECTED = auto()
-    """Its machine responds, even if its event loop is busy."""
+    """The broker's machine is responding, although its event loop may be busy."""
     ENDED = auto()
-    """Its machine may be lost."""
+    """The ping connection closed, so the broker's machine may be down."""
     ENDED_WITH_MOST = auto()
-    """Those of most brokers have ended, so the fault is more likely the controller's own."""
+    """Most brokers' pings ended together, so the problem is probably on the controller's side."""
 
     @property
     def have_ended(self) -> bool:
@@ -64,36 +72,38 @@ class Pings(Enum):
 
 @dataclass(slots=True)
 class _Process:
-    """What the controller has seen of one process of a broker. None means "has not happened"."""
+    """What the controller has observed of one broker process. A time of None means "never"."""
 
     epoch: Offset
     heartbeat_ms: int | None = None
 
     pings: Pings = Pings.ABSENT
     ping_connections: int = 0
-    """A new connection may begin before the controller has seen the end of the former one."""
+    """The number of open ping connections. A new one can open before the old one is seen to
+    close."""
     pings_ended_ms: int = 0
     """In ENDED and ENDED_WITH_MOST: when the last connection was closed."""
     pings_due_ms: int = 0
     """In ENDED: the broker has until this time to reconnect, however long it has been silent."""
     heard_without_pings_ms: int = 0
-    """In ENDED and ENDED_WITH_MOST: for how long heartbeats have arrived since the pings ended."""
+    """In ENDED and ENDED_WITH_MOST: how long heartbeats have kept arriving since the pings
+    ended."""
 
     has_port_accepted: bool = False
     died_ms: int | None = None
-    """When its port proved that the process had ended."""
+    """When a port probe showed that the process had exited."""
 
     has_resigned: bool = False
-    """Whether it has given up a partition because no follower reached it."""
+    """Whether the broker gave up leading a partition because no follower could reach it."""
 
     lease_end_ms: int | None = None
     no_lease_until_ms: int | None = None
 
 
 class FailureDetector:
-    """One for each controller. Each process of a broker, with its broker epoch, is judged anew.
+    """One controller's view of broker liveness. A new broker epoch starts with a clean slate.
 
-    Only a controller that has been elected may ask who is lost, or end leases.
+    Call `on_elected` before asking which brokers are lost or ending leases.
     """
 
     def __init__(self, session_timeout_ms: int) -> None:
@@ -104,22 +114,24 @@ class FailureDetector:
     # ── What the controller sees ──────────────────────────────────────────────────────────────
 
     def on_elected(self, now_ms: int) -> None:
-        """This controller has become the active one."""
+        """Record that this controller has become active."""
         self._elected_ms = now_ms
 
     def on_heartbeat(self, broker: BrokerImage, now_ms: int) -> None:
-        """A heartbeat has arrived."""
+        """Record a heartbeat from the broker."""
         process = self._track(broker)
         if process.pings.have_ended and process.heartbeat_ms is not None:
-            # A long gap is an outage, in which the pings had no chance to return.
+            # Cap the gap, because a long one is an outage during which pings could not have
+            # returned.
             process.heard_without_pings_ms += min(now_ms - process.heartbeat_ms, BROKER_SILENCE_MS)
             if process.heard_without_pings_ms >= PINGS_RETURN_MS:
-                process.pings = Pings.ABSENT  # Their port is blocked, or the link is too slow.
+                # Stop expecting pings: their port is blocked, or the link is too slow.
+                process.pings = Pings.ABSENT
         process.heartbeat_ms = now_ms
         process.died_ms = None
 
     def on_pings_began(self, broker: BrokerImage, brokers: Brokers, now_ms: int) -> None:
-        """The broker has opened a connection that is closed if it does not respond to pings."""
+        """Record that the broker opened a ping connection."""
         process = self._track(broker)
         process.ping_connections += 1
         process.pings = Pings.CONNECTED
@@ -131,10 +143,10 @@ class FailureDetector:
                     _expect_pings(other, now_ms + PINGS_RETURN_MS)
 
     def on_pings_ended(self, broker: BrokerImage, brokers: Brokers, now_ms: int) -> None:
-        """A connection with pings was closed."""
+        """Record that one of the broker's ping connections closed."""
         process = self._find(broker)
         if process.pings is not Pings.CONNECTED:
-            return  # A later process of the broker has taken its place.
+            return  # A newer process has replaced this one.
         process.ping_connections -= 1
         assert process.ping_connections >= 0, "more connections have ended than have begun"
         if process.ping_connections > 0:
@@ -148,21 +160,24 @@ class FailureDetector:
                     other.pings = Pings.ENDED_WITH_MOST
 
     def on_port_accepted(self, broker: BrokerImage) -> None:
-        """The broker's Kafka port has accepted a connection from this controller."""
+        """Record that the broker's Kafka port accepted a connection from this controller."""
         self._track(broker).has_port_accepted = True
 
     def on_port_refused(self, broker: BrokerImage, now_ms: int) -> None:
-        """The broker's Kafka port has refused a connection, after all of the broker's connections
-        had ended. If the port has never accepted one, a firewall may be the reason."""
+        """Record that a disconnected broker's Kafka port refused a connection.
+
+        This proves that the process died only if the port accepted a connection earlier. Otherwise,
+        a firewall could be the cause.
+        """
         process = self._track(broker)
         if process.has_port_accepted:
             process.died_ms = now_ms
 
     def on_resigned(self, broker: BrokerImage) -> None:
-        """The broker has given up a partition, because no follower reaches it."""
+        """Record that the broker gave up a partition because no follower could reach it."""
         self._track(broker).has_resigned = True
 
-    # ── Verdicts ──────────────────────────────────────────────────────────────────────────────
+    # ── Broker status ─────────────────────────────────────────────────────────────────────────
 
     def lost(self, brokers: Brokers, now_ms: int) -> tuple[NodeId, ...]:
         """The ids of the brokers that are lost and not fenced yet, in ascending order."""
@@ -171,7 +186,7 @@ class FailureDetector:
         return tuple(sorted(broker.broker_id for broker in lost))
 
     def lost_at_ms(self, broker: BrokerImage) -> int:
-        """When the broker counts as lost, if nothing more is heard of it."""
+        """Return the time at which the broker will count as lost unless we hear from it again."""
         process = self._find(broker)
         if process.died_ms is not None:
             return process.died_ms
@@ -181,14 +196,16 @@ class FailureDetector:
         return max(given_up_ms, self._replaceable_at_ms(process))
 
     def is_disconnected(self, broker: BrokerImage) -> bool:
-        """Whether the broker's process or its pings have ended. Any other broker that is lost has
-        only sent no heartbeats."""
+        """Whether the broker died or its pings ended, as opposed to just missing heartbeats."""
         process = self._find(broker)
         return process.died_ms is not None or process.pings.have_ended
 
     def silent(self, brokers: Brokers, now_ms: int) -> set[NodeId]:
-        """The brokers without a recent heartbeat. If a leader gets no fetches from them, the fault
-        is probably theirs and not the leader's."""
+        """Return the brokers that have not sent a heartbeat recently.
+
+        If such a broker stops fetching from a partition leader, the leader is probably not at
+        fault.
+        """
         return {
             broker.broker_id
             for broker in brokers.values()
@@ -196,21 +213,29 @@ class FailureDetector:
         }
 
     def unreachable(self, brokers: Brokers) -> set[NodeId]:
-        """The brokers that have resigned since they started. Nobody fetches from a broker that
-        leads nothing, so there is no sign of when such a broker is reachable again."""
+        """Return the brokers that gave up a partition because their followers could not reach them.
+
+        A broker stays in this set until it restarts. Nobody fetches from a broker that leads
+        nothing, so there is no way to tell when it becomes reachable again.
+        """
         return {broker.broker_id for broker in brokers.values() if self._find(broker).has_resigned}
 
     def may_unfence(self, broker: BrokerImage) -> bool:
-        """False while the broker's pings are expected back. Otherwise a broker on a slow link would
-        be fenced again after each heartbeat, until the controller gives up its pings."""
+        """Whether the broker may be unfenced, which it may not while we expect its pings to return.
+
+        Otherwise, a broker on a slow link would be unfenced by each heartbeat and then promptly
+        fenced again.
+        """
         return self._find(broker).pings is not Pings.ENDED
 
     # ── Leases ────────────────────────────────────────────────────────────────────────────────
 
     def grant_lease(self, broker: BrokerImage, now_ms: int) -> bool:
-        """Grant a lease unless the broker is inactive or is about to lose a partition, and
-        return whether it was granted. Since the broker has asked for it, a majority of the voters
-        must have confirmed that this controller leads."""
+        """Grant a lease unless the broker is inactive or about to lose a partition.
+
+        Returns whether the lease was granted. The caller must have confirmed its leadership with a
+        majority after receiving the broker's request.
+        """
         process = self._track(broker)
         is_barred = process.no_lease_until_ms is not None and now_ms < process.no_lease_until_ms
         if is_barred or not broker.active:
@@ -219,8 +244,10 @@ class FailureDetector:
         return True
 
     def end_leases(self, leaders: Iterable[BrokerImage], now_ms: int) -> int:
-        """Stop renewing the leases of brokers that are to lose partitions. Returns in how many
-        milliseconds other brokers may be elected; 0 if at once."""
+        """Stop renewing the leases of brokers that are about to lose partitions.
+
+        Returns how many milliseconds to wait before electing their replacements, which may be 0.
+        """
         processes = [self._track(leader) for leader in leaders]
         alive = [process for process in processes if process.died_ms is None]
         replaceable_ms = max(map(self._replaceable_at_ms, alive), default=now_ms)
@@ -233,12 +260,12 @@ class FailureDetector:
     # ── Deadlines ─────────────────────────────────────────────────────────────────────────────
 
     def _session_end_ms(self, process: _Process) -> int:
-        """Kafka's deadline. A new active controller gives each broker a whole session."""
+        """Return when the session times out. A controller election restarts every session."""
         assert self._elected_ms is not None, "a standby judges no broker"
         return _later(self._elected_ms, process.heartbeat_ms) + self._session_timeout_ms
 
     def _replaceable_at_ms(self, process: _Process) -> int:
-        """When the process can have no lease any more, and its followers have its records."""
+        """Return when any lease will have expired, plus time for followers to copy its writes."""
         assert self._elected_ms is not None, "a standby does not know who has a lease"
         inherited_lease_end_ms = self._elected_ms + LEASE_MS
         return _later(inherited_lease_end_ms, process.lease_end_ms) + LEASE_COPY_MS
@@ -251,14 +278,14 @@ class FailureDetector:
         return [process for process in processes if process.died_ms is None]
 
     def _find(self, broker: BrokerImage) -> _Process:
-        """What has been seen of this process of the broker; a blank if nothing."""
+        """Return the observations for this broker epoch, or a blank entry if there are none."""
         process = self._processes.get(broker.broker_id)
         if process is None or process.epoch != broker.broker_epoch:
             return _Process(broker.broker_epoch)
         return process
 
     def _track(self, broker: BrokerImage) -> _Process:
-        """As `_find`, and keep the result, unless a later process of the broker is known."""
+        """Like `_find`, but store a new entry unless a later broker epoch is already known."""
         process = self._find(broker)
         known = self._processes.get(broker.broker_id)
         if known is None or known.epoch < process.epoch:
@@ -273,7 +300,7 @@ def _expect_pings(process: _Process, due_ms: int) -> None:
 
 
 def _silent_at_ms(process: _Process) -> int:
-    """When a process whose pings have ended has had the time to reconnect or send a heartbeat."""
+    """Return the deadline for a process whose pings ended to reconnect or send a heartbeat."""
     assert process.pings is Pings.ENDED, "silence alone proves nothing"
     if process.heartbeat_ms is None:
         return process.pings_due_ms
@@ -281,8 +308,10 @@ def _silent_at_ms(process: _Process) -> int:
 
 
 def _are_most_disconnected(processes: list[_Process], now_ms: int) -> bool:
-    """Whether most pings have ended together. Those that ended earlier had another cause, so they
-    count for neither side."""
+    """Whether most brokers' pings ended at about the same time.
+
+    Pings that ended earlier had some other cause, so those brokers are not counted at all.
+    """
     connected = 0
     disconnected = 0
     for process in processes:

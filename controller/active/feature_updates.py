@@ -58,7 +58,7 @@ class FeatureUpdates:
         supported_by = await self._ask_voters(timeout_ms)
 
         def decide(view: View, _: Offset) -> Decision[tuple[FeatureChange, ...]]:
-            # A voter may have been added since the others were asked; it counts as not asked.
+            # A voter that was added after we asked is treated as not having responded.
             voters = {
                 node_id: supported_by.get(node_id)
                 for node_id in self._quorum.voters.ids

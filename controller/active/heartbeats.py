@@ -1,4 +1,4 @@
-"""What a heartbeat does to its broker's state. Pure. Source: KIP-631.
+"""The broker state transitions that a heartbeat can trigger (KIP-631). Does no I/O.
 
 FENCED ──UNFENCE──▶ ACTIVE ──BEGIN_SHUTDOWN──▶ CONTROLLED SHUTDOWN ──CONTINUE_SHUTDOWN──▶ stops
   │ ▲                 │                               │
@@ -16,11 +16,11 @@ class Transition(Enum):
     UNFENCE = auto()
     FENCE = auto()
     SHUT_DOWN_FENCED = auto()
-    """The broker is fenced unless it is already, and may stop once it is in no ISR."""
+    """Fence the broker if necessary. It may stop once it has left every ISR."""
     BEGIN_SHUTDOWN = auto()
-    """Other brokers take over its partitions while it still serves."""
+    """Move the broker's partitions to other leaders while it is still serving."""
     CONTINUE_SHUTDOWN = auto()
-    """It may stop once it is in no ISR, and all active brokers know that."""
+    """The broker may stop once it has left every ISR and all active brokers have seen that."""
 
 
 def transition(

@@ -1,4 +1,4 @@
-"""Remembers where the producer ids of a leadership begin; see `controller.plan.producer_ids`."""
+"""Chooses the first producer id after each election; see `controller.plan.producer_ids`."""
 
 from random import Random
 
@@ -14,7 +14,7 @@ class ProducerIdAllocator:
         self._clock = clock
         self._rng = rng
         self._first_id: int | None = None
-        """None until a broker asks this leadership for a block."""
+        """The lowest id to allocate, or None until the first request after an election."""
 
     def on_elected(self) -> None:
         self._first_id = None
@@ -22,7 +22,7 @@ class ProducerIdAllocator:
     def allocate(
         self, view: View, broker_id: NodeId, broker_epoch: Offset
     ) -> Decision[producer_ids.Block]:
-        """See `producer_ids.allocate`."""
+        """Allocate a block of producer ids. See `producer_ids.allocate`."""
         if self._first_id is None:
             self._first_id = producer_ids.first_of_leadership(
                 view.image.next_producer_id, self._clock.wall_ms(), self._rng.randrange

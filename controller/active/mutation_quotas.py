@@ -1,12 +1,13 @@
 """Limits how many partitions clients create and delete: controller_mutation_rate (KIP-599).
 
-Each client has a token bucket. It gains as many tokens a second as the quota says, up to the number
-for `controller.quota.window.num` windows of `controller.quota.window.size.seconds`.
-Creating or deleting a partition takes a token. The number of tokens may become negative; then the
-client has to wait. Strict quotas refuse further changes until then, with an error for each topic.
-Others, for older clients that do not know the error, only return a throttle time.
+Each client has a token bucket that refills at the quota's rate per second. It holds at most
+`controller.quota.window.num` * `controller.quota.window.size.seconds` seconds' worth of tokens.
+Creating or deleting a partition costs one token. The balance can go negative, and the client must
+then wait for it to recover. In *strict* mode, further changes fail with a per-topic error until
+then. Older clients do not understand that error, so they only get a throttle time.
 
-The buckets are in memory only: as in Kafka, a new active controller begins with full ones.
+The buckets are kept only in memory. As in Kafka, they are not carried over to another controller
+after a failover.
 """
 
 from typing import NamedTuple
@@ -16,7 +17,7 @@ from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.metadata.quotas import CONTROLLER_MUTATION_RATE, Client, Limit, Quotas, limit_of
 
 BUCKETS_MAX = 10_000
-"""The most clients whose buckets are kept. Beyond that, those with the most tokens are dropped."""
+"""Maximum number of buckets. When it is reached, the fullest half of them is dropped."""
 
 
 class Bucket(NamedTuple):
@@ -66,7 +67,7 @@ class MutationQuota:
     """Charges the partitions of one request to the quota of its client."""
 
     def __init__(self, quotas: MutationQuotas, client: Client, *, strict: bool) -> None:
-        """With `strict`, changes are refused while the number of tokens is negative."""
+        """Create the quota for a request. With `strict`, a negative balance rejects changes."""
         self.throttle_time_ms = 0
         """How long the client should wait before its next request."""
         self._quotas = quotas
@@ -76,8 +77,7 @@ class MutationQuota:
         self._taken = 0
 
     def begin(self, quotas: Quotas) -> None:
-        """Begin a decision with these quotas. If the decision is made again, the tokens of the
-        first attempt are returned."""
+        """Start a decision under these quotas, refunding the tokens of any earlier attempt."""
         if self._limit is not None and self._taken:
             self._quotas.take(self._limit, -self._taken)
         self._taken = self.throttle_time_ms = 0

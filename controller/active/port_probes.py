@@ -1,8 +1,8 @@
-"""Connects to brokers' Kafka ports, so that the failure detector can tell that a process has ended.
+"""Probes brokers' Kafka ports so that the failure detector can tell when a process has exited.
 
-A port is tried when a broker connects to this controller, and again when the last connection of the
-broker has ended. The second attempt goes to the IP address of the first, so it needs no DNS.
-If the broker's host name gets another IP address meanwhile, the first attempt is repeated.
+A port is probed when the broker connects to this controller, and again after the broker's last
+connection closes. The later probes reuse the IP address from the first, so they do not depend on
+DNS. If the broker's host name moves to a new IP address in between, the first probe is repeated.
 """
 
 import asyncio
@@ -22,7 +22,7 @@ class PortProbes:
     def __init__(
         self, detector: FailureDetector, clock: Clock, on_refused: Callable[[], None]
     ) -> None:
-        """`on_refused` is called after the detector was told of a port that refuses connections."""
+        """Create the prober, which calls `on_refused` whenever it reports a closed port."""
         self._detector = detector
         self._clock = clock
         self._on_refused = on_refused
@@ -32,7 +32,7 @@ class PortProbes:
 
     @contextmanager
     def connected(self, broker: BrokerImage) -> Iterator[None]:
-        """The context of one of the broker's connections to this controller."""
+        """Track one connection from the broker for as long as the context is open."""
         ended = asyncio.Event()
         if broker.endpoints:
             task = asyncio.create_task(self._probe(broker, ended))
@@ -46,7 +46,7 @@ class PortProbes:
             ended.set()
 
     async def _probe(self, broker: BrokerImage, ended: asyncio.Event) -> None:
-        endpoint = broker.endpoints[0]  # The listener for other brokers.
+        endpoint = broker.endpoints[0]  # The inter-broker listener.
         while True:
             moved = asyncio.create_task(names.wait_moved(endpoint.host))
             closed = asyncio.create_task(ended.wait())
@@ -67,10 +67,10 @@ class PortProbes:
             ip = await self._try(broker, ip)
 
     async def _try(self, broker: BrokerImage, host: str) -> str | None:
-        """The IP address at which the broker's port has accepted a connection, or None."""
+        """Probe the broker's port, and return its IP address if it accepts the connection."""
         try:
             return await _connect(host, broker.endpoints[0].port)
-        except ConnectionResetError:  # It was accepted, and then the process has ended.
+        except ConnectionResetError:  # The process accepted the connection and then exited.
             return host
         except (OSError, UnicodeError) as error:
             is_refused = isinstance(error, ConnectionRefusedError)
@@ -84,7 +84,7 @@ async def _connect(host: str, port: int) -> str:
     """Open a connection and close it. Returns the port's IP address.
 
     Raises:
-        OSError.
+        OSError: The connection failed or timed out.
     """
     async with asyncio.timeout(PROBE_TIMEOUT_MS / 1_000):
         made, _ = await asyncio.get_running_loop().create_connection(asyncio.Protocol, host, port)

@@ -1,13 +1,13 @@
 """Writes snapshots of the metadata in the background, and deletes old ones (KIP-630).
 
-    enough bytes committed, or a time has passed ──▶ write a snapshot of the current image
-    every CLEAN_INTERVAL_MS ──▶ if the log is too large or too old, it begins at a later snapshot
-    the disk is full        ──▶ the log begins at the latest snapshot
+    enough bytes or time since the last snapshot ──▶ write a snapshot of the current image
+    the log is too large or too old              ──▶ trim it to a later snapshot
+    the disk is full                             ──▶ trim it to the latest snapshot
 
-Each controller writes its own snapshots. The image is immutable, so it can be written while others
-are committed. To leave the event loop free, records are encoded in short slices with pauses. A
-thread writes them to a `.part` file, and syncs small amounts, so that an fsync of the log never
-waits for a large one. During a large failover, the pauses are longer.
+Each controller writes its own snapshots. Metadata images are immutable, so commits continue while
+one is being written. To keep the event loop responsive, records are encoded in short slices
+separated by pauses, which get longer during a large failover. A thread writes the data to a `.part`
+file and syncs it in small pieces, so that the log's fsyncs never queue behind a large one.
 """
 
 import asyncio
@@ -47,24 +47,24 @@ CHECK_INTERVAL_MS = 500
 
 CLEAN_INTERVAL_MS = 60_000
 RETRY_MS = 60_000
-"""Pause after a snapshot could not be written."""
+"""How long to wait before retrying a failed snapshot."""
 
 NO_ROOM_RETRY_MS = 5_000
-"""Pause after the disk was full; old snapshots have been deleted by then."""
+"""The shorter retry delay after a full disk, which gives `clean` time to free some space."""
 
 ENCODE_US_MAX = 500
 """How long records are encoded without a pause, if the controller has little else to do."""
 
 PAUSE_MS = 3
-"""The pause after each ENCODE_US_MAX of encoding. `Turns` would let a snapshot take a whole core,
-and delay each step of a commit by a turn, although nobody waits for a snapshot."""
+"""The pause after each slice of encoding. Using `Turns` instead would let a snapshot consume a
+whole core and slow down every commit, even though nobody is waiting for the snapshot."""
 
 BUSY_ENCODE_US_MAX = 20_000
-"""If a pause takes longer because the event loop is busy, records are encoded for as much longer,
-up to this time. So a snapshot gets the same share of the time, and is finished under any load."""
+"""The longest slice of encoding. When a busy event loop stretches a pause, the next slice grows in
+proportion, up to this limit, so that the snapshot still makes progress under load."""
 
 GIVE_WAY_MS = 500
-"""The pause after a large decision. The next part of a failover is committed within this time."""
+"""How long to pause after a large decision. It is enough for the next failover part to commit."""
 
 SYNC_BYTES = 512 * 1024
 """Bytes written to a snapshot's file between two fsyncs."""
@@ -100,7 +100,7 @@ class Snapshots:
         self._clean_ms = 0
         self._failures = RepeatedFailures(_log, "failed to write snapshot")
         self._no_room = False
-        """Whether the disk was full for the last snapshot, and `clean` has not run since."""
+        """True if a snapshot failed because the disk was full, and `clean` has not run since."""
         self._timestamps: dict[OffsetAndEpoch, int] = {}
 
     @property
@@ -110,7 +110,7 @@ class Snapshots:
 
     @property
     def loaded(self) -> int:
-        """How many snapshots of other controllers were loaded."""
+        """How many snapshots this controller has loaded, at startup or from a leader."""
         return self._log.loader.snapshots_loaded
 
     async def run(self) -> None:
@@ -120,8 +120,7 @@ class Snapshots:
             await self.run_once()
 
     async def run_once(self) -> None:
-        """Write a snapshot and delete old ones, if that is due. Failures are logged, and retried
-        later."""
+        """Write a snapshot and delete old ones when due. Failures are logged and retried later."""
         now_ms = self._clock.monotonic_ms()
         try:
             if now_ms >= self._clean_ms or self._no_room or self._quorum.is_full():
@@ -132,9 +131,11 @@ class Snapshots:
         if now_ms >= self._retry_ms and self._due(now_ms):
             try:
                 await self.write()
-                # With enough changes, the next one is due already. Rest for as long as it took.
+                # Under heavy load the next snapshot is already due, so rest for as long as this one
+                # took.
                 self._retry_ms = 2 * self._clock.monotonic_ms() - now_ms
-                self._clean_ms = 0  # Next time, the quorum knows the new snapshot.
+                # Clean on the next run, once the quorum has registered the new snapshot.
+                self._clean_ms = 0
             except (KlammError, OSError, ValueError) as error:
                 full = isinstance(error, OSError) and error.errno in NO_SPACE
                 wait_ms = NO_ROOM_RETRY_MS if full else RETRY_MS
@@ -188,8 +189,7 @@ class Snapshots:
         return point.snapshot_id
 
     async def clean(self) -> None:
-        """Delete the beginning of the log and old snapshots, if they are too large or too old, or
-        if the disk is full. See `controller.plan.retention`."""
+        """Trim the log and delete old snapshots according to `controller.plan.retention`."""
         full = self._no_room or self._quorum.is_full()
         self._no_room = False
         held = self._quorum.snapshots
@@ -281,8 +281,11 @@ class Snapshots:
         await _in_thread(part.append, bytes(waiting))
 
     async def _give_way(self, loaded_bytes: int, waited_ms: int) -> int:
-        """Wait while large decisions follow each other, if one was committed since the loader had
-        `loaded_bytes`. Returns `waited_ms` plus the time of this wait."""
+        """Pause for as long as large decisions keep being committed; see `retention.gives_way`.
+
+        `loaded_bytes` is the loader's byte count before the last pause. Returns the total time that
+        this snapshot has waited, including the earlier `waited_ms`.
+        """
         loader = self._log.loader
         while gives_way(loader.loaded_bytes - loaded_bytes, waited_ms, self._latest_bytes):
             loaded_bytes = loader.loaded_bytes
@@ -304,8 +307,10 @@ class Snapshots:
 
 
 async def _in_thread(work: Callable[_P, _R], *args: _P.args, **kwargs: _P.kwargs) -> _R:
-    """Run `work` in a thread. Wait for its end even if cancelled, so that the caller does not close
-    a file that `work` still uses."""
+    """Run `work` in a thread, and wait for it to finish even if this task is cancelled.
+
+    Otherwise, the caller could close a file that `work` is still using.
+    """
     task = asyncio.ensure_future(asyncio.to_thread(work, *args, **kwargs))
     try:
         return await asyncio.shield(task)

@@ -1,8 +1,8 @@
-"""Records the endpoints of voters when they have changed (KIP-853).
+"""Keeps the voters' endpoints in the log up to date (KIP-853).
 
-Each fetch of a voter has its endpoint. If that differs from the endpoint in the log, the leader
-writes the new one. In Kafka, voters send an UpdateRaftVoter request for this. The voter's own
-report takes precedence over an endpoint that an operator has given.
+Every fetch from a voter includes its endpoint. If that differs from the endpoint in the log, the
+leader records the new one. (Kafka uses a separate UpdateRaftVoter request.) What a voter reports
+overrides an endpoint that an operator entered.
 
 The leader updates its own endpoint with the first record of its epoch. Directory ids that are not
 in the log yet are added by `controller/raft/membership.py`.
@@ -25,8 +25,8 @@ CHECK_INTERVAL_S = 0.5
 """How often reported endpoints are checked."""
 
 UPDATE_INTERVAL_MS = 6_000
-"""Minimum time between two updates of one voter, as in Kafka. Two processes with copies of one disk
-would otherwise cause updates without end."""
+"""Minimum interval between updates for the same voter, as in Kafka. Two processes running on copies
+of one disk would otherwise flood the log with updates."""
 
 UPDATE_TIMEOUT_MS = 5_000
 """Timeout of one update. After a failure, the voter's next fetch leads to another attempt."""
@@ -49,7 +49,7 @@ class VoterUpdater:
             await self.run_once()
 
     async def run_once(self) -> None:
-        """Update the voters that have reported another endpoint since the last call."""
+        """Update the voters that have reported a new endpoint since the last call."""
         for key, endpoint in self._quorum.endpoint_directory.take():
             voters = self._quorum.voters
             known = voters.find(key.node_id)
