@@ -1,14 +1,13 @@
-"""The active controller's decisions: from the metadata and a request to records and a response.
-Pure.
+"""Pure functions that turn the current metadata and a request into records and a response.
 
     decide(view, request, …) ──▶ Decision(records, results) ──▶ the log ──▶ replayed by every node
 
     view             the committed metadata, and the pending metadata on which decisions are based
     brokers          registers, fences, unfences and unregisters brokers; controlled shutdown
     failover         changes the partitions of brokers that fail or return, in parts
-    election         one table: which replica leads a partition, or what the partition waits for
-    offline_reasons  words that result for the operator
-    partition_leaders  turns a new ISR and an election into the change of a partition
+    election         the rules that choose a partition's leader
+    offline_reasons  explains to the operator why a partition has no leader
+    partition_leaders  turns a new ISR and an election into a partition change
     leaders          elections on request; balances leaders over brokers
     isr              AlterPartition
     losses           replicas that have lost committed records
@@ -19,14 +18,14 @@ Pure.
     more_partitions  adds partitions to topics
     placement        chooses brokers for new replicas
     name_collisions  names that differ only in '.' and '_'
-    configs          incremental changes of configs
-    conditions       compare-and-set: refuses changes of topics that were changed since an offset
+    configs          incremental config changes
+    conditions       compare-and-set: rejects a request if its topic changed after an offset
     access           ACLs and passwords
-    quotas           quotas of clients
+    quotas           client quotas
     features         feature levels
     producer_ids     allocates blocks of producer ids
     retention        when to write and delete snapshots
 
-A decision changes nothing by itself: only `klamm.common.metadata.delta` defines what a record
-means. Time and random numbers are arguments.
+Making a decision has no side effects. The metadata changes only when `klamm.common.metadata.delta`
+applies the records. The time and random numbers are passed in as arguments.
 """

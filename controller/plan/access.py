@@ -1,7 +1,8 @@
-"""Changes ACLs and users' SCRAM credentials. Pure.
+"""Decides changes to ACLs and SCRAM credentials.
 
-Each item of a request has its own result. Adding what exists, or deleting what does not, writes no
-record. Source: Kafka's AclControlManager and ScramControlManager (KIP-140, KIP-290, KIP-554).
+Each item in a request gets its own result. Adding an ACL that already exists, or deleting something
+that does not, writes no record. The behaviour follows Kafka's AclControlManager and
+ScramControlManager (KIP-140, KIP-290, KIP-554).
 """
 
 from collections import defaultdict
@@ -26,19 +27,19 @@ from klamm.common.metadata.records import AccessControlEntryRecord, UserScramCre
 from klamm.common.security.acls import Acls
 
 DELETED_MAX = 10_000
-"""The most ACLs that one request may delete."""
+"""Maximum number of ACLs that one request may delete."""
 
 COMPARISONS_MAX = 200_000
-"""The most comparisons of filters with ACLs in one request, about 0.2 s. A filter that names a
-resource is compared only with the ACLs of that name."""
+"""Maximum number of filter-to-ACL comparisons per request, which take about 0.2 s. A filter with an
+exact resource name is compared only with the ACLs for that name."""
 
 ITERATIONS = range(4_096, 16_384 + 1)
-"""Allowed iterations of a password's hash: with fewer it is too easy to guess, and more make logins
-slow."""
+"""The allowed SCRAM iteration counts. Fewer make passwords easy to crack, and more slow down
+logins."""
 
 
 class AclResult(NamedTuple):
-    """The result for an ACL that was to be added."""
+    """The result of adding one ACL."""
 
     error: ErrorCode = ErrorCode.NONE
     message: str = ""
@@ -53,7 +54,7 @@ class DeletedAcls(NamedTuple):
 class ScramChange(NamedTuple):
     user: ScramUser
     credential: ScramCredential | None
-    """The new credential; None deletes the present one."""
+    """The new credential, or None to delete the existing one."""
 
 
 class ScramResult(NamedTuple):
@@ -66,7 +67,8 @@ AclResults = tuple[tuple[AclResult, ...], tuple[DeletedAcls, ...]]
 
 
 CheckAcls = Callable[[Acls, Acls], None]
-"""Gets the ACLs before and after a change of those on the cluster. Raises ApiError to refuse it."""
+"""A hook that validates changes to cluster ACLs. It receives all the ACLs before and after the
+change, and raises ApiError to reject it."""
 
 
 def alter_acls(
@@ -78,8 +80,8 @@ def alter_acls(
     """Add ACLs, then delete those that match a filter.
 
     Raises:
-        ApiError: INVALID_REQUEST: too many would be deleted, or the filters
-            would take too long. Or the error of `check`. Nothing was changed.
+        ApiError: INVALID_REQUEST if the filters match too many ACLs or are too costly to evaluate,
+            or any error from `check`. Nothing is changed.
     """
     acls = view.image.acls
     records = []
@@ -111,7 +113,7 @@ def _matching(
     """The ACLs that each filter selects.
 
     Raises:
-        ApiError: INVALID_REQUEST: more than COMPARISONS_MAX are necessary.
+        ApiError: INVALID_REQUEST: this would take more than COMPARISONS_MAX comparisons.
     """
     by_name: dict[str | None, list[AccessControlEntry]] = defaultdict(list)
     every = tuple(acls) if filters else ()
@@ -139,8 +141,7 @@ def _matching(
 
 
 def alter_scram(view: View, changes: Sequence[ScramChange]) -> Decision[tuple[ScramResult, ...]]:
-    """Set and delete SCRAM credentials. Returns one result for each user, whose changes are made
-    either all or not at all."""
+    """Set and delete SCRAM credentials. Each user gets one result, and is changed atomically."""
     by_user: dict[str, list[ScramChange]] = {}
     for change in changes:
         by_user.setdefault(change.user[0], []).append(change)

@@ -4,7 +4,7 @@
     reassign to 1 4 5 replicas 1 4 5 2 3    adding 4 5    removing 2 3
     4, 5 in sync      replicas 1 4 5
 
-Until the end, all five are replicas: no copy is deleted before another one is complete.
+All five brokers are replicas during the move, so no copy is deleted until the new ones are in sync.
 """
 
 from collections.abc import Collection
@@ -17,7 +17,7 @@ Nodes = tuple[NodeId, ...]
 
 
 class Assignment(NamedTuple):
-    """Replicas of a partition; the fields are those of `PartitionImage`."""
+    """A partition's replicas. The fields have the same meaning as in `PartitionImage`."""
 
     replicas: Nodes
     adding: Nodes = ()
@@ -44,12 +44,11 @@ class Assignment(NamedTuple):
         return Assignment(replicas, excluding(replicas, self.home), removing)
 
     def complete(self, isr: Nodes) -> "tuple[Assignment, Nodes]":
-        """Complete the reassignment, if that is possible with this ISR. Returns the assignment and
-        the ISR, without the replicas to be removed.
+        """Complete the reassignment if this ISR allows it, and return the assignment and ISR.
 
-        It is possible when all added replicas are in the ISR. If fewer are added than removed, the
-        remaining ones must be in it, too. So the ISR is not smaller than without the reassignment,
-        or it has all replicas.
+        All the added replicas must be in the ISR. If the replication factor is shrinking, the
+        replicas that stay must be in it too. Completing therefore never leaves a smaller ISR than
+        before the reassignment, unless that ISR contains every replica.
         """
         if not (self.adding or self.removing):
             return self, isr

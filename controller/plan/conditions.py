@@ -1,4 +1,4 @@
-"""Compare-and-set for topics: the condition `if_unchanged_since` of an administrator's request.
+"""Compare-and-set for topics: the `if_unchanged_since` condition on admin requests.
 
     request ──check──▶ its changes, and a TopicsAlteredRecord ──replay──▶ image.unchanged_since
                 ▲                                                                  │
@@ -14,7 +14,7 @@ from klamm.common.metadata.records import TopicsAlteredRecord
 
 
 def check_in_log(if_unchanged_since: Offset, log_end_offset: Offset) -> None:
-    """Refuse an offset that nobody can have read. Every topic would meet its condition.
+    """Reject an offset beyond the end of the log, which would make the condition always true.
 
     Raises:
         ApiError: OFFSET_OUT_OF_RANGE.
@@ -28,9 +28,10 @@ def check_in_log(if_unchanged_since: Offset, log_end_offset: Offset) -> None:
 
 
 def check(view: View, topic: str, if_unchanged_since: Offset | None) -> None:
-    """Check a request's condition, if it has one, for a topic, if that exists.
+    """Check that a topic has not changed since the offset `if_unchanged_since`.
 
-    `view` is the state before the request, so all items for one topic get the same result.
+    The check passes if there is no condition or no such topic. `view` is the state before the
+    request, so all the items for one topic get the same result.
 
     Raises:
         ApiError: INVALID_UPDATE_VERSION: an administrator has created or changed the topic since.
@@ -54,11 +55,14 @@ class AlteredTopics:
         self._names: dict[str, None] = {}
 
     def add(self, topic: str, *, has_new_values: bool) -> None:
-        """Note an item that has succeeded. With a condition, it counts even without new values:
-        that is how a caller shuts out a request that is still on its way."""
+        """Record a successful item for this topic.
+
+        A conditional request counts as a change even if no values differ. That lets a caller
+        invalidate an earlier conditional request that is still in flight.
+        """
         if has_new_values or self._is_conditional:
             self._names[topic] = None
 
     def records(self) -> tuple[TopicsAlteredRecord, ...]:
-        """What to write after the records of the changes."""
+        """Return the TopicsAlteredRecord, if any, to append after the request's other records."""
         return (TopicsAlteredRecord(tuple(self._names)),) if self._names else ()

@@ -1,11 +1,12 @@
-"""Which replica leads a partition, or what the partition waits for. Pure.
+"""The rules that choose a partition's leader, or determine what the partition is waiting for.
 
     partition, brokers ──elect──▶ Election ──▶ partition_leaders   writes it to the metadata log
-                                           └─▶ offline_reasons     words it for the operator
+                                           └─▶ offline_reasons     explains it to the operator
 
-`elect` returns the outcome of the first row that applies. A replica is *active* if its broker is
-neither fenced nor shutting down. Among equal replicas the leader stays; otherwise the first one in
-the order of the partition's replicas is elected.
+`elect` returns the outcome of the first row below that applies. A replica is *active* if its broker
+is neither fenced nor shutting down, and *complete* if it is in the ISR or is an eligible leader
+replica. If several replicas qualify, the current leader stays, or else the first in the replica
+list is elected.
 
      #  the partition                                                   outcome
      1  a replica in the ISR is active                                  IN_SYNC
@@ -20,19 +21,22 @@ the order of the partition's replicas is elected.
      9  the last known leader may return                                WAITS_FOR_LAST_LEADER
     10  none of these                                                   WAITS_FOR_OPERATOR
 
-    (E) While the ISR is smaller than min.insync.replicas, the high watermark does not advance. So a
-        replica that leaves the ISR then has all committed records (KIP-966).
-    (U) By unclean.leader.election.enable, or on request. `unclean_recovery.best_of` chooses.
-    (R) A complete replica or the last leader has lost power. None of these replicas, and no awaited
-        replica, is back with damage or with an older or another disk. See `unclean_recovery`.
-    (L) Nothing shows that it has lost records: neither its own report, nor a follower's, nor an
-        older or another disk, nor another replica's longer log after a power failure.
+    (E)  The high watermark does not advance while the ISR is below min.insync.replicas. A replica
+         that leaves such an ISR still has every committed record, so it stays eligible (KIP-966).
+    (U)  Allowed by unclean.leader.election.enable or by an explicit request.
+         `unclean_recovery.best_of` picks the replica.
+    (R)  Unclean recovery applies if a complete replica or the last leader lost power, and none of
+         the replicas that it depends on came back with a damaged log or a stale or different disk.
+         `unclean_recovery` explains which replicas are awaited.
+    (L)  The last leader may return unless there is evidence that it lost records: its own report, a
+         follower's report, a stale or different disk, or another replica with a longer log after a
+         power failure.
 
-An election is *unclean* in row 3; in row 6 if the log is known to lack committed records; and in
-row 8 if the partition's only replica has got another log directory.
+An election is *unclean* in row 3, in row 6 if the log is known to lack committed records, and in
+row 8 if the partition's only replica has a different log directory.
 
-`broker/replica/loss_verdict.py` has the brokers' half: when a replica reports that it has lost
-records, and so stops being in the ISR or eligible.
+The broker's side is in `broker/replica/loss_verdict.py`, which decides when a replica reports lost
+records and so stops being complete.
 """
 
 from collections.abc import Callable
@@ -48,7 +52,7 @@ MayLead = Callable[[NodeId], bool]
 
 
 class Outcome(Enum):
-    """Why a replica leads, or why none does; see the table above."""
+    """Why a replica was elected, or why none was. The module docstring has the rules."""
 
     IN_SYNC = auto()
     ELIGIBLE = auto()
@@ -68,21 +72,22 @@ class Election(NamedTuple):
     outcome: Outcome
     leader: NodeId = NO_NODE
     is_unclean: bool = False
-    """Committed records may be lost, and that is accepted."""
+    """Whether this election accepts the possible loss of committed records."""
     waits_for: tuple[NodeId, ...] = ()
-    """The replicas that are needed: all of them for WAITS_FOR_ENDS, and otherwise any one."""
+    """The replicas being waited for. WAITS_FOR_ENDS needs all of them; other outcomes need any
+    one."""
     lost: tuple[NodeId, ...] = ()
-    """For WAITS_FOR_OPERATOR: the replicas whose losses have caused that, if they are known."""
+    """For WAITS_FOR_OPERATOR, the replicas whose data loss prevents an election, if known."""
 
 
 def elect(
     partition: PartitionImage, brokers: Brokers, may_lead: MayLead, *, allows_unclean: bool = False
 ) -> Election:
-    """Elect a leader by the table above, or say what the partition waits for.
+    """Elect a leader using this module's rules, or report what the partition is waiting for.
 
     Args:
-        may_lead: Whether a replica counts as active. A decision that fences or unfences a broker
-            knows that before `brokers` shows it.
+        may_lead: Returns whether a replica is active. It is separate from `brokers`, which does not
+            yet reflect a broker that the current decision is fencing or unfencing.
     """
     leader = _complete_leader(partition, may_lead)
     if leader != NO_NODE:
@@ -110,7 +115,7 @@ def elect(
 
 
 def _complete_leader(partition: PartitionImage, may_lead: MayLead) -> NodeId:
-    """The leader by rows 1 and 2; NO_NODE if neither applies."""
+    """Return an active ISR member, or else an active eligible replica, or else NO_NODE."""
     if partition.leader in partition.isr and may_lead(partition.leader):
         return partition.leader
     for complete in (partition.isr, partition.elr):

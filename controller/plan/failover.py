@@ -1,19 +1,18 @@
-"""Brings the partitions in line with the brokers, in parts of a limited size.
+"""Updates partition leaders and ISRs after a broker's state changes.
 
-    a broker's state changes ──▶ one pass over all partitions: remove brokers that are not active
-                                 from the ISR, and elect a leader where none is active
+A *failover* is one pass over all the partitions. It removes inactive brokers from each ISR and
+elects a leader wherever there is no active one. The pass is split into *parts* of limited size. The
+first part is written together with the broker's new state, and in most clusters it is the only one.
+Each later part is a separate decision based on the latest metadata, so other requests are served in
+between.
 
-The first part is written together with the broker's new state; in most clusters, it is the only
-one. Each later part is a decision of its own, on the metadata as they are then, so other requests
-are served in between.
+Until the last part, an inactive broker may still be listed as a leader or ISR member. It cannot be
+elected or added to an ISR, and it cannot be unfenced or register again until it has left every ISR
+(see `brokers.py`). These rules depend only on the log, so a new active controller needs no
+handover. It simply scans all the partitions once.
 
-Until the last part, an inactive broker may still be listed as a leader or in an ISR. It is not
-elected or added to an ISR, since it is inactive; and it is not unfenced or registered again while
-it is in an ISR (`brokers.py`). All of that follows from the log, so a new active controller needs
-to know nothing of its predecessor: it examines all partitions once.
-
-There is no index of partitions by broker. To examine a million partitions takes a tenth of a
-second, and to keep an index cost more than all the rest of creating them.
+There is no index of partitions by broker. Scanning a million partitions takes a tenth of a second,
+whereas maintaining an index more than doubled the cost of creating them.
 """
 
 from collections.abc import Iterable, Iterator
@@ -29,41 +28,44 @@ from klamm.common.metadata.records import MetadataRecord
 from klamm.common.persistent_map import Map
 
 CHANGES_MAX = 2_500
-"""The most partitions that one part changes. That takes the active controller up to 0.1 s."""
+"""Maximum number of partitions changed in one part of a failover, which takes up to 0.1 s."""
 
 PARTITION_COST = 1 / 40
 TOPIC_COST = 1 / 10
-"""What it costs to examine a partition and to look up a topic, in changes. This counts towards
-CHANGES_MAX, so that a part which finds nothing to change is short, too."""
+"""The costs of examining a partition and of looking up a topic, relative to changing a partition.
+They count towards CHANGES_MAX, so even a part that changes nothing finishes quickly."""
 
 
 class Progress(NamedTuple):
-    """Where the next part of a failover begins. The default is a failover that is complete."""
+    """The position at which a failover's next part starts. The default has nothing left to do."""
 
     brokers: Map[NodeId, BrokerImage] = EMPTY.brokers
-    """The brokers for which the failover was begun. If they change, it begins again."""
+    """The broker states that this failover is based on. If they change, it starts over."""
     topics: tuple[TopicId, ...] = ()
-    """The topics at that time. Partitions that are created later have only active brokers in their
-    ISR."""
+    """The topics that existed when the failover started. Later topics need no check, because new
+    partitions have only active brokers in their ISR."""
     topic: int = 0
     """The index of the first of `topics` that has not been examined completely."""
     partition: int = 0
-    """The first partition of that topic that has not been examined."""
+    """The first partition in the current topic that has not been examined."""
 
     def is_complete(self, view: View) -> bool:
-        """Whether all partitions are in line with the brokers of `view`."""
+        """Whether every partition has been updated for the broker states in `view`."""
         return self.brokers is view.image.brokers and self.topic == len(self.topics)
 
 
 def next_part(view: View, progress: Progress) -> Decision[Progress]:
-    """Decide the next part. The result is the progress that holds once it is committed."""
+    """Decide the next part of a failover. Use the resulting progress once it is committed."""
     if progress.brokers is not view.image.brokers:
         progress = _begin(view)
     return _part(view, progress, active_brokers(view))
 
 
 def first_part(view: View, active: frozenset[NodeId]) -> tuple[MetadataRecord, ...]:
-    """The changes to write together with those after which the `active` brokers are active."""
+    """Return the partition changes to write together with a broker state change.
+
+    `active` is the set of brokers that will be active after that change.
+    """
     return _part(view, _begin(view), active).records
 
 
@@ -72,7 +74,7 @@ def _begin(view: View) -> Progress:
 
 
 def _part(view: View, progress: Progress, active: frozenset[NodeId]) -> Decision[Progress]:
-    """Go through the partitions from `progress` on, until CHANGES_MAX is used up."""
+    """Process partitions from `progress` until the CHANGES_MAX budget is spent."""
     changes = Changes(view)
     cost = 0.0
     index = progress.topic
@@ -97,8 +99,7 @@ def _part(view: View, progress: Progress, active: frozenset[NodeId]) -> Decision
 def _out_of_line(
     partitions: Iterable[PartitionImage], active: frozenset[NodeId]
 ) -> Iterator[PartitionImage]:
-    """The partitions with an inactive broker in their ISR, and those without a leader that have an
-    active replica, which might be elected."""
+    """Yield the partitions that have an inactive ISR member, or no leader but an active replica."""
     for partition in partitions:
         if not active.issuperset(partition.isr) or (
             partition.leader == NO_NODE and not active.isdisjoint(partition.replicas)
@@ -109,10 +110,13 @@ def _out_of_line(
 def in_sync_on(
     view: View, broker: NodeId, *, or_eligible: bool = False
 ) -> Iterator[tuple[TopicId, PartitionImage]]:
-    """The partitions that have `broker` in their ISR; with `or_eligible`, also those that have it
-    among their eligible replicas, whose recovery awaits it, or that trust it as their last leader.
+    """Yield the partitions that have `broker` in their ISR.
 
-    Topics come in the reverse order of a failover, so that one that it has left is found at once.
+    With `or_eligible`, also yield partitions for which it is an eligible leader replica, a replica
+    awaited by unclean recovery, or the trusted last leader.
+
+    Topics are scanned in the opposite order to a failover, so partitions that the failover has not
+    reached yet are found first.
     """
     for topic in reversed(list(view.image.topics.by_id.values())):
         for partition in topic.partitions:
@@ -128,8 +132,10 @@ def in_sync_on(
 
 
 def is_in_an_isr(view: View, broker: NodeId, progress: Progress | None = None) -> bool:
-    """Whether a broker that is not active is in any ISR, so that its failover is incomplete. With
-    the `progress` of that failover, only the topics that it has left are examined."""
+    """Whether an inactive broker is still in any ISR, which means its failover is incomplete.
+
+    Given the failover's `progress`, this skips the topics that have already been processed.
+    """
     if progress is None or progress.brokers is not view.image.brokers:
         return any(in_sync_on(view, broker))
     left = map(view.image.topics.by_id.get, reversed(progress.topics[progress.topic :]))

@@ -1,9 +1,9 @@
-"""Changes the levels of features that are in force (KIP-584, KIP-778).
+"""Decides changes to the cluster's finalized feature levels (KIP-584, KIP-778).
 
     request, image, what nodes support ──update──▶ a FeatureLevelRecord for each change, or an error
 
-All changes of a request are made, or none. A level comes into force only if every node that reads
-the log supports it, since a node that does not would have to stop.
+A request succeeds or fails as a whole. A level is finalized only if every voter and registered
+broker supports it, because a node without support would have to stop.
 """
 
 from collections.abc import Mapping, Sequence
@@ -25,7 +25,7 @@ from klamm.common.metadata.records import FeatureLevelRecord
 
 
 class UpgradeType(IntEnum):
-    """Whether an update may lower a level, with Kafka's numbers."""
+    """Whether an update may lower a level. The values match Kafka's."""
 
     UPGRADE = 1
     SAFE_DOWNGRADE = 2
@@ -46,8 +46,7 @@ class FeatureChange(NamedTuple):
 
 
 class Support(NamedTuple):
-    """The feature levels that nodes support, except for brokers, whose registrations are in the
-    image."""
+    """The feature levels that the controllers support. The image has the brokers' levels."""
 
     own: Supported
     voters: Mapping[NodeId, Supported | None]
@@ -57,7 +56,7 @@ class Support(NamedTuple):
 def update(
     view: View, asked: Sequence[FeatureUpdate], support: Support, *, validate_only: bool = False
 ) -> Decision[tuple[FeatureChange, ...]]:
-    """Change levels. If one is in force already, no record is written for it.
+    """Change feature levels. No record is written for a level that is already finalized.
 
     Raises:
         ApiError: INVALID_UPDATE_VERSION: a node does not support a level, or it may not be lowered;
@@ -82,7 +81,7 @@ def update(
 
 
 def refuse_unsupported(view: View, broker_id: NodeId, features: Supported) -> None:
-    """Refuse to register a broker that does not support the levels in force.
+    """Reject the registration of a broker that does not support the finalized feature levels.
 
     Raises:
         ApiError: UNSUPPORTED_VERSION.
@@ -97,8 +96,11 @@ def refuse_unsupported(view: View, broker_id: NodeId, features: Supported) -> No
 
 
 def _keep_on(asked: FeatureUpdate) -> FeatureChange:
-    """An upgrade of a feature that is always on changes nothing. Unlike in Kafka, it succeeds also
-    for a lower level, because scripts use it to make sure that the feature is enabled."""
+    """Handle an update to an always-on feature, whose level never changes.
+
+    Unlike in Kafka, an "upgrade" to a lower level succeeds, because scripts use it to make sure
+    that the feature is enabled.
+    """
     name, level, kind = asked
     own = ALWAYS_ON[name]
     if level != own and not (kind is UpgradeType.UPGRADE and 0 < level < own):

@@ -3,7 +3,7 @@
     PREFERRED   the first replica becomes leader, if it is in the ISR
     UNCLEAN     any replica becomes leader, if there is none; records that it lacks are lost
 
-`balance` makes preferred elections by itself (`auto.leader.rebalance.enable`).
+`balance` runs preferred elections automatically (`auto.leader.rebalance.enable`).
 """
 
 from collections import Counter
@@ -21,11 +21,11 @@ from klamm.common.metadata.image import PartitionImage
 from klamm.common.request_limits import PARTITIONS_MAX
 
 MOVED_AT_ONCE_MAX = 1_000
-"""The most partitions whose leader `balance` changes in one decision; Kafka's value."""
+"""Maximum number of leaders that `balance` moves in one decision. Kafka uses the same value."""
 
 
 class ElectionType(IntEnum):
-    """The kind of election that a request asks for, with Kafka's numbers."""
+    """The kind of election requested. The values match Kafka's."""
 
     PREFERRED = 0
     UNCLEAN = 1
@@ -45,11 +45,10 @@ def elect(
     """Elect leaders. Returns one result for each partition, in the order of the request.
 
     Args:
-        asked: (topic, partition); None: all partitions, with results only for those that needed an
-            election.
+        asked: The (topic, partition) pairs, or None for every partition that needs an election.
 
     Raises:
-        ApiError: POLICY_VIOLATION: too many of all partitions need an election, as in Kafka.
+        ApiError: POLICY_VIOLATION: `asked` is None, and too many partitions need an election.
     """
     active = partition_leaders.active_brokers(view)
     changes = partition_leaders.Changes(view)
@@ -82,13 +81,12 @@ def elect(
 
 
 def balance(view: View, percentage: int, passed_over: Collection[NodeId] = ()) -> Decision[int]:
-    """Elect preferred replicas where others lead. The result is the number of partitions whose
-    leader changes.
+    """Move leadership back to preferred replicas. The result is the number of partitions moved.
 
     Args:
-        percentage: `leader.imbalance.per.broker.percentage`. Nothing is done for a broker as long
-            as others lead no more than this share of the partitions for which it is preferred.
-        passed_over: Brokers that are not elected.
+        percentage: `leader.imbalance.per.broker.percentage`. A broker gets its partitions back only
+            if other brokers lead more than this percentage of them.
+        passed_over: Brokers that must not be elected.
     """
     active = partition_leaders.active_brokers(view).difference(passed_over)
     topics = view.image.topics.by_id.values()
@@ -115,7 +113,7 @@ def balance(view: View, percentage: int, passed_over: Collection[NodeId] = ()) -
 def _in_need(view: View, kind: ElectionType) -> Iterator[tuple[str, PartitionImage]]:
     """The partitions that need an election of this kind, each with the name of its topic."""
     is_preferred = kind is ElectionType.PREFERRED
-    for topic in view.image.topics.by_id.values():  # To sort them would take twice as long.
+    for topic in view.image.topics.by_id.values():  # Sorting would double the time.
         for it in topic.partitions:
             if it.leader != it.replicas[0] and (is_preferred or it.leader == NO_NODE):
                 yield topic.name, it
@@ -133,7 +131,7 @@ def _all_in_need(view: View, kind: ElectionType) -> list[tuple[str, int]]:
 
 
 def _preferred_leader(partition: PartitionImage, active: frozenset[NodeId]) -> frozenset[NodeId]:
-    """The broker to elect.
+    """Return a set that contains just the preferred replica, if it can be elected.
 
     Raises:
         ApiError: The preferred replica leads already, or is not in the ISR.

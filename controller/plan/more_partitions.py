@@ -1,5 +1,4 @@
-"""CreatePartitions: adds partitions to existing topics (KIP-195). Existing partitions do not
-move."""
+"""CreatePartitions, which adds partitions to a topic without moving existing ones (KIP-195)."""
 
 from collections import Counter
 from dataclasses import dataclass
@@ -24,17 +23,17 @@ COORDINATORS_TOPICS = {
     "__consumer_offsets": "groups would no longer find their offsets",
     "__transaction_state": "producers would no longer find their transactions",
 }
-"""The topics that cannot get more partitions, and why: the coordinator of a group or a
-transactional id is found by the hash of that id modulo their number."""
+"""The topics whose partition count is fixed, with the reason. The coordinator for a group or
+transactional id is chosen by hashing the id modulo the partition count."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MorePartitions:
     name: str
     num_partitions: int
-    """The number of partitions that the topic is to have."""
+    """The new total number of partitions."""
     assignments: tuple[tuple[NodeId, ...], ...] = ()
-    """Replicas of the new partitions; empty: the controller chooses them."""
+    """The replicas of each new partition. If empty, the controller chooses them."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -53,8 +52,10 @@ def grow(
     validate_only: bool = False,
     if_unchanged_since: Offset | None = None,
 ) -> Decision[tuple[GrowResult, ...]]:
-    """Add partitions to each topic. An error concerns only one topic. For `if_unchanged_since`,
-    see `conditions`."""
+    """Add partitions to topics, each of which succeeds or fails independently.
+
+    For `if_unchanged_since`, see `conditions`.
+    """
     times = Counter(request.name for request in asked)
     records: list[MetadataRecord] = []
     results: list[GrowResult] = []
@@ -92,11 +93,11 @@ def grow(
 
 
 def _after_restores(new: PartitionImage, topic: TopicImage) -> PartitionImage:
-    """Let a new partition skip the leader epochs that its topic has skipped in a restore.
+    """Start a new partition at a high leader epoch if its topic was restored from a backup.
 
-    It may have been added once before, after the backup, and brokers may still have that log. With
-    the same epochs, they would take it for the beginning of the new one. The unclean epoch tells
-    them that the partition goes on without those records.
+    The same partition may have been added before, after the backup was taken, and brokers may still
+    have that log. If the epochs matched, they would mistake it for the start of the new log.
+    Marking the epoch as unclean tells them to discard the old records.
     """
     epoch = topic.partitions[0].leader_epoch
     return new if epoch < EPOCH_JUMP else new._replace(leader_epoch=epoch, unclean_epoch=epoch)

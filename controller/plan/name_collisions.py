@@ -1,4 +1,4 @@
-"""Topics whose names collide: they differ only in '.' and '_', and would be the same in metrics.
+"""Detects topic names that differ only in '.' and '_', and so would collide in metric names.
 
 An index finds such names without looking at all topics. It is immutable like the metadata image,
 and updated with the same deltas.
@@ -8,7 +8,7 @@ from klamm.common.metadata.delta import MetadataDelta
 from klamm.common.persistent_map import Map
 
 Collisions = Map[str, str]
-"""Topics by collision key; only those with '.' or '_' in their names."""
+"""Topic names by collision key. Only names that contain '.' or '_' are included."""
 
 
 def collision_key(name: str) -> str:

@@ -1,7 +1,7 @@
-"""Tells the operator why a partition has no leader, and what to do. Pure.
+"""Explains to the operator why a partition has no leader, and what to do about it.
 
-This module only words the result of `election.elect`. `klamm topics describe`, `klamm why` and the
-active controller's log show these words.
+This module only turns the result of `election.elect` into text, which appears in
+`klamm topics describe`, `klamm why` and the active controller's log.
 """
 
 from collections.abc import Collection
@@ -27,8 +27,10 @@ def offline_reason(topic: str, partition: PartitionImage, brokers: Brokers) -> s
 
 
 def lasting_offline_reason(topic: str, partition: PartitionImage) -> str:
-    """The part of `offline_reason` that holds until the partition changes. It is for watches, which
-    send no event when only the state of a broker changes."""
+    """Return a shorter `offline_reason` that stays true until the partition itself changes.
+
+    Watches use this, because they send no event when only a broker's state changes.
+    """
     if partition.leader != NO_NODE:
         return ""
     election = elect(partition, EMPTY.brokers, lambda _: False)

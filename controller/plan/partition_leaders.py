@@ -4,16 +4,17 @@
        ▲                                     │
        └──elected, if the ISR is empty───────┘     lost records ──▶ neither, until it has caught up
 
-`election` chooses the leader. If the election is unclean, the record of the change says so. Then
-other replicas delete what the leader lacks. Otherwise they do not: one that has more committed
-records reports that (`losses`).
+`election` chooses the leader. An unclean election is flagged in the partition change, which tells
+the other replicas to discard any records that the new leader lacks. After a clean election, a
+replica that has more committed records than the leader keeps them and reports the problem (see
+`losses`).
 
-If the only replica of a partition gets another log directory, there is nothing to decide: it leads
-with whatever it has, and that counts as unclean (`Changes.accept_loss`).
+If a partition's only replica comes back with a different log directory, it leads with whatever it
+has, and the election counts as unclean (`Changes.accept_loss`).
 
-The leader epoch is raised when the leader changes or a replica is removed, but not when the ISR
-shrinks (as in Kafka since metadata.version 3.6-IV0). It is also raised when a replica has lost
-records or its log has failed, so that the leader forgets what that one has acknowledged.
+The leader epoch is bumped when the leader changes or a replica is removed, but not when the ISR
+shrinks (as in Kafka since metadata.version 3.6-IV0). It is also bumped when a replica loses records
+or its log fails, so that the leader forgets that replica's acknowledgements.
 """
 
 from collections.abc import Collection, Mapping
@@ -73,32 +74,30 @@ def rules_of(view: View, topic: str, configs: Mapping[str, str] | None = None) -
 
 
 def active_brokers(view: View) -> frozenset[NodeId]:
-    """Brokers that may lead and be in an ISR. For membership only: the order is not
-    deterministic."""
+    """Return the brokers that may lead or be in an ISR. Do not rely on the iteration order."""
     return frozenset(broker_id for broker_id, broker in view.image.brokers.items() if broker.active)
 
 
 class Update(NamedTuple):
-    """What happens to the replicas of a partition, before a leader is elected."""
+    """The changes to apply to a partition's replicas before electing its leader."""
 
     isr: tuple[NodeId, ...]
     incomplete: Collection[NodeId] = ()
     """Replicas that lack, or may lack, committed records, and so are no longer eligible."""
     lost: tuple[NodeId, ...] = ()
-    """The replicas in `incomplete` that certainly lack committed records."""
+    """Replicas that are known for certain to lack committed records."""
     assignment: Assignment | None = None
-    """A new assignment of replicas; None: unchanged."""
+    """The new replica assignment, or None to keep the current one."""
     recovery: UncleanRecovery | None = None
-    """What is known of the logs now; None: unchanged."""
+    """The new unclean recovery state, or None to keep the current one."""
     raises_epoch: bool = False
-    """Whether the leader has to forget what its followers have acknowledged, as after `lost`."""
+    """Whether to bump the leader epoch, so that the leader forgets its followers' progress."""
 
 
 def change_to(
     partition: PartitionImage, update: Update, may_lead: MayLead, rules: Rules, brokers: Brokers
 ) -> PartitionChange | None:
-    """The change to record so that the partition gets this ISR, and a leader that fits it; None if
-    nothing changes."""
+    """Apply `update`, elect a leader, and return the resulting change, or None if there is none."""
     return _common_change(partition, update, may_lead, rules) or _any_change(
         partition, update, may_lead, rules, brokers
     )
@@ -107,8 +106,11 @@ def change_to(
 def _common_change(
     partition: PartitionImage, update: Update, may_lead: MayLead, rules: Rules
 ) -> PartitionChange | None:
-    """What `_any_change` returns, in a fifth of its time, if only the ISR changes and remains large
-    enough, and has a leader. That is nearly all of a failover. None in any other case."""
+    """A fast path for `_any_change` that is five times faster and covers most of a failover.
+
+    It applies when only the ISR changes, and the new ISR is large enough and contains a possible
+    leader. Returns None in all other cases.
+    """
     isr = update.isr
     is_special = partition.elr or partition.lost or partition.moves or update.lost
     if is_special or update.assignment or update.raises_epoch:
@@ -150,8 +152,10 @@ def _any_change(
 
 
 def _update_replicas(partition: PartitionImage, update: Update) -> PartitionImage:
-    """Change the replicas, and complete a reassignment if the ISR allows it. Replicas that leave
-    the ISR become eligible."""
+    """Apply an update to the partition's replicas, and complete a reassignment if possible.
+
+    Replicas that leave the ISR become eligible leader replicas, unless they may lack records.
+    """
     after = partition
     isr = update.isr
     if update.assignment is not None or partition.moves:
@@ -163,7 +167,8 @@ def _update_replicas(partition: PartitionImage, update: Update) -> PartitionImag
     lost = dict.fromkeys((*partition.lost, *update.lost))
     last = partition.last_known_leader
     if last in after.replicas and last not in partition.replicas:
-        # A move has removed the last leader, which deletes its log. Another one adds it again.
+        # One reassignment removed the last leader, which deleted its log, and another is now adding
+        # it back.
         lost[last] = None
     recovery = partition.recovery if update.recovery is None else update.recovery
     return after._replace(
@@ -175,10 +180,10 @@ def _update_replicas(partition: PartitionImage, update: Update) -> PartitionImag
 
 
 def _with_leader(partition: PartitionImage, election: Election, rules: Rules) -> PartitionImage:
-    """The partition after an election.
+    """Return the partition's state after an election.
 
-    No replica is eligible beside an ISR of `min.insync.replicas`, which may commit records alone,
-    or beside a leader that may lack records.
+    The eligible leader replicas are cleared if the ISR has reached `min.insync.replicas`, because
+    it can then commit without them. They are also cleared if the new leader may lack records.
     """
     may_lack = election.outcome not in (Outcome.IN_SYNC, Outcome.ELIGIBLE)
     leader = election.leader
@@ -196,9 +201,11 @@ def _with_leader(partition: PartitionImage, election: Election, rules: Rules) ->
 def after_config(
     view: View, topic: str, configs: Mapping[str, str]
 ) -> tuple[PartitionChangeRecord, ...]:
-    """Changes of a topic's partitions that must be made together with a change of its configs.
-    With a smaller `min.insync.replicas`, a leader may commit records that eligible replicas do
-    not have."""
+    """Return the partition changes that must be written atomically with a topic config change.
+
+    For example, lowering `min.insync.replicas` lets a leader commit records that the eligible
+    leader replicas do not have, so they must stop being eligible.
+    """
     of = view.image.topics.named(topic)
     assert of is not None, f"there is no topic {topic}"
     rules = rules_of(view, topic, configs)
@@ -215,14 +222,14 @@ def below_min_isr(topic: TopicImage) -> list[PartitionImage]:
 
 
 class Changes:
-    """Collects changes of partitions and turns them into records."""
+    """Collects partition changes and turns them into records."""
 
     def __init__(self, view: View) -> None:
         self._view = view
         self._by_topic: dict[TopicId, dict[int, PartitionChange]] = {}
         self._rules: dict[TopicId, Rules] = {}
         self._default_rules: Rules | None = None
-        """The rules of all topics without configs."""
+        """The cached rules for topics that have no config overrides."""
 
     def of(self, topic_id: TopicId) -> Collection[int]:
         """The numbers of the topic's partitions that have a change."""
@@ -255,8 +262,7 @@ class Changes:
         return change
 
     def accept_loss(self, topic_id: TopicId, partition: PartitionImage) -> None:
-        """Let the only replica of a partition lead again once its broker is unfenced, whichever
-        records it has then."""
+        """Let a partition's only replica lead again once unfenced, despite its lost records."""
         change = PartitionChange(
             partition.partition,
             isr=(),

@@ -3,15 +3,15 @@
     racks  A: 1 2   B: 3 4   C: 5 6          partition 0 takes 1 3 5, and 1 leads
     taken in turn:  1 3 5 2 4 6 1 3 …        partition 1 takes 2 4 6, and 4 leads
 
-Each partition takes the next brokers, from one rack after the other. Of these, the one that leads
-the fewest partitions so far becomes the first replica, the leader. The second replica takes over if
-the leader fails: it is the one that has been second to this leader least often. After as many
-partitions as there are unfenced brokers, racks and brokers are shuffled.
+Each partition takes the next brokers in turn, alternating between racks. Whichever of them leads
+the fewest new partitions so far becomes the first replica, and so the leader. The second replica
+takes over if the leader fails, so that place goes to the broker that has backed up this leader
+least often. With n unfenced brokers, the racks and brokers are reshuffled every n partitions.
 
-Without racks or with racks of equal size, the brokers' numbers of replicas differ by one at most,
-and so do their numbers of leaders. Kafka's StripedReplicaPlacer has the same rules for racks and
-fenced brokers, but does not count: with three racks of three brokers, it lets three brokers lead
-all of nine partitions.
+With no racks or equally sized racks, replica counts and leader counts each differ by at most one
+between brokers. Kafka's StripedReplicaPlacer follows the same rules for racks and fenced brokers,
+but does not count leaders. With three racks of three brokers, it gives the leadership of nine
+partitions to just three brokers.
 """
 
 from collections import defaultdict, deque
@@ -39,7 +39,7 @@ class UsableBroker:
 def place(
     brokers: Sequence[UsableBroker], partitions: int, replication_factor: int, draw: Draw
 ) -> list[tuple[NodeId, ...]]:
-    """Choose the replicas of new partitions. The first one of each is to be its leader.
+    """Choose the replicas for new partitions. Each partition's leader is listed first.
 
     Raises:
         ApiError: INVALID_REPLICATION_FACTOR.
@@ -123,8 +123,11 @@ class _Racks:
         return taken
 
     def _in_turn(self) -> Iterator[NodeId]:
-        """One broker of each rack, then a second one, and so on. Within a rack, unfenced brokers
-        come first. A broker that is taken goes to the back of its queue."""
+        """Yield one broker from each rack, then a second from each, and so on.
+
+        Within a rack, unfenced brokers come first, and each broker that is taken moves to the back
+        of its queue.
+        """
         for nth in count():
             for rack in chain(self._up, self._down):
                 if nth < len(rack.unfenced) + len(rack.fenced):

@@ -1,8 +1,8 @@
 """Allocates producer ids to brokers, in blocks of a thousand.
 
-A controller cannot tell that it runs on an older copy of its disk, which lacks the last blocks. So
-each leadership skips the ids that may have been allocated without its knowledge
-(docs/decisions/071-producer-ids-follow-the-clock.md).
+A controller cannot tell whether its disk was rolled back to a copy that lacks the latest
+allocations. So each newly elected controller skips past any ids that might have been allocated
+without its knowledge (see docs/decisions/071-producer-ids-follow-the-clock.md).
 """
 
 from collections.abc import Callable
@@ -20,7 +20,8 @@ PRODUCER_ID_MAX = 2**63 - 1
 
 IDS_PER_MS = 1_000
 CLOCK_ID_MAX = 2**52
-"""Reached in the year 2112. A clock that is far ahead must not use up the ids."""
+"""The highest id derived from the clock, reached in 2112. It keeps a clock that is far ahead from
+exhausting the ids."""
 RANDOM_SKIP_MAX = 2**40
 
 
@@ -31,18 +32,21 @@ class Block:
 
 
 def raised_to_clock(next_id: int, wall_ms: int) -> int:
-    """An id above all that were allocated before this time, if the clocks are right. It is at least
-    `next_id`."""
+    """Return the producer id that corresponds to this time, if it is above `next_id`.
+
+    Provided that the clocks are correct, it exceeds every id allocated earlier. Returns `next_id`
+    if the clock is behind or implausibly far ahead.
+    """
     clock_id = wall_ms * IDS_PER_MS
     return clock_id if next_id < clock_id <= CLOCK_ID_MAX else next_id
 
 
 def first_of_leadership(next_id: int, wall_ms: int, draw: Callable[[int], int]) -> int:
-    """The id with which a leadership begins.
+    """Return the first producer id that a newly elected controller should allocate.
 
     Args:
         next_id: The first id that is free according to the metadata.
-        draw: Returns a random number below its argument. Used if a clock is wrong, or has been.
+        draw: Returns a random number below its argument. Used if the clock cannot be trusted.
     """
     raised_id = raised_to_clock(next_id, wall_ms)
     return raised_id if raised_id > next_id else next_id + draw(RANDOM_SKIP_MAX)

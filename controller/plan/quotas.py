@@ -1,4 +1,4 @@
-"""Changes client quotas, and checks which are valid (KIP-546).
+"""Validates and decides client quota changes (KIP-546).
 
 A quota is for a user, a client id, a combination of both, or an IP address. Kafka also accepts host
 names, which each broker resolves for itself; Klamm accepts only addresses. Messages are Kafka's.
@@ -27,7 +27,7 @@ from klamm.common.metadata.quotas import (
 from klamm.common.metadata.records import ClientQuotaRecord, MetadataRecord, QuotaEntity
 
 _ROUNDING_ERROR = 1e-6
-"""As in Kafka, a quota may exceed a whole number by so much."""
+"""How far a quota may exceed a whole number and still count as whole, as in Kafka."""
 
 _WHOLE = {
     PRODUCER_BYTE_RATE: (2**63 - 1, "a LONG"),
@@ -37,17 +37,16 @@ _WHOLE = {
 """Quotas that must be whole numbers, with the largest value of their types in Kafka."""
 
 ENTITIES_MAX = 10_000
-"""Limit for the number of entities with quotas: a broker looks through all of them to answer a
-DescribeClientQuotas request."""
+"""Maximum number of entities with quotas. Brokers scan them all for DescribeClientQuotas."""
 
 
 class AlterQuotas(NamedTuple):
-    """Changes of one entity's quotas."""
+    """The changes to one entity's quotas."""
 
     entity: QuotaEntity
     """The user, client id or address, as the client has sent it: neither validated nor sorted."""
     values: tuple[tuple[str, float | None], ...]
-    """Keys with new limits; None deletes one."""
+    """Each quota key with its new limit, or with None to remove that quota."""
 
 
 class AlterQuotasResult(NamedTuple):
@@ -58,8 +57,10 @@ class AlterQuotasResult(NamedTuple):
 def alter(
     view: View, asked: tuple[AlterQuotas, ...], *, validate_only: bool = False
 ) -> Decision[tuple[AlterQuotasResult, ...]]:
-    """Change quotas. Each entity is changed either completely or not at all, independently of the
-    others. Unchanged values write no records."""
+    """Change quotas. Each entity succeeds or fails as a whole, independently of the others.
+
+    No record is written for an unchanged value.
+    """
     records: list[MetadataRecord] = []
     results: list[AlterQuotasResult] = []
     left = ENTITIES_MAX - len(view.image.quotas)

@@ -3,9 +3,9 @@
     request ──▶ old and new replicas ──new ones in the ISR──▶ only the new ones
                      └──────────────── cancelled ───────────▶ only the old ones
 
-A reassignment is completed by whatever change makes the ISR large enough: see
-`partition_leaders.change_to`. As in Kafka, that is checked before a leader is elected, so a leader
-from outside the ISR counts only at the partition's next change.
+A reassignment completes as part of whichever change brings the required replicas into the ISR; see
+`partition_leaders.change_to`. As in Kafka, completion is checked before the leader election. A
+leader elected from outside the ISR therefore counts only from the partition's next change.
 """
 
 from collections.abc import Sequence
@@ -42,8 +42,7 @@ def alter(
     may_change_factor: bool = True,
     if_unchanged_since: Offset | None = None,
 ) -> Decision[tuple[ReassignmentResult, ...]]:
-    """Begin, change and cancel reassignments, each separately. Returns one result for each
-    partition, in the order of the request.
+    """Start, change or cancel reassignments. Each partition gets its own result, in order.
 
     Args:
         may_change_factor: A partition may get more or fewer replicas than it has (KIP-860).
@@ -68,7 +67,8 @@ def alter(
                 message = f"Unable to find partition {name}:{number}."
                 raise ApiError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, message)
             partition = topic.partitions[number]
-            # During a failover it has others, which must not complete the reassignment.
+            # During a failover, the ISR may still list inactive brokers. They must not count
+            # towards completing the reassignment.
             isr = tuple(replica for replica in partition.isr if replica in active)
             if replicas is None:
                 unclean = changes.rules(topic.topic_id).unclean
@@ -92,10 +92,10 @@ def alter(
 def _assignment_before(
     partition: PartitionImage, active: frozenset[NodeId], *, unclean: bool
 ) -> Assignment:
-    """The replicas from before the reassignment.
+    """Return the assignment to restore when a reassignment is cancelled.
 
     Raises:
-        ApiError: There is none in progress, or cancelling it would lose committed records.
+        ApiError: No reassignment is in progress, or cancelling it would lose committed records.
     """
     if not partition.moves:
         raise ApiError(

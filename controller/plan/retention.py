@@ -1,10 +1,12 @@
-"""When to write the next snapshot of the metadata log, and which old ones to delete (KIP-630,
-KIP-876).
+"""Decides when to write a metadata snapshot and which old ones to delete (KIP-630, KIP-876).
 
-A snapshot is written after a number of bytes or a time, and, beyond Kafka, when the log since the
-last one is larger than that snapshot: a node that starts has to replay it. The oldest ones are
-deleted while log and snapshots together are too large, or if they are too old. The newest one
-always stays. On a full disk, everything that the newest snapshot includes is deleted.
+As in Kafka, a snapshot is due after a configured number of bytes or amount of time. To keep startup
+fast, Klamm also writes one early once the log since the last snapshot reaches a quarter of that
+snapshot's size (and at least 256 KiB).
+
+The oldest snapshots are deleted if they exceed the retention time, or while the log and snapshots
+together exceed the retention size. The newest is always kept. When the disk is full, everything
+before the newest snapshot is deleted.
 """
 
 from collections.abc import Sequence
@@ -15,17 +17,18 @@ from klamm.common.ids import OffsetAndEpoch
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Trigger:
-    """Decides when the next snapshot is due. `spread` in [0, 1) is a random number, drawn for each
-    snapshot."""
+    """Decides when the next snapshot is due.
+
+    `spread` is a random number in [0, 1), drawn anew for each snapshot, that delays it slightly.
+    """
 
     bytes_max: int
     interval_ms: int
-    """The longest time between two snapshots; 0: only `bytes_max` counts."""
+    """The maximum time between snapshots, or 0 to trigger by size only."""
     spread: float = 0.0
 
     def due(self, since_bytes: int, since_ms: int, latest_bytes: int = 0) -> bool:
-        """Whether a snapshot is due, given the bytes and milliseconds since the last snapshot.
-        Never if nothing was committed since.
+        """Whether a snapshot is due, given the bytes committed and time elapsed since the last.
 
         Args:
             latest_bytes: The size of the last snapshot; 0 if there is none.
@@ -39,32 +42,34 @@ class Trigger:
 
 
 REPLAYED_BYTES_MIN = 256 * 1024
-"""The size below which a log is not worth an early snapshot: it is replayed in a third of a second,
-and has changes of about 15,000 partitions."""
+"""The smallest amount of log that justifies an early snapshot. This much holds about 15,000
+partition changes and replays in a third of a second."""
 
 SNAPSHOT_SHARE = 4
-"""How many times longer it takes to replay a log than to load a snapshot of the same size. So a
-snapshot is due early, when the log after the last one has this fraction of its size."""
+"""How many times slower replaying the log is than loading a snapshot of the same size. An early
+snapshot is due once the new log reaches the last snapshot's size divided by this number."""
 
 SPREAD = 0.25
-"""The largest share of the interval by which a node delays its snapshot. All nodes see the same
-log, and would otherwise all write at the same time."""
+"""The maximum random delay of a snapshot, as a fraction of its threshold. All the nodes see the
+same log, so without it they would all write snapshots at the same time."""
 
 LARGE_DECISION_BYTES = 16 * 1024
-"""Less than one part of a large failover writes, and far more than an ordinary request does."""
+"""The log growth that indicates a large failover. One failover part writes more than this, and an
+ordinary request writes far less."""
 
 SNAPSHOT_BYTES_PER_WAIT_MS = 1_000
-"""A snapshot waits for large decisions at most a second for each megabyte of the last snapshot.
-That is less than it takes to write."""
+"""Limits a snapshot's total wait for large decisions to one second per megabyte of the previous
+snapshot, which is less than the time needed to write it."""
 
 
 def gives_way(recent_bytes: int, waited_ms: int, latest_bytes: int) -> bool:
-    """Whether a snapshot that is being written waits, so that it does not slow down a large
-    failover. Standbys know of one only by the growth of the log.
+    """Whether to pause writing a snapshot so as not to slow down a large failover.
+
+    A failover is detected from the log's growth, because that is all a standby can see.
 
     Args:
         recent_bytes: What was committed during the snapshot's last pause.
-        waited_ms: How long this snapshot has given way so far.
+        waited_ms: How long this snapshot has waited so far.
         latest_bytes: The size of the last snapshot; 0 if there is none.
     """
     is_patient = waited_ms < latest_bytes // SNAPSHOT_BYTES_PER_WAIT_MS
@@ -78,9 +83,9 @@ class Kept:
     snapshot_id: OffsetAndEpoch
     size_bytes: int
     last_timestamp_ms: int
-    """Timestamp of the last record that it includes."""
+    """The timestamp of the last record that the snapshot covers."""
     damaged: bool = False
-    """Whether it cannot be loaded. It is deleted once there is a later one that can."""
+    """Whether the snapshot is corrupt. If so, it is deleted once a later intact snapshot exists."""
 
 
 def log_begins_at(
@@ -91,16 +96,15 @@ def log_begins_at(
     retention_bytes: int,
     retention_ms: int,
 ) -> OffsetAndEpoch | None:
-    """The snapshot at which the log is to begin; older snapshots, and the log before it, are
-    deleted. None: nothing is deleted.
+    """Return the snapshot to trim the log to, or None if nothing should be deleted.
 
     Args:
-        kept: The oldest first. A damaged one is never chosen.
-        log_bytes: Size of the log without snapshots. It is not known how much of it is deleted with
-            a snapshot. So more snapshots than necessary may be deleted, but never the newest.
-        now_ms: Wall clock.
-        retention_bytes: Limit for log and snapshots together; -1: none.
-        retention_ms: -1: no limit.
+        kept: The snapshots, oldest first. A damaged snapshot is never chosen.
+        log_bytes: The size of the log, excluding snapshots. The log space that trimming frees is
+            unknown, so more snapshots than necessary may be deleted, but never the newest.
+        now_ms: The wall-clock time.
+        retention_bytes: The size limit for the log and snapshots together, or -1 for no limit.
+        retention_ms: The age limit for snapshots, or -1 for no limit.
     """
     total = log_bytes + sum(snapshot.size_bytes for snapshot in kept)
     gone = 0
@@ -119,13 +123,15 @@ def log_begins_at(
 
 
 def log_begins_at_for_room(kept: Sequence[Kept]) -> OffsetAndEpoch | None:
-    """The snapshot at which the log is to begin on a full disk: the newest undamaged one."""
+    """Return the snapshot to trim the log to when the disk is full: the newest intact one."""
     intact = [snapshot.snapshot_id for snapshot in kept if not snapshot.damaged]
     return intact[-1] if intact else None
 
 
 def _first_intact(kept: Sequence[Kept], place: int) -> int:
-    """Index of the first undamaged snapshot from `place` on; if there is none, of the last one
-    before it; otherwise 0."""
+    """Return the index of the first intact snapshot at or after `place`.
+
+    Falls back to the last intact snapshot, or to 0 if all are damaged.
+    """
     intact = [at for at, snapshot in enumerate(kept) if not snapshot.damaged]
     return next((at for at in intact if at >= place), intact[-1] if intact else 0)

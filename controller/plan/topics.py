@@ -1,5 +1,7 @@
-"""Creates and deletes topics. An error concerns only one topic; all changes are written in one
-atomic batch."""
+"""Decides topic creation and deletion.
+
+Each topic succeeds or fails independently, and all the changes are written in one atomic batch.
+"""
 
 from collections import Counter
 from collections.abc import Callable, Mapping
@@ -70,16 +72,19 @@ class DeleteResult:
 
 @dataclass(slots=True)
 class RequestSize:
-    """What one request has placed so far. That takes the time, even if a quota refuses it then."""
+    """Counts the partitions and replicas that one request has placed, to limit its work.
+
+    Placement is the expensive part, so it counts even if a quota then rejects the topic.
+    """
 
     partitions: int = 0
     replicas: int = 0
 
     def check(self, partitions: int, replication_factor: int) -> None:
-        """Check that the cluster has room for this many more partitions.
+        """Check that this request may create this many more partitions.
 
         Raises:
-            ApiError: POLICY_VIOLATION: so many more would exceed a limit.
+            ApiError: POLICY_VIOLATION: a per-request limit would be exceeded.
         """
         for what, before, more, limit in (
             ("partitions", self.partitions, partitions, PARTITIONS_MAX),
@@ -107,12 +112,12 @@ def create(
     *,
     validate_only: bool = False,
 ) -> Decision[tuple[CreateResult, ...]]:
-    """Create topics. An error concerns only one topic.
+    """Create topics, each of which succeeds or fails independently.
 
     Args:
         draw: Source of random numbers, for the placement of replicas.
         new_id: Makes a topic id that was never used.
-        charge: See `Charge`. As in Kafka, it is called with `validate_only`, too.
+        charge: See `Charge`. As in Kafka, it is called even with `validate_only`.
         validate_only: Return the same results, but write nothing.
     """
     times = Counter(topic.name for topic in asked)
@@ -151,8 +156,10 @@ def delete(
     delete_topic_enable: bool,
     if_unchanged_since: Offset | None = None,
 ) -> Decision[tuple[DeleteResult, ...]]:
-    """Delete topics by name or id. An error concerns only one topic. For `if_unchanged_since`,
-    see `conditions`."""
+    """Delete topics by name or id. Each topic succeeds or fails independently.
+
+    For `if_unchanged_since`, see `conditions`.
+    """
     times = Counter(asked)
     records: list[MetadataRecord] = []
     results: list[DeleteResult] = []
@@ -182,7 +189,10 @@ def delete(
 
 
 def _check_name(view: View, name: str, new_names: Mapping[str, str]) -> None:
-    """Check a new topic's name. `new_names` are those of the same request, by collision key."""
+    """Validate a new topic's name.
+
+    `new_names` holds the topics created earlier in the same request, by collision key.
+    """
     violation = topic_names.violation(name)
     if violation is not None:
         raise ApiError(ErrorCode.INVALID_TOPIC_EXCEPTION, f"Topic name is invalid: {violation}")
@@ -222,7 +232,8 @@ def _replicas(
         size.check(len(replicas), len(replicas[0]))
         return replicas
     partitions, factor = _counts(topic, defaults)
-    size.check(partitions, min(factor, len(usable)))  # A greater factor has an error of its own.
+    # Cap the factor, because `place` has a clearer error for one that is too high.
+    size.check(partitions, min(factor, len(usable)))
     return placement.place(usable, partitions, factor, draw)
 
 
@@ -246,8 +257,10 @@ def _counts(topic: NewTopic, defaults: Defaults) -> tuple[int, int]:
 
 
 def usable_brokers(view: View) -> list[UsableBroker]:
-    """All registered brokers, except those in the middle of a controlled shutdown. One that has
-    finished it is fenced, and counts like one that was killed."""
+    """Return the brokers that can take new replicas: all but those that are shutting down.
+
+    A broker that has finished shutting down is fenced, and is treated like any other fenced broker.
+    """
     return [
         UsableBroker(broker_id=broker_id, rack=broker.rack, fenced=broker.fenced)
         for broker_id, broker in sorted(view.image.brokers.items())
@@ -344,8 +357,7 @@ def _records(
 def new_partition(
     active: frozenset[NodeId], number: int, replicas: tuple[NodeId, ...]
 ) -> PartitionImage:
-    """A new partition. Its ISR are the replicas on active brokers; the first of them becomes
-    leader."""
+    """Build a new partition whose ISR is its active replicas, with the first of them as leader."""
     isr = replicas if active.issuperset(replicas) else tuple(filter(active.__contains__, replicas))
     return PartitionImage(number, replicas, isr, leader=isr[0] if isr else NO_NODE)
 

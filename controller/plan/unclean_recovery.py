@@ -1,21 +1,25 @@
-"""Compares the logs of a partition whose complete replicas have all lost power (KIP-966).
+"""Unclean recovery: electing the longest log after all complete replicas lost power (KIP-966).
 
-    a complete replica reports a power failure ──▶ the recovery begins: it awaits that replica, and
-                                                   all whose brokers ran when it lost power
-    brokers report where their logs end ─────────▶ when all that are awaited or active have, the
-                                                   longest log leads
-    a follower has committed records that ───────▶ the recovery runs again, with that log
-    this leader lacks
+A *complete* replica is one in the ISR or among the eligible leader replicas. Recovery works like
+this:
 
-Logs are compared by the leader epoch of their last batch, and then by their end offset. But a
-broker that was down does not win by its epoch alone, and `best_of` ranks logs for a person. The
-election counts as unclean if the longest log lacks records that are known to have been committed.
+- It starts when a complete replica reports a power failure. That replica, and every replica whose
+  broker was running at the time, becomes *awaited*.
+- Brokers report where their logs end. Once every awaited or active replica has reported, the
+  longest log is elected.
+- If a follower later turns out to have committed records that the new leader lacks, recovery runs
+  again with that follower's log included.
 
-The recovery does not apply if a replica is damaged or has another disk, since that one may have had
-more than all others. `election` has the table that says which rule decides.
+A log's *length* is the leader epoch of its last batch, followed by its end offset. However, a
+broker that was already down does not win on its epoch alone (see `_longest`). The election counts
+as unclean if the winning log lacks records that are known to have been committed.
 
-All its state is in the metadata (`PartitionImage.recovery`), so it needs no timer, and a new active
-controller goes on with it. See docs/decisions/033-eligible-leader-replicas.md.
+A complete or awaited replica is *unfit* if it comes back damaged or with a stale or different disk.
+It may have had more records than any other, so recovery does not apply. `election` lists the rules
+that are used instead, and `best_of` picks the replica for an explicit unclean election.
+
+All the state is in the metadata (`PartitionImage.recovery`), so recovery needs no timers and
+survives a controller failover. See docs/decisions/033-eligible-leader-replicas.md.
 """
 
 from collections.abc import Callable, Collection, Iterable
@@ -29,26 +33,29 @@ from klamm.common.persistent_map import Map
 Brokers = Map[NodeId, BrokerImage]
 
 Length = tuple[Epoch, Offset]
-"""What logs are compared by."""
+"""The sort key for comparing logs: the last batch's leader epoch, then the log end offset."""
 
 UNKNOWN_LENGTH: Length = NO_EPOCH, LOG_START
 """The length of a log whose end was not reported: it counts as empty."""
 
 OUTDATED = Offset(-1)
-"""A broker epoch that no registration has."""
+"""A broker epoch that matches no registration, used to mark a reported log end as stale."""
 
 
-# Changes of a recovery.
+# Updating the recovery state.
 
 
 def awaiting(recovery: UncleanRecovery, replicas: Iterable[NodeId]) -> UncleanRecovery:
-    """Begin a recovery that awaits these replicas, or let it await them too."""
+    """Add these replicas to the awaited set, which starts a recovery if there is none."""
     return recovery._replace(awaited=tuple(sorted({*recovery.awaited, *replicas})))
 
 
 def with_end(recovery: UncleanRecovery, end: LogEnd) -> UncleanRecovery:
-    """Replace the end of a replica. Damage and committed offsets stay known: after another start,
-    its broker may have no sign of them."""
+    """Record a replica's log end, replacing its earlier report.
+
+    Earlier damage and the highest high watermark are kept, because the broker may have forgotten
+    them after another restart.
+    """
     for former in recovery.ends:
         if former.replica == end.replica:
             end = end._replace(
@@ -60,7 +67,7 @@ def with_end(recovery: UncleanRecovery, end: LogEnd) -> UncleanRecovery:
 
 
 def with_outdated_end(recovery: UncleanRecovery, replica: NodeId) -> UncleanRecovery:
-    """Treat the end of a replica as if its broker had registered again."""
+    """Mark a replica's reported log end as stale, so that it must report again."""
     ends = (
         end._replace(broker_epoch=OUTDATED) if end.replica == replica else end
         for end in recovery.ends
@@ -69,8 +76,7 @@ def with_outdated_end(recovery: UncleanRecovery, replica: NodeId) -> UncleanReco
 
 
 def with_unfit(recovery: UncleanRecovery, replica: NodeId) -> UncleanRecovery:
-    """Note that a replica which was complete or awaited is back with damage, or with an older or
-    another disk."""
+    """Record that a replica came back damaged, or with a stale or different disk."""
     return recovery._replace(
         awaited=excluding(recovery.awaited, (replica,)),
         unfit=tuple(sorted({*recovery.unfit, replica})),
@@ -90,23 +96,27 @@ def without(recovery: UncleanRecovery, removed: Collection[NodeId]) -> UncleanRe
 
 
 def is_under_way(partition: PartitionImage) -> bool:
-    """Whether the recovery chooses the next leader, because nothing but power failures has left the
-    partition without a complete replica."""
+    """Whether unclean recovery applies: power failures alone have left no complete replica."""
     is_incomplete = not partition.isr and not partition.elr
     return is_incomplete and bool(partition.recovery.awaited) and not unfit(partition)
 
 
 def unfit(partition: PartitionImage) -> tuple[NodeId, ...]:
-    """The replicas that keep the recovery from applying, because they are damaged or have another
-    disk. One that was down at the power failure, and not eligible, does not count."""
+    """Return the replicas that prevent recovery because their log is damaged or their disk changed.
+
+    A replica that was neither running nor eligible at the time of the power failure does not count.
+    """
     recovery = partition.recovery
     damaged = {end.replica for end in recovery.ends if end.is_damaged}
     return tuple(sorted({*damaged.intersection(recovery.awaited), *recovery.unfit}))
 
 
 def is_trusted_last_leader(partition: PartitionImage, replica: NodeId) -> bool:
-    """Whether a replica is the last known leader, and nothing is recorded that would keep it from
-    returning. Its power failure or older disk then matters even if it is not eligible."""
+    """Whether this replica is the last known leader and nothing casts doubt on its log.
+
+    Such a replica can be re-elected even if it is not eligible, so a power failure or stale disk
+    must be recorded for it.
+    """
     if replica != partition.last_known_leader or partition.awaits_unclean_election:
         return False
     doubted = (*partition.lost, *partition.recovery.awaited, *partition.recovery.unfit)
@@ -114,12 +124,12 @@ def is_trusted_last_leader(partition: PartitionImage, replica: NodeId) -> bool:
 
 
 def silent(recovery: UncleanRecovery) -> tuple[NodeId, ...]:
-    """The awaited replicas that have not reported an end."""
+    """Return the awaited replicas that have not reported their log end."""
     return excluding(recovery.awaited, [end.replica for end in recovery.ends])
 
 
 def with_current_ends(recovery: UncleanRecovery, brokers: Brokers) -> UncleanRecovery:
-    """Leave out the ends whose brokers have registered again: these logs may be shorter now."""
+    """Drop the reports of brokers that have re-registered, whose logs may now be shorter."""
     ends = (
         end
         for end in recovery.ends
@@ -129,11 +139,12 @@ def with_current_ends(recovery: UncleanRecovery, brokers: Brokers) -> UncleanRec
 
 
 def lengths(recovery: UncleanRecovery) -> dict[NodeId, Length]:
-    """The length of each log whose end was reported.
+    """Return the length of each log whose end has been reported.
 
-    An empty log that was reset to its leader's start has no epoch. If it is awaited, it has
-    followed the last leader, so it is compared with the other awaited logs by its end offset alone.
-    It gets the epoch of any other log only if none of these has one: that log may be given up.
+    A log that was emptied and reset to its leader's start offset has no last epoch. If that replica
+    is awaited, it was following the last leader. It is therefore given the newest epoch among the
+    awaited logs, so that only end offsets are compared. Other logs' epochs are used only if no
+    awaited log has one, since those logs may hold abandoned records.
     """
     ends = recovery.ends
     with_epoch = [end for end in ends if end.last_epoch != NO_EPOCH]
@@ -150,7 +161,7 @@ def lengths(recovery: UncleanRecovery) -> dict[NodeId, Length]:
 def missing_ends(
     partition: PartitionImage, brokers: Brokers, is_active: Callable[[NodeId], bool]
 ) -> tuple[NodeId, ...]:
-    """The awaited or active replicas that have yet to report their ends after a power failure."""
+    """Return the awaited or active replicas that must still report their log end."""
     recovery = partition.recovery
     if not recovery.awaited:
         return ()
@@ -159,11 +170,11 @@ def missing_ends(
 
 
 def longest_logs(partition: PartitionImage) -> tuple[NodeId, ...]:
-    """The replicas that the recovery may elect, in the partition's order. Empty unless the recovery
-    is under way, and each awaited replica has reported an end.
+    """Return the replicas that are tied for the longest log, in replica order.
 
-    A log keeps its rank while its broker restarts, until the broker reports a new end. Otherwise a
-    shorter log would be elected in that moment.
+    The result is empty unless recovery applies and every awaited replica has reported its log end.
+    While a broker restarts, its previous report still counts. Otherwise, a shorter log could be
+    elected in the meantime.
     """
     recovery = partition.recovery
     if not is_under_way(partition) or silent(recovery):
@@ -181,9 +192,9 @@ def _longest(partition: PartitionImage, intact: dict[NodeId, Length]) -> Length:
     records of earlier epochs without writing one of its own (figure 8 of the Raft paper). So a
     replica whose broker was down at the power failure wins by its later epoch in only two cases:
 
-    - All awaited logs are empty.
+    - All the awaited logs are empty.
     - The replica's last record, or a record beyond the longest awaited log, is committed, and no
-      unclean election has given up that record.
+      unclean election has since discarded that record.
 
     It is not enough that the awaited logs lack committed records, since this replica may lack them,
     too.
@@ -206,14 +217,14 @@ def _longest(partition: PartitionImage, intact: dict[NodeId, Length]) -> Length:
 
 
 def best_of(partition: PartitionImage, brokers: Brokers, replicas: Collection[NodeId]) -> NodeId:
-    """The one of these replicas that an unclean election takes; NO_NODE if there is none.
+    """Return the best of these replicas for an unclean election, or NO_NODE if there are none.
 
-    That is the longest log, so one that contains all others wins. But a log is passed over if
-    another one has committed records at all its offsets: its later epoch is then that of a leader
-    which had lost records, or of records that were never committed.
+    The longest log normally wins. However, a log is passed over if another log has committed
+    records at every one of its offsets. Its later epoch must then come from a leader that had lost
+    records, or from records that were never committed.
     """
     reported = lengths(with_current_ends(partition.recovery, brokers))
-    # Records from before such an election may have been given up, and their offsets used again.
+    # An unclean election or recovery may have discarded earlier records and reused their offsets.
     given_up_before = max(partition.unclean_epoch, partition.recovery_epoch)
     committed = {
         reported[end.replica]: min(end.offset, end.high_watermark)
@@ -222,7 +233,7 @@ def best_of(partition: PartitionImage, brokers: Brokers, replicas: Collection[No
     }
 
     def rank(replica: NodeId) -> tuple[bool, Length, bool, bool]:
-        # Without a reported end, a replica that has lost records may have lost all.
+        # With no reported log end, a replica that lost records could be empty, so it ranks lower.
         own = reported.get(replica, UNKNOWN_LENGTH)
         is_covered = any(length != own and own[1] <= up_to for length, up_to in committed.items())
         is_last = replica == partition.last_known_leader
@@ -232,9 +243,11 @@ def best_of(partition: PartitionImage, brokers: Brokers, replicas: Collection[No
 
 
 def may_last_leader_return(partition: PartitionImage) -> bool:
-    """Whether the last known leader may lead again where the recovery does not apply: nothing shows
-    that it has lost records, such as another replica's longer log after a power failure. The
-    caller has checked that no ends are missing."""
+    """Whether the last known leader may be re-elected when unclean recovery does not apply.
+
+    It may, unless there is evidence that it lost records, such as another replica having a longer
+    log after a power failure. The caller must first check `missing_ends`.
+    """
     last = partition.last_known_leader
     recovery = partition.recovery
     if last not in partition.replicas or last in partition.lost or recovery.witness != NO_NODE:

@@ -1,11 +1,13 @@
-"""The two images of the active controller: the committed metadata, and the pending one, which
-includes records that it has appended but that are not committed yet.
+"""The view of the metadata on which decisions are based.
+
+The active controller keeps two views. The *committed* view reflects only committed records, while
+the *pending* view also includes the records that it has proposed.
 
     committed ──claim──▶ pending ──propose──▶ pending' …       resign ──▶ pending = None
 
-Images are immutable and share their structure, so that a second one costs nothing, and a controller
-that loses leadership just drops it. Kafka's timeline package does the same with snapshots of
-mutable tables.
+Images are immutable and share structure, so the second view is cheap, and a controller that loses
+leadership simply drops it. Kafka's timeline package achieves the same with snapshots of mutable
+tables.
 """
 
 from collections.abc import Iterable
@@ -24,18 +26,23 @@ from klamm.common.persistent_map import Map
 
 
 class View(NamedTuple):
-    """What decisions are based on: a metadata image with an index of names. A NamedTuple because
-    that is cheaper to create than a dataclass, and every commit creates one."""
+    """The input to a decision: a metadata image plus an index of topic name collisions.
+
+    This is a NamedTuple because every commit creates one, and that is cheaper than a dataclass.
+    """
 
     image: MetadataImage = EMPTY
     collisions: name_collisions.Collisions = Map()
     unclean_default: bool = False
-    """This controller's `unclean.leader.election.enable`, which counts if it is set neither for the
-    topic nor for all brokers."""
+    """This controller's static `unclean.leader.election.enable`, which applies unless a topic or
+    cluster-wide config overrides it."""
 
     def deposed(self, records: Iterable[MetadataRecord]) -> list[BrokerImage]:
-        """The brokers from which these records take the leadership of a partition. A broker that
-        they unregister counts, since later parts of its failover do not find it any more."""
+        """Return the brokers that these records would remove as the leader of some partition.
+
+        A broker that is being unregistered is always included, because later parts of its failover
+        can no longer look it up.
+        """
         found: set[NodeId] = set()
         for record in records:
             if isinstance(record, UnregisterBrokerRecord):
@@ -53,7 +60,7 @@ class View(NamedTuple):
         return View(image, name_collisions.update(self.collisions, delta), self.unclean_default)
 
     def replay(self, records: tuple[MetadataRecord, ...], end: OffsetAndEpoch) -> "View":
-        """The view after applying `records`; the last of them has the offset `end` - 1."""
+        """Return the view after applying `records`, the last of which is at `end.offset - 1`."""
         delta = MetadataDelta(self.image)
         for offset, record in enumerate(records, end.offset - len(records)):
             delta.replay(record, Offset(offset))
