@@ -2,12 +2,12 @@
 
     call ──▶ call_authorizer ──▶ service ──▶ validation ──▶ requests ──▶ ActiveController, image
 
-    admin_service       changes by operators and by clients of brokers
-    controller_service  requests of brokers: registration, sessions, AlterPartition, producer ids
-    liveness_service    the stream on whose connection a broker is pinged
+    admin_service       metadata changes from operators, or forwarded by brokers
+    controller_service  broker requests: registration, sessions, AlterPartition, producer ids
+    liveness_service    keeps open the connection on which a broker is pinged
     metadata_service    queries: topics, brokers, ACLs …; with `backup` and `listings`
     partition_watch     streams partitions and their changes
-    watch_position      how far such a stream has got, and its token
+    watch_position      a partition watch's position and resume token
     watch               streams the records of the log
 
     grpc_server         serves the services on a port
@@ -15,16 +15,16 @@
     standard_services   health checks and reflection
     interceptor         runs before every call: authorization, invalid requests
     call_authorizer     authenticates callers, and checks ACLs
-    own_identity        the identity of the cluster; refuses calls that name another one
-    startup_acls        the ACLs until the controller has caught up for the first time
-    voter_rights        refuses ACLs that would lock the quorum out
+    own_identity        reports the cluster's identity, and rejects calls for other clusters
+    startup_acls        the ACLs to use until the controller first catches up
+    voter_rights        rejects ACLs that would lock the quorum out
     validation          checks requests against limits
     requests            converts requests to domain types
     responses           converts metadata to responses
     partition_counts    counts the partitions by state
     error_responder     ends failed calls with a status
-    freshness           waits until the image is as new as a query demands
-    pages               page tokens, with which all pages of a list show one state
+    freshness           waits until the image is as up to date as a query requires
+    pages               page tokens, which keep all the pages of a list consistent
     past_images         the metadata at an earlier offset
     readiness           reports which services are ready (grpc.health.v1)
     gauges              metrics

@@ -1,9 +1,10 @@
-"""Sends a backup of the metadata: the contents of a snapshot file.
+"""Streams a backup of the metadata in the snapshot file format.
 
     image ──▶ header, records, footer ──▶ chunks ──▶ caller
 
-The image is immutable: the backup is consistent, and changes go on meanwhile. The image stays in
-memory for as long as the backup runs, so a caller that reads nothing for STALL_MS is disconnected.
+The backup comes from one immutable image, so it is consistent even though writes continue. That
+image stays in memory until the backup finishes, so a caller that reads nothing for STALL_MS is
+disconnected.
 """
 
 import asyncio
@@ -24,10 +25,10 @@ from klamm.v1 import metadata_pb2 as pb
 from klamm.v1 import records_pb2
 
 BACKUPS_MAX = 4
-"""The most backups that one controller sends at the same time."""
+"""Maximum number of concurrent backups per controller."""
 
 CHUNK_BYTES = 256 * 1024
-"""The size at which a chunk ends, after a whole batch; batches have about 32 KiB."""
+"""The target chunk size. Chunks end on batch boundaries, and a batch is about 32 KiB."""
 
 ENCODE_MS_MAX = 1
 """How long records are encoded without a pause, to leave the event loop free."""
@@ -41,10 +42,10 @@ STALL_MS = 30_000
 
 @dataclass(frozen=True, slots=True)
 class Chunk:
-    """A part of a backup's file."""
+    """One piece of a backup file."""
 
     offset: Offset
-    """The offset up to which the file has the metadata."""
+    """The metadata log offset at which the backup was taken."""
     position: int
     """The position of `data` in the file."""
     data: bytes
@@ -75,13 +76,14 @@ class Backups:
         self._running = 0
 
     async def run(self, asked: pb.Consistency) -> AsyncGenerator[Chunk]:
-        """Yield the file in chunks. The task that iterates is cancelled if it takes longer than
-        STALL_MS for one of them.
+        """Yield the backup file in chunks.
+
+        The consuming task is cancelled if it spends more than STALL_MS on one chunk.
 
         Raises:
             BadRequestError: The consistency is invalid.
             UnreachableError: See `Freshness.image`.
-            OverloadedError: BACKUPS_MAX are running.
+            OverloadedError: BACKUPS_MAX backups are already running.
         """
         if self._running >= BACKUPS_MAX:
             raise OverloadedError(f"this controller is already sending {BACKUPS_MAX} backups")
@@ -129,7 +131,7 @@ class Backups:
     async def _chunks(
         self, offset: Offset, pieces: Iterator[tuple[bytes, Offset]]
     ) -> AsyncGenerator[Chunk]:
-        """Join the pieces to chunks, with pauses for the event loop."""
+        """Combine snapshot batches into chunks, pausing regularly to let other tasks run."""
         began_ns = self._now_ns()
         position = 0
         waiting = bytearray()

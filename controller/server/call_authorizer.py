@@ -3,15 +3,15 @@
     token, or certificate ─▶ principal ─▶ METHODS: operations, resources ─▶ ACLs ─▶ service
         └ UNAUTHENTICATED                                                    └ PERMISSION_DENIED
 
-Brokers forward requests of their clients, which they have authorized already. So a request's
-`principal` field is used if the caller is a node of the cluster; otherwise it is replaced by the
-caller's own principal. Nodes are callers that may perform CLUSTER_ACTION. Without an authorizer,
-they are callers that have registered as a broker on the same connection.
+Brokers forward client requests that they have already authorized. A request's `principal` field is
+therefore trusted if the caller is a cluster node, and is otherwise overwritten with the caller's
+own principal. A caller counts as a node if it is allowed CLUSTER_ACTION or, when there is no
+authorizer, if it has registered or sent heartbeats as a broker on the same connection.
 
-A stream is checked again whenever the ACLs have changed. While the controller starts, only super
-users are judged as usual: see `startup_acls`.
+Streams are authorized again whenever the ACLs change. While the controller is starting, special
+rules apply to everyone except super users; see `startup_acls`.
 
-Source: the operations are those of Kafka's ControllerApis.
+The required operations match Kafka's ControllerApis.
 """
 
 import urllib.parse
@@ -46,14 +46,14 @@ if TYPE_CHECKING:
 _log = logger(__name__)
 
 BROKER_CONNECTIONS_MAX = 1_000
-"""The most connections of registered brokers that are remembered; the oldest are forgotten."""
+"""Maximum number of broker connections to remember. The oldest is dropped first."""
 
 LOGGED_PRINCIPALS_MAX = 64
-"""How many principals are logged when they are refused as nodes."""
+"""Maximum number of principals to log for being denied CLUSTER_ACTION."""
 
 
 class Action(NamedTuple):
-    """An operation on a resource, which ACLs have to allow. Kafka's Action."""
+    """An operation on a resource that the ACLs must allow, like Kafka's Action class."""
 
     operation: AclOperation
     resource_type: AclResourceType = AclResourceType.CLUSTER
@@ -61,10 +61,10 @@ class Action(NamedTuple):
     shown_name: str = ""
     """The name to show in error messages instead, if the caller may not learn the real one."""
     is_prefix: bool = False
-    """The action is on every possible resource whose name begins with `name`."""
+    """If True, the action applies to every possible resource whose name starts with `name`."""
 
     def __str__(self) -> str:
-        """For example `CREATE the topic orders`."""
+        """Describe the action for an error message, for example `CREATE the topic orders`."""
         of_cluster = self.resource_type is AclResourceType.CLUSTER
         kind = self.resource_type.name.lower()
         named = "cluster" if of_cluster else f"{kind} {self.shown_name or self.name}"
@@ -72,8 +72,7 @@ class Action(NamedTuple):
 
 
 ActionsOf = Callable[[Any, MetadataImage], Iterable[Action]]
-"""A function that returns the actions of a request. The image has the names of topics given by
-id."""
+"""A function that returns the actions a request needs. It uses the image to resolve topic ids."""
 
 CLUSTER_ACTION = Action(AclOperation.CLUSTER_ACTION)
 _ALTER = Action(AclOperation.ALTER)
@@ -114,7 +113,7 @@ def _alter_configs(
 
 
 def _describe_topics(request: metadata.DescribeTopicsRequest, _: MetadataImage) -> Iterable[Action]:
-    """The actions of DescribeTopics. DESCRIBE_CONFIGS is one, since the response has configs."""
+    """Require DESCRIBE, and also DESCRIBE_CONFIGS because the response includes configs."""
     operations = (AclOperation.DESCRIBE, AclOperation.DESCRIBE_CONFIGS)
     return _topics(operations, request.names, request.name_prefix)
 
@@ -133,7 +132,7 @@ def _watch_partitions(
 
 
 def _topics(operations: Sequence[AclOperation], names: Sequence[str], prefix: str) -> list[Action]:
-    """The operations on the named topics; without names, on all that have the prefix."""
+    """Return actions on the named topics or, if there are no names, on the whole prefix."""
     if names:
         distinct = dict.fromkeys(names)
         return [_topic(operation, name) for name in distinct for operation in operations]
@@ -191,7 +190,7 @@ METHODS: Mapping[str, tuple[Action, ...] | ActionsOf] = {
     "MetadataService/Watch": (CLUSTER_ACTION,),
     "MetadataService/Backup": (CLUSTER_ACTION,),
 }
-"""The actions of each method of klamm.v1. (): anybody may call it."""
+"""The actions that each klamm.v1 method requires. An empty tuple means that anyone may call it."""
 
 _ID_BYTES = 16
 _PACKAGE = "/klamm.v1."
@@ -201,7 +200,7 @@ _BROKER_METHODS = frozenset(
 _QUORUM = f"{_PACKAGE}QuorumService/"
 _FETCH = f"{_QUORUM}Fetch"
 _OF_ANY_CLUSTER = (_QUORUM, f"{_PACKAGE}MetadataService/FindController")
-"""The responses of these methods tell a broker that it has reached another cluster."""
+"""Methods open to other clusters' brokers, which learn of their mistake from the response."""
 _ERRORS = {
     AclResourceType.TOPIC: ErrorCode.TOPIC_AUTHORIZATION_FAILED,
     AclResourceType.GROUP: ErrorCode.GROUP_AUTHORIZATION_FAILED,
@@ -222,16 +221,16 @@ class CallAuthorizer:
         startup: StartupAcls | None = None,
         voters: VoterRights | None = None,
     ) -> None:
-        """
+        """Create an authorizer for gRPC calls.
+
         Args:
-            rules: Map subjects of certificates to principals.
-            tokens: Verifies bearer tokens; None: only certificates are used.
-            authorizer: Checks ACLs; None: everything is allowed.
+            rules: Maps certificate subjects to principals.
+            tokens: Verifies bearer tokens. If None, only certificates are used.
+            authorizer: Checks ACLs. If None, everything is allowed.
             image: Returns the latest metadata image.
-            cluster_id: The id of the cluster that this controller belongs to.
-            startup: Stands in for `authorizer` until the ACLs are loaded; None if they are
-                already loaded.
-            voters: Is told who fetches as a controller.
+            cluster_id: The id of this controller's cluster.
+            startup: Supplies ACLs until the controller catches up. None if it already has.
+            voters: Tracks which principal each fetching controller authenticates as.
         """
         self._startup = startup
         self._voters = voters
@@ -243,17 +242,18 @@ class CallAuthorizer:
         self._own_agent = broker_agent(cluster_id)
         self._logged: set[str] = set()
         self._brokers: dict[str, None] = {}
-        """Addresses of connections on which brokers have registered, the latest last. Only used
-        without an authorizer."""
+        """The peer addresses of broker connections, oldest first. Used only without an
+        authorizer."""
 
     async def check(self, method: str, context: "Context", request: Any) -> Permit | None:
-        """Authorize a call by its first request. If the request has a `principal` field, that is
-        correct afterwards. Returns how long the call stays allowed; None: for ever.
+        """Authorize a call based on its first request, and set the request's `principal` field.
+
+        Returns a permit that says how long the call stays authorized, or None if there is no limit.
 
         Raises:
-            ApiError: The caller may not do this, or its token or certificate names no user.
-            UnreachableError: This controller has not loaded its ACLs yet. Or the caller is a broker
-                of another cluster, whose controller may have had this IP address before.
+            ApiError: The caller is not authorized, or its token or certificate maps to no user.
+            UnreachableError: The ACLs are not loaded yet, or the caller is a broker from a
+                different cluster, perhaps because its controller used to have this IP address.
         """
         if not method.startswith(_PACKAGE):
             return None  # Health checks and reflection are open to all.
@@ -285,8 +285,10 @@ class CallAuthorizer:
     async def _authorize(
         self, method: str, request: Any, who: Requester
     ) -> Callable[[], Awaitable[None]]:
-        """Check the ACLs for a call. Returns a function that checks them again. Raises as
-        `check`."""
+        """Check a call against the ACLs, and return a function that repeats the check.
+
+        Raises the same errors as `check`.
+        """
         authorizer = await self._known_acls(method)
         needed = METHODS[method.removeprefix(_PACKAGE)]
         if hasattr(request, "principal"):
@@ -296,7 +298,7 @@ class CallAuthorizer:
             else:
                 request.principal = who.principal
             if not is_node and hasattr(request, "charge"):
-                request.charge.strict = True  # No broker makes this caller wait for its quota.
+                request.charge.strict = True  # There is no broker to throttle this caller.
         actions = tuple(needed(request, self._image()) if callable(needed) else needed)
         allowed_by = self._check_all(authorizer, who, actions)
 
@@ -309,10 +311,10 @@ class CallAuthorizer:
         return renew
 
     async def _known_acls(self, method: str) -> Authorizer:
-        """The ACLs by which a call is judged now.
+        """Return the authorizer that currently applies to this method.
 
         Raises:
-            UnreachableError: They are not loaded yet.
+            UnreachableError: The ACLs are not loaded yet.
         """
         assert self._authorizer is not None, "calls are authorized"
         if self._startup is not None and not self._startup.is_caught_up:
@@ -322,10 +324,10 @@ class CallAuthorizer:
         return self._authorizer
 
     def _check_all(self, authorizer: Authorizer, who: Requester, actions: Iterable[Action]) -> Acls:
-        """Returns the ACLs that allow all of these actions.
+        """Check that every action is allowed, and return the ACLs that were used.
 
         Raises:
-            ApiError: One is not allowed.
+            ApiError: An action is not allowed.
         """
         for action in actions:
             if not _allows(authorizer, who, action):
@@ -374,7 +376,10 @@ class CallAuthorizer:
 
 
 def principal_of(rules: PrincipalRules, certificate: bytes) -> str:
-    """The user of the first certificate in a PEM text. Raises as `PrincipalRules.principal`."""
+    """Return the principal for the first certificate in PEM data.
+
+    Raises the same errors as `PrincipalRules.principal`.
+    """
     return rules.principal(_subject(certificate))
 
 
@@ -389,7 +394,7 @@ def _allows(authorizer: Authorizer, who: Requester, action: Action) -> bool:
         case AclOperation.CREATE:  # One ACL on the cluster is enough for all topics.
             return authorizer.allows(who, action.operation, AclResourceType.CLUSTER)
         case AclOperation.DESCRIBE | AclOperation.DESCRIBE_CONFIGS:
-            # Nodes read the whole metadata log.
+            # Nodes may describe anything, since they can read the whole metadata log anyway.
             return authorizer.allows(who, *CLUSTER_ACTION[:3])
     return False
 

@@ -1,7 +1,7 @@
 """Counts the connections to a controller's port, and warns before they reach their limit.
 
-grpcio closes the connections beyond the limit without a word, also those of nodes, and it does not
-tell how many there are. So this looks at the sockets of the process.
+grpcio silently closes connections beyond the limit, even those from brokers and voters, and does
+not expose a connection count. This module therefore inspects the process's sockets.
 """
 
 import asyncio
@@ -18,17 +18,17 @@ _log = logger(__name__)
 INTERVAL_S = 1.0
 
 WARN_SHARE = 0.8
-"""The share of the limit at which a warning is logged, as in etcd."""
+"""The fraction of the limit at which a warning is logged, as in etcd."""
 
 CLEAR_SHARE = 0.7
-"""The share below which the warning is over."""
+"""The fraction of the limit below which the warning is cleared."""
 
 
 def by_host(port: int) -> Counter[str]:
     """The number of this process's accepted connections on a port, by the peer's IP address."""
     hosts = Counter[str]()
     for descriptor in _descriptors():
-        with suppress(OSError):  # It is no socket, is not connected, or was closed just now.
+        with suppress(OSError):  # Not a socket, not connected, or just closed.
             borrowed = socket.socket(fileno=descriptor)
             try:
                 is_ip = borrowed.family in (socket.AF_INET, socket.AF_INET6)
@@ -40,7 +40,7 @@ def by_host(port: int) -> Counter[str]:
 
 
 async def warn_near_limit(port: int, limit: int) -> None:
-    """Log when the connections come near `limit`, and when that is over. Runs until cancelled."""
+    """Log when the connection count nears `limit` and when it drops again, until cancelled."""
     is_near = False
     while True:
         await asyncio.sleep(INTERVAL_S)
@@ -66,5 +66,5 @@ async def warn_near_limit(port: int, limit: int) -> None:
 def _descriptors() -> list[int]:
     try:
         return [int(name) for name in os.listdir("/dev/fd")]
-    except OSError:  # No descriptor is left for the listing.
+    except OSError:  # Listing needs a file descriptor too, and there may be none left.
         return []

@@ -1,6 +1,6 @@
 """ControllerService: registration, heartbeats, AlterPartition and producer ids for brokers.
 
-The status of failed calls is as in `admin_service`.
+Failed calls use the same status codes as `admin_service`.
 """
 
 from collections.abc import AsyncIterator
@@ -48,8 +48,11 @@ class ControllerService(ControllerServiceServicer):
     async def RegisterBroker(
         self, request: pb.RegisterBrokerRequest, context: "Context"
     ) -> pb.RegisterBrokerResponse:
-        """Register an incarnation of a broker, and return when that is committed. A broker whose
-        partitions are all foreign to this quorum is not registered."""
+        """Register a broker process, and return once the registration is committed.
+
+        A broker is not registered if none of its stored partitions belong to this quorum. The
+        response then lists them as strays.
+        """
         try:
             validation.check(validation.register_broker(request))
             asked = requests.registration(request)
@@ -66,8 +69,11 @@ class ControllerService(ControllerServiceServicer):
         )
 
     async def _is_foreign(self, request: pb.RegisterBrokerRequest, asked: Registration) -> bool:
-        """See `is_foreign`. The image is linearizable, because an older one may lack the broker's
-        registration. A broker of another cluster gets another error."""
+        """Whether the broker's stored partitions came from a different quorum; see `is_foreign`.
+
+        This uses a linearizable read, because a stale image may lack the broker's registration. A
+        mismatched cluster id is left for `register_broker` to report.
+        """
         if not request.stored or request.cluster_id != self._quorum.cluster_id:
             return False
         image = await self._freshness.image(Consistency())
@@ -76,8 +82,7 @@ class ControllerService(ControllerServiceServicer):
     async def Session(
         self, request_iterator: AsyncIterator[pb.SessionRequest], context: "Context"
     ) -> AsyncIterator[pb.SessionResponse]:
-        """Respond to each heartbeat. Ends when the broker or the controller stops, or when this
-        controller is not active any more."""
+        """Answer a broker's heartbeats until either side stops or leadership is lost."""
         with ExitStack() as session:
             is_first = True
             try:
@@ -112,7 +117,7 @@ class ControllerService(ControllerServiceServicer):
     async def AlterPartition(
         self, request: pb.AlterPartitionRequest, context: "Context"
     ) -> pb.AlterPartitionResponse:
-        """Change ISRs. The results have the order of the request."""
+        """Change ISRs, and return the results in request order."""
         try:
             validation.check(validation.alter_partition(request))
             results, end = await self._controller.alter_partition(

@@ -1,5 +1,7 @@
-"""Ends failed calls with a status. For NotControllerError, it includes the leader's address, or
-why there is no leader."""
+"""Converts errors to gRPC statuses.
+
+For NotControllerError, the status includes the leader's address or the reason there is no leader.
+"""
 
 from typing import TYPE_CHECKING, Any, NoReturn
 

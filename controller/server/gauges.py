@@ -1,4 +1,4 @@
-"""Metrics of the quorum and the metadata. They are updated for each request of `/metrics`."""
+"""Quorum and metadata metrics, refreshed on every `/metrics` request."""
 
 import time
 from collections.abc import Callable
@@ -22,8 +22,9 @@ OF_CLUSTER = (
     metrics.CONTROLLER_OFFLINE_PARTITIONS,
     metrics.CONTROLLER_PREFERRED_REPLICA_IMBALANCE,
 )
-"""What a controller cannot know without a leader: either nobody fences the brokers that fail, or
-the other controllers go on without this one."""
+"""Metrics whose values are unknown while this controller has no leader. Its metadata is then stale,
+because either nobody is fencing failed brokers or the other controllers have moved on without
+it."""
 
 
 class Gauges:
@@ -33,8 +34,10 @@ class Gauges:
         self._snapshots = snapshots
 
     def page(self) -> Callable[[], bytes]:
-        """Update the metrics. Returns a function for another thread, which counts the partitions
-        and formats all metrics as Prometheus text."""
+        """Update the metrics, and return a function that renders them as Prometheus text.
+
+        The function also counts all the partitions, so call it in a worker thread.
+        """
         self._read_quorum()
         self._read_metadata()
         self._read_lost_nodes()
@@ -55,7 +58,7 @@ class Gauges:
         metrics.SNAPSHOTS_LOADED.set(self._snapshots.loaded)
         metrics.CONTROLLER_ACTIVE.set(quorum.leader == quorum.node_id)
         metrics.CONTROLLER_LAST_COMMITTED_OFFSET.set(quorum.high_watermark - 1)
-        with suppress(StorageError):  # The next append ends the node.
+        with suppress(StorageError):  # The next append will stop the node.
             metrics.CONTROLLER_DISK_FULL.set(quorum.is_full())
 
     def _read_metadata(self) -> None:
@@ -70,7 +73,7 @@ class Gauges:
         metrics.CONTROLLER_BROKERS.labels("fenced").set(len(image.brokers) - active)
 
     def _read_lost_nodes(self) -> None:
-        """A standby shows no series: it does not hear from the voters, and may be behind."""
+        """Update the per-node health gauges. Only the leader has the information to export them."""
         metrics.RAFT_VOTER_LOST.clear()
         metrics.CONTROLLER_BROKER_FENCED.clear()
         if self._quorum.leader != self._quorum.node_id:

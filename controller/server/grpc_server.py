@@ -36,17 +36,17 @@ class GrpcServer:
         credentials: grpc.ServerCredentials | None = None,
         more_options: Options = (),
     ) -> None:
-        """Open the port at once, so that a port in use is known before anything else starts.
+        """Bind the port immediately, so that a conflict is detected before anything else starts.
 
-        grpcio does not report why it cannot open a port. If a name has several addresses, one that
-        works is enough for it. So call `klamm.common.net.listening.check` first if a user has
-        configured the address.
+        grpcio does not report why binding failed, and it succeeds if just one of a host name's
+        addresses works. For a user-configured address, call `klamm.common.net.listening.check`
+        first.
 
         Args:
-            host: A local address, or a name of one.
-            port: 0 stands for any free port.
-            credentials: For TLS; None stands for plain text.
-            more_options: They replace those of SERVER_OPTIONS with the same names.
+            host: A local IP address or host name.
+            port: The port, or 0 for any free port.
+            credentials: The TLS credentials, or None for plaintext.
+            more_options: gRPC options that extend or override SERVER_OPTIONS.
 
         Raises:
             StartError: The address cannot be used.
@@ -88,7 +88,7 @@ class GrpcServer:
         self._health.set(service, serving=serving)
 
     async def stop(self, grace_ms: int = STOP_GRACE_MS) -> None:
-        """Refuse new calls, and cancel running ones after `grace_ms`."""
+        """Stop accepting calls, and cancel any that are still running after `grace_ms`."""
         self._health.end()
         await self._server.stop(grace_ms / 1_000)
         await _wait_for_handlers()
@@ -97,8 +97,7 @@ class GrpcServer:
 async def _wait_for_handlers() -> None:
     """Wait for the tasks of cancelled calls, because grpc.aio does not.
 
-    Otherwise the end of the event loop cancels them, and they are logged with a traceback, as if
-    there were a bug.
+    Otherwise they are cancelled when the event loop closes, which logs misleading tracebacks.
     """
     tasks = [task for task in asyncio.all_tasks() if _coroutine_name(task) in _CALL_COROUTINES]
     if tasks:

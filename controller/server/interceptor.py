@@ -1,4 +1,4 @@
-"""Checks all calls of a server before their handlers run.
+"""Authorizes every gRPC call before its handler runs.
 
     call ─▶ first request ─▶ check ─▶ handler
                  │             ├ UNAVAILABLE: the caller is a broker of another cluster, or the
@@ -9,7 +9,7 @@
                  └ INVALID_ARGUMENT
 
 A stream ends with UNAUTHENTICATED when its caller's token expires, and with PERMISSION_DENIED when
-the caller loses its right.
+the caller's permission is revoked.
 """
 
 import asyncio
@@ -31,24 +31,24 @@ if TYPE_CHECKING:
     Context = grpc.aio.ServicerContext[Any, Any]
 
 RENEW_S = 1.0
-"""How often the right to a stream is checked, besides before each request and response."""
+"""How often a stream is reauthorized, in addition to before each request and response."""
 
 
 class Permit(NamedTuple):
-    """How long an allowed call stays allowed. It matters only for streams."""
+    """The terms on which an authorized call may continue. They matter only for streams."""
 
     valid_s: float | None = None
-    """For how many seconds the caller's authentication is valid; None: it does not expire."""
+    """Seconds until the caller's authentication expires, or None if it never does."""
     renew: Callable[[], Awaitable[None]] | None = None
-    """Checks the call again, and raises as `Check`; None: the right cannot be taken away."""
+    """Reauthorizes the call, raising the same errors as a `Check`. None if it cannot be revoked."""
     on_end: Callable[[], object] = lambda: None
     """Called when the stream has ended."""
 
 
 Check = Callable[[str, "Context", Any], Awaitable[Permit | None]]
-"""Checks method, context and first request of a call. Returns None if it is allowed for ever.
-Raises ApiError if it is not allowed, and UnreachableError or WrongClusterError if another server
-should get it."""
+"""A function that authorizes a call, given its method, context and first request. It returns a
+`Permit`, or None for unlimited access. It raises ApiError to deny the call, and UnreachableError or
+WrongClusterError if the caller should try another server."""
 
 
 def user_agent(context: "Context") -> str:
@@ -86,14 +86,15 @@ class CallInterceptor(grpc.aio.ServerInterceptor):
 def _check(
     handler: "Handler", check: "Callable[[Context, Any], Awaitable[Permit | None]]"
 ) -> "Handler":
-    """Wrap a handler so that `check` runs first. Only streaming responses have streaming
-    requests."""
+    """Wrap a handler so that `check` runs first. Client-only streaming is not supported."""
     handle: Any = handler.unary_unary or handler.unary_stream or handler.stream_stream
     deserialize = handler.request_deserializer or bytes
 
     def read(data: bytes) -> Any:
-        """Parse a request, or return the DecodeError. If that was raised, grpc.aio would log it
-        with a traceback, and respond with UNKNOWN."""
+        """Parse a request, returning any DecodeError instead of raising it.
+
+        If it were raised, grpc.aio would log a traceback and respond with UNKNOWN.
+        """
         try:
             return deserialize(data)
         except DecodeError as error:
@@ -110,7 +111,7 @@ def _check(
         return await _run(handle(request, context))
 
     async def stream(_: object, context: "Context") -> None:
-        """Authorize and handle a call with a stream of responses, and one request or many."""
+        """Authorize and handle a server-streaming or bidirectional call."""
         if (first := await context.read()) is grpc.aio.EOF:
             return
         permit = await authorize(context, first)
@@ -133,15 +134,15 @@ async def _valid(context: "Context", request: Any) -> Any:
 
 
 class _Stream:
-    """The messages of a stream, for as long as its permit lasts."""
+    """Relays a stream's messages for as long as its permit is valid."""
 
     def __init__(self, context: "Context", permit: Permit) -> None:
         self._context = context
         self._permit = permit
         self._end = asyncio.timeout(permit.valid_s)
-        """Cancels the handler, wherever it waits."""
+        """Cancels the handler when the permit expires or is revoked."""
         self._refusal: KlammError = _EXPIRED
-        """Why `_end` has done so."""
+        """The error to report if `_end` cancels the handler."""
 
     async def requests(self, first: Any) -> AsyncIterator[Any]:
         """The caller's requests, for the handler."""
@@ -151,11 +152,12 @@ class _Stream:
             yield await _valid(self._context, request)
 
     async def send(self, responses: Any) -> None:
-        """Send what a handler has returned, or end the call with the reason why not."""
+        """Send the handler's responses, and abort the call if its permit expires or is revoked."""
         permit = self._permit
         if permit.valid_s is not None or permit.renew is not None:
-            # Otherwise the first response takes the headers along. If the timeout cancelled that
-            # write, grpc.aio would send them again with the status, fail, and leave the call open.
+            # Send the headers now rather than with the first response. If the timeout cancelled
+            # that write, grpc.aio would try to send them again with the status, fail, and leave the
+            # call open.
             await self._context.send_initial_metadata(())
         try:
             async with self._end:
@@ -185,7 +187,7 @@ class _Stream:
             await self._renew()
 
     async def _renew(self) -> None:
-        """Return if the call is still allowed. Otherwise wait to be cancelled with the handler."""
+        """Reauthorize the call. If that fails, cancel the handler instead of returning."""
         if self._permit.renew is None:
             return
         try:

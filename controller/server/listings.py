@@ -17,7 +17,7 @@ from klamm.common.metadata.records import (
 )
 
 Rows = Mapping[str, MetadataRecord]
-"""The listed items as metadata records, by a unique key. Pages have the order of the keys."""
+"""The items to list, as metadata records indexed by a unique key. Pages are sorted by that key."""
 
 Listing = Callable[[MetadataImage], Rows]
 """Selects the rows of one kind from an image."""
@@ -38,7 +38,7 @@ def quotas(image: MetadataImage) -> Rows:
 
 
 def users(image: MetadataImage) -> Rows:
-    """Users with SCRAM credentials, without the salted keys."""
+    """List users' SCRAM credentials, with the salts and keys removed."""
     return {
         _key(*user): UserScramCredentialRecord(
             user, kept._replace(salt=b"", stored_key=b"", server_key=b"")
@@ -48,7 +48,7 @@ def users(image: MetadataImage) -> Rows:
 
 
 def configs(image: MetadataImage) -> Rows:
-    """All configs but those of topics, without the values that DescribeConfigs hides."""
+    """List all non-topic configs, hiding the same sensitive values as DescribeConfigs."""
     return {
         _key(kind.name, name, key): ConfigRecord(
             kind, name, key, shown(key, value) if kind is ResourceType.BROKER else value
@@ -60,8 +60,10 @@ def configs(image: MetadataImage) -> Rows:
 
 
 def page(rows: Rows, after: str, size: int) -> tuple[list[Any], str]:
-    """Return messages for at most `size` rows after the key `after`. The second result is the
-    `after` of the next page; empty if this is the last one."""
+    """Return up to `size` rows that follow the key `after`, and the key to continue from.
+
+    The returned key is empty on the last page.
+    """
     keys = sorted(row for row in rows if row > after)
     found = list[Any]()
     size_bytes = 0

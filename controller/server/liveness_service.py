@@ -1,6 +1,6 @@
 """LivenessService: nodes connect to a port where the controller sends frequent pings.
 
-gRPC's options apply to all callers of a server, so this port has a server of its own. See
+gRPC's ping settings apply to a whole server, so this port needs a separate server. See
 `klamm/common/rpc/liveness.py`.
 """
 
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 NAME = "klamm.v1.LivenessService"
 
 REGISTRATION_WAIT_MS = 5_000
-"""How long a standby waits until it has replayed the registration of a broker that calls."""
+"""How long a standby waits to replay the calling broker's registration."""
 
 
 class LivenessService(LivenessServiceServicer):
@@ -37,8 +37,10 @@ class LivenessService(LivenessServiceServicer):
     async def Hold(
         self, request: pb.HoldRequest, context: "Context"
     ) -> AsyncIterator[pb.HoldResponse]:
-        """Respond once, and keep the stream open until its connection is closed. End without a
-        response if the broker is not registered with this epoch."""
+        """Respond once, and keep the stream open until its connection closes.
+
+        The stream ends without a response if the broker is not registered with this epoch.
+        """
         log = self._controller.log
         await log.wait_applied(Offset(request.broker_epoch + 1), REGISTRATION_WAIT_MS)
         broker = log.image.brokers.get(NodeId(request.broker_id))

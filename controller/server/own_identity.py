@@ -1,7 +1,8 @@
-"""The identity of this controller's cluster, and the refusal of calls that name another one.
+"""Determines this cluster's identity, and rejects calls that are meant for a different cluster.
 
-A controller that restarts without a majority does not know what is committed, so it replays
-nothing. It then takes the cluster uid from the records on its disk.
+The identity consists of the configured cluster id and a random cluster uid, which is stored in the
+metadata. A controller that restarts without a majority does not know what is committed, so it
+replays nothing. In that case, it searches its log on disk for the uid.
 """
 
 from contextlib import suppress
@@ -31,7 +32,7 @@ SNAPSHOT_WAIT_MS = 500
 """How long a call waits for a snapshot that is being loaded, before it is told to try again."""
 
 _WITHOUT_METADATA = ("/FindController", "/DescribeQuorum")
-"""The methods with which a controller with an empty disk says what is wrong."""
+"""Methods that work even with an empty disk, so that the controller can explain what is wrong."""
 
 
 class OwnIdentity:
@@ -41,7 +42,7 @@ class OwnIdentity:
         self._stored_uid: UUID | None = None
         """The cluster uid in the records that have not been replayed; None until it is found."""
         self._searched = LOG_START
-        """The offset up to which those records have been searched."""
+        """The offset up to which the log has been searched for the cluster uid."""
         self._turns = Turns()
 
     @property
@@ -81,10 +82,10 @@ class OwnIdentity:
                 return
 
     async def check(self, method: str, context: "Context") -> None:
-        """Check the cluster that a call names in its header. Nodes send no such header.
+        """Check the expected cluster identity in a call's header, if any. Nodes do not send it.
 
         Raises:
-            IdentityMismatchError: The call names another cluster.
+            IdentityMismatchError: The call is meant for a different cluster.
             UnreachableError: This controller cannot tell yet.
         """
         header = dict(context.invocation_metadata() or ()).get(HEADER)
@@ -97,7 +98,8 @@ class OwnIdentity:
         named = Identity.from_header(str(header))
         if not self.current.matches(named):
             raise IdentityMismatchError(self.current)
-        # The call would wait for the first records, which may be those of a new cluster.
+        # Do not let the call wait for the first records, because they could belong to a new
+        # cluster.
         is_empty = not self.current.cluster_uid
         if named.cluster_uid and is_empty and not method.endswith(_WITHOUT_METADATA):
             raise UnreachableError(f"controller {self._quorum.node_id} has no metadata yet")
@@ -107,7 +109,7 @@ def check_issuer(field: str, issuer: Identity, own: Identity) -> None:
     """Check that the token in a request's `field` was issued by this cluster.
 
     Raises:
-        BadRequestError: Another cluster has issued it.
+        BadRequestError: A different cluster issued the token.
     """
     if not own.matches(issuer):
         reason = f"belongs to another cluster; this is {own}. Begin again without the token"

@@ -1,6 +1,6 @@
-"""Divides a list into pages that all show one state of the metadata (AIP-158).
+"""Pagination in which every page reflects the same version of the metadata (AIP-158).
 
-A page token has the offset of that state, so any controller can send the next page:
+A page token includes that version's offset, so any controller can serve the next page:
 
     offset : checksum of the query : cluster uid : key of the last item : checksum
 
@@ -41,9 +41,9 @@ class Page(NamedTuple):
     after: str
     """The key of the last item of the previous page; empty for the first page."""
     offset: Offset
-    """The offset at which EXACT returns `image`."""
+    """The offset at which an EXACT read returns `image`."""
     query: str
-    """The checksum of all that selects the items."""
+    """A checksum of the cluster id, request type and filters, which ties a token to its query."""
 
 
 class Pages:
@@ -57,12 +57,12 @@ class Pages:
         """Find the page that a request asks for.
 
         Args:
-            filters: The request's fields that select items. A token is valid only for the same.
+            filters: The request fields that select items. They must not change between pages.
 
         Raises:
             BadRequestError: The consistency is invalid, or the token is damaged or belongs to
                 another query or cluster.
-            UnreachableError, CompactedError: As `Freshness.image`.
+            UnreachableError, CompactedError: See `Freshness.image`.
         """
         consistency = request.consistency
         is_exact = consistency.level == pb.CONSISTENCY_LEVEL_EXACT
@@ -85,13 +85,12 @@ class Pages:
             image = await self._freshness.image(exact)
         except BadRequestError:
             raise _invalid(f"belongs to offset {offset}, beyond the end of the log") from None
-        # A controller that had an empty log has learned the cluster uid only now.
+        # Check again, because a controller with an empty log may have just learned the cluster uid.
         check_issuer("page_token", issuer, self._identity.current)
         return Page(image, after, offset, query)
 
     def next_token(self, page: Page, last: str) -> str:
-        """The token of the page that follows the item with the key `last`. Empty if `last` is,
-        which means that no page follows."""
+        """Return the token for the page after the key `last`, or "" if `last` is empty."""
         if not last:
             return ""
         self._freshness.past.keep(page.offset, page.image)
@@ -101,10 +100,10 @@ class Pages:
 
 
 def _parse(token: str, query: str) -> tuple[Offset, str, Identity]:
-    """The offset, the key and the issuer in a token.
+    """Return a page token's offset, last key and issuing cluster.
 
     Raises:
-        BadRequestError: It is not one of this query.
+        BadRequestError: The token is damaged or belongs to a different query.
     """
     body, _, checksum = token.rpartition(":")
     parts = _TOKEN_BODY.fullmatch(body)

@@ -1,14 +1,16 @@
-"""WatchPartitions: sends the partitions of one image, and then each change that the log makes.
+"""WatchPartitions: streams the current state of the partitions, followed by every change.
 
     image at an offset ──▶ PRESENT events ──▶ log from there, replayed ──▶ CREATED, CHANGED, DELETED
 
-A record has only the fields that change, so each watch replays the records about its topics on an
-image of its own. On request, it also has an event for each config of these topics.
+A record contains only the fields that changed, whereas an event describes the whole partition. Each
+watch therefore replays its topics' records onto its own image. A watch can also ask for an event
+for each topic config.
 
-The records of a decision are in one batch, so a response that ends where a batch ends has only
-whole decisions. One that ends within a batch is marked as a fragment.
+A decision's records are all in one batch, so a response that ends on a batch boundary contains only
+whole decisions. A response that ends inside a batch is marked as a *fragment*.
 
-The work is divided into steps, and all watches share one `Turns`.
+The work is split into small *steps*, and all watches share one `Turns` so that together they cannot
+monopolize the event loop.
 """
 
 import asyncio
@@ -39,20 +41,20 @@ from klamm.v1 import records_pb2
 
 TOPICS_MAX = 1_000
 EVENTS_MAX = 1_000
-"""In one response. An event has about 70 bytes; with the longest texts, 900. Values of configs
-can be far longer, so a response also ends after CONFIG_CHARACTERS_MAX of them."""
+"""Maximum number of events per response. An event is typically about 70 bytes, and at most 900.
+Config values can be much longer, so CONFIG_CHARACTERS_MAX also limits a response."""
 CONFIG_CHARACTERS_MAX = 64 * 1024
 
 SORTED_NAMES_MAX = 5_000
-"""How many names of topics are sorted in one step."""
+"""How many topic names are sorted in one step."""
 
 PROGRESS_MS = CONFIRM_INTERVAL_MS
-"""A watch that has had no events for this time sends a response without any."""
+"""A watch sends an empty progress response after this long without events."""
 
 _TOPIC_RECORDS = ("topic", "partition", "partition_change", "remove_topic")
 
 Step = tuple[Position, pb.PartitionEvent | None]
-"""A little work: the position after it, and its event if it has one."""
+"""The result of one small unit of work: the new position, and an event if there is one."""
 
 
 class PartitionEvents(NamedTuple):
@@ -83,11 +85,11 @@ class PartitionWatches:
     async def run(
         self, selection: Selection, position: Position
     ) -> AsyncGenerator[PartitionEvents, None]:
-        """Yield the events after `position`, without end.
+        """Yield the events after `position` until cancelled.
 
         Raises:
             BadRequestError: The topics are invalid, or the position is beyond the end of the log.
-            CompactedError: The log no longer has the position.
+            CompactedError: The log has been trimmed past the position.
             UnreachableError: This controller is not part of a majority, or has not caught up.
         """
         _validate(selection.names)
@@ -95,12 +97,13 @@ class PartitionWatches:
         loading = asyncio.create_task(self._image_at(selection, position))
         try:
             while not (await asyncio.wait([loading], timeout=PROGRESS_MS / 1_000))[0]:
-                # A fragment, because any other response would claim that nothing has changed.
+                # Send the keepalive as a fragment. Any other response would imply that nothing has
+                # changed.
                 yield PartitionEvents([], position, is_fragment=True)
         finally:
             loading.cancel()
         feed = _Feed(loading.result(), selection, position)
-        del loading  # It would keep the first image for as long as the watch runs.
+        del loading  # The task would keep the first image in memory for the life of the watch.
         now_s = asyncio.get_running_loop().time
         due_s = now_s()
         steps = feed.present()
@@ -121,7 +124,7 @@ class PartitionWatches:
                     steps = feed.changes(self._quorum.read_committed(feed.end, READ_BYTES_MAX))
 
     async def _image_at(self, selection: Selection, position: Position) -> MetadataImage:
-        """An image with the topics as they were before the batch of `position`."""
+        """Return an image with the topics as they were at `position`, to start replaying from."""
         image = await self._freshness.image(pb.Consistency())
         if position == NEW:
             return image
@@ -138,8 +141,11 @@ class PartitionWatches:
             raise BadRequestError({"resume_token": "is beyond the end of the log"}) from None
 
     def _same_topics(self, selection: Selection, since: Offset, image: MetadataImage) -> bool:
-        """Whether a short look shows that no topic has changed. That is usual after a failover of
-        the controllers, and saves the replay of a snapshot."""
+        """Whether a quick scan of the log shows that no topic has changed since offset `since`.
+
+        This is common when a watch resumes after a controller failover, and avoids loading a
+        snapshot.
+        """
         end = since
         batches = self._quorum.read_committed(since, READ_BYTES_MAX)
         for header, batch in iter_batches(memoryview(batches)[:READ_BYTES_MAX]):
@@ -153,11 +159,11 @@ class PartitionWatches:
     async def _take(
         self, steps: Iterator[Step], position: Position, reported: Phase
     ) -> tuple[Position, list[pb.PartitionEvent], bool]:
-        """Take steps for one turn.
+        """Run steps until the response is full or this watch's time slice is used up.
 
         Args:
-            reported: The phase of the last response. After a fragment, the turn ends with the
-                batch, since the caller has to hold all fragments until then.
+            reported: The phase of the last response. After a fragment, stop at the end of the
+                batch, because the client must buffer fragments until then.
 
         Returns:
             The position after the steps, their events, and whether no step is left.
@@ -179,7 +185,7 @@ class PartitionWatches:
 
 
 class _Feed:
-    """Makes the steps of one watch. Only the watched topics of its image are kept up to date."""
+    """Generates one watch's steps. Its private image stays current only for the watched topics."""
 
     def __init__(self, image: MetadataImage, selection: Selection, start: Position) -> None:
         self._image = image
@@ -189,12 +195,12 @@ class _Feed:
         """The end of the batches that were replayed."""
 
     def share(self, latest: MetadataImage) -> None:
-        """Use the controller's own image if it is as far, so that the watch needs no memory."""
+        """Switch to the controller's own image if it is at the same offset, to save memory."""
         if latest.provenance.offset == self.end:
             self._image = latest
 
     def present(self) -> Iterator[Step]:
-        """The rest of the present state."""
+        """Yield the part of the initial state that the client has not received yet."""
         if self._start.phase is not Phase.PRESENT:
             return
         start = self._start._replace(offset=self.end)
@@ -213,7 +219,7 @@ class _Feed:
         yield self._start, None
 
     def _present_events(self, topic: TopicImage, skipped: int) -> Iterator[pb.PartitionEvent]:
-        """A topic's partitions, and then its configs, without the first `skipped` of all these."""
+        """Yield a topic's partition events and then config events, omitting `skipped` of them."""
         for number in range(skipped, len(topic.partitions)):
             yield _event(pb.PARTITION_EVENT_TYPE_PRESENT, topic, number, self.end)
         skipped_configs = max(0, skipped - len(topic.partitions))
@@ -226,7 +232,7 @@ class _Feed:
         return sorted(image.config(ResourceType.TOPIC, topic.name).items())
 
     def changes(self, batches: bytes) -> Iterator[Step]:
-        """Replay batches from `end` on. What is before the start of the watch makes no events."""
+        """Replay batches from offset `end`, omitting events that the client already has."""
         for header, batch in iter_batches(batches):
             for record in () if header.is_control else walk_records(batch):
                 if record.offset >= self.end:
@@ -261,7 +267,7 @@ class _Feed:
         topic: TopicImage,
         before: MetadataImage,
     ) -> Iterator[pb.PartitionEvent]:
-        """The events of a record. `topic` is as the record has left it, or as it was last."""
+        """Yield a record's events. `topic` is the state after the record, or before a deletion."""
         match record.WhichOneof("record"):
             case "partition":
                 for new in record.partition.partitions:
@@ -287,7 +293,7 @@ def _may_matter(selection: Selection, record: records_pb2.MetadataRecord) -> boo
 
 
 def _topic_name(record: records_pb2.MetadataRecord, image: MetadataImage) -> str | None:
-    """The topic that a record is about; None if the image does not have it."""
+    """Return the name of the topic that a record refers to, or None if its id is unknown."""
     kind = record.WhichOneof("record") or ""
     if kind == "config":
         return record.config.resource_name

@@ -1,10 +1,10 @@
-"""The metadata as it was at an earlier offset.
+"""Reconstructs the metadata as it was at an earlier offset.
 
     newest snapshot before the offset ──▶ log up to the offset ──▶ image
 
-Records are replayed in another thread, for one image at a time, and in pieces, so that little work
-is left when the caller's time is over. For a large cluster that takes seconds, so the image of a
-list with several pages is kept until the next page is requested.
+Only one image is rebuilt at a time. The replay runs in a worker thread in small pieces, so it stops
+promptly if the caller times out. It can take seconds for a large cluster, so the image behind a
+paginated list is cached between pages.
 """
 
 import asyncio
@@ -27,7 +27,8 @@ PIECE_BYTES = 256 * 1024
 
 KEPT_IMAGES_MAX = 32
 KEEP_S = 30.0
-"""How long an image is kept after its last use. It takes memory only for what has changed since."""
+"""How long an image is cached after its last use. It shares unchanged data with the current
+image."""
 
 
 class PastImages:
@@ -37,7 +38,7 @@ class PastImages:
         self._last: tuple[Offset, MetadataImage] = Offset(0), EMPTY
         """The last replayed image. It shares no memory with others, so only one is remembered."""
         self._kept: dict[Offset, tuple[MetadataImage, asyncio.TimerHandle]] = {}
-        """Images with the timers that drop them, the least recently used first."""
+        """Cached images with their expiry timers, least recently used first."""
 
     def keep(self, offset: Offset, image: MetadataImage) -> None:
         """Keep the image at `offset` for KEEP_S, unless KEPT_IMAGES_MAX others displace it."""
@@ -53,8 +54,7 @@ class PastImages:
         timer.cancel()
 
     async def at(self, offset: Offset) -> MetadataImage:
-        """The image at a committed offset. If that is between the records of one decision: the
-        image before that decision.
+        """Return the image at a committed offset, rounded down to a boundary between decisions.
 
         Raises:
             CompactedError: The log begins after `offset`.
@@ -105,12 +105,13 @@ class PastImages:
 
 
 def _replay_decisions(image: MetadataImage, batches: bytes, offset: Offset) -> MetadataImage:
-    """The image after those decisions of the first batch that end at or before `offset`.
+    """Apply the decisions in the first batch that end at or before `offset`.
 
-    The leader joins concurrent decisions into one batch. The first record of each has a cause.
+    The leader combines concurrent decisions into one batch. They can be told apart because only the
+    first record of each carries a cause.
 
     Raises:
-        CorruptBatchError, UnknownRecordError: As `MetadataLoader.load`.
+        CorruptBatchError, UnknownRecordError: See `MetadataLoader.load`.
     """
     header, batch = next(iter_batches(batches))
     if not verify_checksum(batch, header=header):

@@ -1,12 +1,11 @@
 """Reports which services are ready (`grpc.health.v1`), and whether the node is (`/readyz`).
 
-service                     is ready if
-""                          as /readyz: the controller has a vote, knows a leader, and has caught
-                            up. So a rolling restart stops before it loses the majority
-klamm.v1.QuorumService      the process runs: it is needed to elect a leader
-klamm.v1.MetadataService    the metadata has caught up with a leader at least once
-klamm.v1.AdminService       the same, and this is the active controller. So clients that check
-klamm.v1.ControllerService  the health of their servers find the active controller
+- The node as a whole (service "") is ready if it can vote, knows a leader and has caught up. A
+  rolling restart that waits for this cannot take down a majority.
+- QuorumService is always ready, because it is needed to elect a leader.
+- MetadataService is ready once the metadata has caught up with a leader for the first time.
+- AdminService and ControllerService also require this to be the active controller, so clients can
+  find that controller with health checks.
 """
 
 import asyncio
@@ -38,7 +37,7 @@ class Health(Protocol):
 
 
 class Readiness:
-    """Updates the health service as long as `run` runs."""
+    """Computes readiness, and keeps the gRPC health service up to date."""
 
     def __init__(self, quorum: Quorum, metadata: DecisionLog, health: GrpcServer | Health) -> None:
         self._quorum = quorum
@@ -52,7 +51,8 @@ class Readiness:
         """Why this controller is not ready; empty if it is."""
         reasons = []
         no_vote = self._quorum.no_vote
-        # A full disk alone leaves it ready, or it would take a broker in its pod out of service.
+        # A full disk alone does not make the controller unready, because that would also take a
+        # broker in the same pod out of service.
         is_disk_full = no_vote is not None and no_vote.reason is NoVoteReason.DISK_FULL
         if no_vote is not None and not is_disk_full:
             awaited = Awaited.ADMINISTRATOR if no_vote.reason.needs_administrator else Awaited.OTHER
@@ -60,7 +60,7 @@ class Readiness:
         if self._quorum.leader == NO_NODE:
             epoch = self._quorum.epoch
             reasons.append(NotReady(f"no active controller is known in epoch {epoch}"))
-            # A voter that cannot save a later epoch misses its leader, whatever the others do.
+            # With a full disk, the likely cause is that this voter cannot save the leader's epoch.
             why = self._quorum.no_vote_reason if is_disk_full else self._quorum.no_leader_reason
             reasons.append(NotReady(why))
         if not self._caught_up and not self._is_caught_up():

@@ -1,7 +1,7 @@
 """Converts metadata images to messages of klamm.v1.
 
-Counts take time in proportion to all partitions, so they are made in another thread, and cached for
-the latest version of the topics.
+Counting requires a scan of every partition, so it runs in a worker thread and the result is cached
+until the topics or configs change.
 """
 
 import asyncio
@@ -30,8 +30,11 @@ RESPONSE_BYTES_MAX = 3 * 1024 * 1024
 
 
 def page(names: list[str], after: str, size: int, prefix: str = "") -> tuple[list[str], str]:
-    """Return at most `size` of the sorted `names` after `after` that begin with `prefix`. The
-    second result is the `after` of the next page; empty if this is the last one."""
+    """Return one page of the sorted `names`, and the name to continue from.
+
+    The page contains up to `size` names that start with `prefix` and sort after `after`. The second
+    result is empty on the last page.
+    """
     start = bisect_left(names, prefix)
     if after:
         start = max(start, bisect_right(names, after))
@@ -55,7 +58,7 @@ class TopicsCache:
         return self._names[1]
 
     async def counts(self, image: MetadataImage) -> PartitionCounts:
-        async with self._counting:  # In one thread at a time, since it competes with the loop.
+        async with self._counting:  # Use one thread at most, as it competes with the event loop.
             counted = self._counts[0]
             if image.topics is not counted.topics or image.configs is not counted.configs:
                 self._counts = image, await asyncio.to_thread(count, image)
@@ -87,8 +90,10 @@ def endpoint(image: Endpoint) -> records_pb2.Endpoint:
 
 
 def topic_listing(image: TopicImage) -> pb.TopicListing:
-    """A topic without its partitions. As in Kafka's tools, the replication factor does not include
-    replicas that a reassignment is adding."""
+    """Summarize a topic without its partitions.
+
+    As in Kafka's tools, the replication factor excludes replicas that a reassignment is adding.
+    """
     first = image.partitions[0] if image.partitions else None
     return pb.TopicListing(
         topic_id=image.topic_id.bytes,
@@ -146,7 +151,7 @@ def partition(of: PartitionImage, offline_reason: str) -> pb.Partition:
 
 
 def features(image: MetadataImage) -> list[pb.Feature]:
-    """All features with a level in force, and those that this version supports."""
+    """Return every feature that has a finalized level or that this version supports."""
     known = {feature.name: feature for feature in advertised()}
     finalized = {**image.features, **ALWAYS_ON}
     rows = []

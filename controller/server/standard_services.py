@@ -1,6 +1,6 @@
 """The services that gRPC's tools expect of any server: health checks and reflection.
 
-`proto/standard` has their messages, and the addresses of their specifications.
+`proto/standard` defines their messages and links to their specifications.
 """
 
 import asyncio
@@ -71,7 +71,7 @@ class Health:
 
 
 def reflection_handlers(services: Sequence[str]) -> list[grpc.GenericRpcHandler]:
-    """Handlers that describe these services and themselves."""
+    """Return reflection handlers that describe `services` and the reflection service itself."""
 
     async def respond(requests: AsyncIterator[Any], _: object) -> AsyncIterator[Any]:
         async for request in requests:
@@ -107,7 +107,8 @@ def _file_of(request: Any) -> FileDescriptor | None:
         for find, name in (
             (pool.FindFileByName, request.file_by_filename),
             (pool.FindFileContainingSymbol, symbol),
-            (pool.FindFileContainingSymbol, symbol.rpartition(".")[0]),  # Pools omit methods.
+            # Pools do not index methods, so also look up the method's service.
+            (pool.FindFileContainingSymbol, symbol.rpartition(".")[0]),
         ):
             with suppress(KeyError):
                 found: FileDescriptor = find(name)
@@ -116,7 +117,7 @@ def _file_of(request: Any) -> FileDescriptor | None:
 
 
 def _with_imports(file: FileDescriptor) -> dict[str, FileDescriptor]:
-    """A file, and then all that it imports, by name."""
+    """Return a proto file and its transitive imports, keyed by file name."""
     files = {file.name: file}
     for imported in file.dependencies:
         files |= _with_imports(imported)

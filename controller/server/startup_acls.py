@@ -1,10 +1,10 @@
-"""What a controller knows about ACLs until it has caught up for the first time.
+"""Authorization while a newly started controller is still catching up.
 
-    start ──▶ its snapshot is loaded ──▶ a leader names the end of the committed log ──▶ caught up
-              └──── the quorum's calls: by the ACLs in that snapshot and the whole log ───┘
+Until the controller has caught up with a leader, its image may be missing ACLs, and a missing ACL
+can grant access. Most calls therefore wait briefly and are then told to retry.
 
-Until then the image may lack any ACL, and to lack one may mean to allow. So other calls have to be
-sent again. The quorum's calls cannot wait, since no controller catches up without them. See
+Quorum calls cannot wait, because no controller could catch up without them. They are checked
+against the ACLs in this controller's snapshot and entire log, including uncommitted records. See
 docs/decisions/065-rights-of-the-quorum.md.
 """
 
@@ -31,11 +31,11 @@ WAIT_MS = 1_000
 """How long a call waits for the ACLs before it is told to try again."""
 
 ATTEMPT_MS = 2_000
-"""For each step of an attempt to catch up."""
+"""The timeout for each step of an attempt to catch up."""
 
 
 class StartupAcls:
-    """The ACLs of a controller that starts. `run` has to run as long as the controller does."""
+    """Supplies ACLs during startup, until `run` detects that the controller has caught up."""
 
     def __init__(self, config: AuthorizerConfig, quorum: Quorum, metadata: DecisionLog) -> None:
         self._quorum = quorum
@@ -44,8 +44,8 @@ class StartupAcls:
         self._acls = metadata.image.acls
         """The ACLs at `_end`."""
         self._end = metadata.image.provenance
-        """How far the log has been searched. The search is left to callers, since nodes that are
-        super users do not need it; one whose time is over leaves its progress to the next."""
+        """How far the log has been searched for ACLs. The search runs on demand, because super
+        users never need it. If one caller times out, the next continues from here."""
         self._authorizer = Authorizer(config, lambda: self._acls)
         self._turns = Turns()
 
@@ -59,7 +59,7 @@ class StartupAcls:
         while not self.is_caught_up:
             await self._quorum.wait_leader(NO_EPOCH, ATTEMPT_MS)
             with suppress(UnreachableError):
-                # A follower's own high watermark would not do: it ends where its log does.
+                # Ask the leader, because a follower's high watermark is capped at its own log end.
                 end = await self._quorum.read_index(ATTEMPT_MS)
                 while self._metadata.image.provenance.offset < end:
                     await self._metadata.wait_applied(end, ATTEMPT_MS)
@@ -67,10 +67,10 @@ class StartupAcls:
         await asyncio.get_running_loop().create_future()
 
     async def wait_caught_up(self) -> None:
-        """Return when the image's ACLs may be used.
+        """Wait until the image's ACLs are safe to use.
 
         Raises:
-            UnreachableError: Not within WAIT_MS. Another controller may respond.
+            UnreachableError: WAIT_MS passed first. Another controller may respond.
         """
         try:
             async with asyncio.timeout(WAIT_MS / 1_000):

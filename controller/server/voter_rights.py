@@ -1,7 +1,7 @@
-"""Refuses a change of the ACLs that would lock the controllers out of their own quorum.
+"""Rejects ACL changes that would lock the controllers out of their own quorum.
 
-Such a quorum could not commit the repair. The leader knows its followers as the users of their
-streams of fetches. See docs/decisions/065-rights-of-the-quorum.md.
+A locked-out quorum could not commit the fix. The leader learns each follower's principal from its
+fetch stream. See docs/decisions/065-rights-of-the-quorum.md.
 """
 
 from collections.abc import Callable
@@ -17,29 +17,29 @@ from klamm.common.security.acls import Acls, Authorizer, Requester
 
 
 class VoterRights:
-    """The users of the voters, as one controller sees them."""
+    """Tracks each voter's principal, and checks ACL changes against those principals."""
 
     def __init__(
         self, config: AuthorizerConfig, quorum: Quorum, own_principal: Callable[[], str]
     ) -> None:
-        """`own_principal` returns this controller's user at the other controllers."""
+        """Start tracking. `own_principal` returns this controller's principal at its peers."""
         self._config = config
         self._quorum = quorum
         self._own_principal = own_principal
         self._streams: dict[object, tuple[NodeId, Requester]] = {}
 
     def add_stream(self, node_id: NodeId, who: Requester) -> Callable[[], object]:
-        """Remember who fetches as this controller. Returns what to call at the stream's end."""
+        """Record the principal behind a fetch stream. Call the returned function when it closes."""
         stream = object()
         self._streams[stream] = node_id, who
         return lambda: self._streams.pop(stream)
 
     def check(self, before: Acls, after: Acls) -> None:
-        """Check a change of the ACLs.
+        """Check that a majority of the voters could still communicate after an ACL change.
 
         Raises:
-            ApiError: POLICY_VIOLATION: voters would lose CLUSTER_ACTION, and those that keep it,
-                and are connected, are no majority.
+            ApiError: POLICY_VIOLATION if some voters would lose CLUSTER_ACTION, and the connected
+                voters that keep it would not form a majority.
         """
         users = self._users()
         if len(users) == 1:
@@ -56,14 +56,15 @@ class VoterRights:
             )
 
     def _users(self) -> dict[NodeId, set[Requester]]:
-        """Who fetches as each voter; nobody, if it is not connected."""
+        """Return each voter's principals and hosts. The set is empty for a disconnected voter."""
         voters = self._quorum.voters
         users = {node_id: set[Requester]() for node_id in voters.ids}
         for node_id, who in self._streams.values():
             if node_id in users:
                 users[node_id].add(who)
         if (me := voters.find(self._quorum.node_id)) is not None:
-            # Only the others know this controller's address. It may be one of theirs.
+            # We do not know which source address our peers see. Try their hosts as well as our own,
+            # since we may share a machine.
             hosts = {who.host for _, who in self._streams.values()}
             hosts.add("" if me.endpoint is None else normal_address(me.endpoint.host))
             principal = self._own_principal()

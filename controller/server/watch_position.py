@@ -1,9 +1,9 @@
-"""How far a WatchPartitions call has got, and the token with which a caller resumes there.
+"""The position of a WatchPartitions stream, and the resume token that encodes it.
 
     cluster id : cluster uid : offset : phase : topic : sent : selection's checksum : checksum
 
-All controllers make the same events in the same order, so a token is valid at any of them. The uid
-is empty until the first leader of a new cluster has written it.
+Every controller generates the same events in the same order, so a token works on any of them. The
+uid is empty until a new cluster's first leader has written it.
 """
 
 import json
@@ -26,10 +26,10 @@ _TOKEN_BODY = re.compile(
 
 
 class Selection(NamedTuple):
-    """What a watch is about."""
+    """The topics that a watch covers, and whether it includes their configs."""
 
     names: frozenset[str] = frozenset()
-    """Of the topics; empty for all."""
+    """The topic names to watch. Empty means all topics."""
     name_prefix: str = ""
     with_configs: bool = False
 
@@ -38,44 +38,45 @@ class Selection(NamedTuple):
 
 
 class Phase(IntEnum):
-    """What the events so far add up to. At one offset, the phases follow in this order."""
+    """How complete the client's state is. At any one offset, the phases occur in this order."""
 
     PRESENT = 0
-    """A part of the present state."""
+    """The client has received only part of the initial state."""
     SYNCED = 1
-    """The state at the offset, where a batch of the log ends."""
+    """The client has the complete state at this offset, which is a batch boundary."""
     WITHIN_BATCH = 2
-    """A state that may never have existed, since a decision may have been sent only in part."""
+    """The client may have only part of a decision, and so a state that never really existed."""
 
 
 class Position(NamedTuple):
-    """What a watch has sent. A later position compares as greater."""
+    """How far a watch has progressed. A later position compares as greater."""
 
     offset: Offset
-    """The end offset of the present state; after that, the offset of the next record."""
+    """The offset of the initial state while that is being sent, and then of the next record."""
     phase: Phase
     topic: str = ""
-    """The topic of the present state that is being sent; empty before the first one."""
+    """The topic whose initial state is being sent, or empty if there is none."""
     sent: int = 0
-    """The number of events that were sent for that topic, or for the record at `offset`."""
+    """The number of events already sent for `topic`, or for the record at `offset`."""
 
 
 NEW = Position(Offset(0), Phase.PRESENT)
-"""The position of a watch whose present state has not been chosen yet."""
+"""The position of a new watch, before the offset of its initial state has been chosen."""
 
 
 class Tokens:
     """Converts between positions and the tokens of one query."""
 
     def __init__(self, identity: Callable[[], Identity], selection: Selection) -> None:
-        """
+        """Create a token converter for one watch.
+
         Args:
-            identity: Returns the cluster's identity. A controller with an empty log learns the
-                cluster uid only after the watch has begun.
+            identity: Returns the cluster's identity. It is a function because a controller with an
+                empty log learns the cluster uid only after the watch has started.
         """
         self._identity = identity
         self._issuer = Identity()
-        """The cluster that has issued the token with which the watch began."""
+        """The cluster that issued the token from which this watch resumed."""
         names, name_prefix, with_configs = selection
         self._selection = _checksum(json.dumps([sorted(names), name_prefix, with_configs]))
 
