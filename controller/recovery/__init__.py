@@ -6,5 +6,5 @@
     restore     creates a new data directory from a backup or a snapshot
     epoch_bump  raises epochs and ids, so that none is used a second time
 
-The controllers must not be running: the locks of their directories are held meanwhile.
+The controllers must be stopped, because these tools lock their data directories.
 """

@@ -20,7 +20,7 @@ from klamm.common.ids import format_uuid
 from klamm.common.log.files import SystemFiles
 
 RECORDS_SHOWN_MAX = 10
-"""How many records of each log are shown, from the offset on at which the logs diverge."""
+"""How many records to show from each log, starting where the logs diverge."""
 
 
 def main(arguments: list[str] | None = None) -> int:
@@ -134,7 +134,7 @@ def _confirm(compared: Comparison, *, sure: bool) -> None:
 
 
 def describe(files: SystemFiles, compared: Comparison) -> dict[str, Any]:
-    """The comparison as JSON, for the operator to decide on."""
+    """Return the comparison as JSON-compatible data for the operator to review."""
     chosen = compared.chosen
     voters = compared.voters
     return {

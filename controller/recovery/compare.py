@@ -1,11 +1,11 @@
-"""Compares surviving logs: which is the best, where the others diverge, what may be lost. Pure.
+"""Compares the surviving logs to find the best one and where the others diverge from it.
 
-As for votes, the best log has the latest last epoch, and then the greatest end offset (Raft paper,
-section 5.4.1). A log with damage before its end is chosen only if there is no intact one, because
-no node can start with it.
+As in an election, the best log is the one with the highest last epoch, and then the highest end
+offset (Raft, section 5.4.1). A damaged log is chosen only if none is intact, because no node can
+start from it.
 
-Committed records are on a majority of the voters. Since the survivors are a minority, records after
-the end of the best log may have been committed, and are lost then.
+A commit needs only a majority, and the survivors are a minority. The lost voters may therefore have
+committed records beyond the end of the best log, and any such records are lost.
 """
 
 from collections.abc import Sequence
@@ -42,8 +42,10 @@ class Comparison:
 
     @property
     def chosen_is_voter(self) -> bool:
-        """Whether the chosen node is a voter according to its own log. If not, it was removed or is
-        an observer, and the voters may be running."""
+        """Whether the chosen node is a voter according to its own log.
+
+        If not, it was removed or is an observer, and the real voters may still be running.
+        """
         key = _key(self.chosen)
         return self.voters is None or any(_admits(self.voters, key, id_) for id_ in self.voters.ids)
 
@@ -53,8 +55,10 @@ class Comparison:
 
     @property
     def new_voters(self) -> VoterSet:
-        """The voters of the new quorum: only the chosen node. All other known disks are marked
-        as removed, so that they do not become voters again by themselves."""
+        """The new quorum's voter set, which contains only the chosen node.
+
+        All other known disks are marked as removed, so that they cannot rejoin automatically.
+        """
         key = _key(self.chosen)
         known = self.voters.find(key.node_id) if self.voters is not None else None
         gone = list(self.voters.removed) if self.voters is not None else []
@@ -76,8 +80,8 @@ def compare(survivors: Sequence[Survivor], voter: int | None) -> Comparison:
     """Compare the survivors, and choose one of them.
 
     Args:
-        survivors: At least one.
-        voter: The node to choose; None: the one with the best log.
+        survivors: The inspected data directories. Must not be empty.
+        voter: The node to choose, or None for the node with the best log.
 
     Raises:
         StartError: The directories belong to different clusters, two belong to one node, another
@@ -109,7 +113,7 @@ def compare(survivors: Sequence[Survivor], voter: int | None) -> Comparison:
                 "committed records."
             )
     if chosen.intact and chosen.end_offset == LOG_START:
-        # The new quorum would make a controller that still has its log replace it with nothing.
+        # A controller that still had its log would overwrite it with the new quorum's empty state.
         raise StartError(
             f"The metadata log in {chosen.path} is empty, so a recovery from it would lose all "
             "topics. Nothing was changed. Recover from a controller whose log is intact. If there "
@@ -130,8 +134,10 @@ def compare(survivors: Sequence[Survivor], voter: int | None) -> Comparison:
 
 
 def common_end(one: Survivor, other: Survivor) -> Offset | None:
-    """The offset up to which two logs are equal; None if that cannot be determined. Records with
-    the same offset and epoch are equal."""
+    """Return the offset up to which two logs match, or None if they share no epoch.
+
+    Records with the same offset and epoch are always identical.
+    """
     ours = _epoch_ends(one)
     theirs = _epoch_ends(other)
     shared = [epoch for epoch in ours if epoch in theirs]

@@ -51,7 +51,7 @@ class Survivor:
     path: Path
     meta: MetaProperties
     epoch: Epoch
-    """The latest epoch in quorum-state, quorum-bounds or the log; -1: none."""
+    """The highest epoch in quorum-state, quorum-bounds or the log, or -1 if there is none."""
     voters: VoterSet | None
     """The voters of the last Voters record; None if there is none."""
     start: Offset
@@ -75,11 +75,10 @@ class Survivor:
 
 
 def locate(path: Path) -> Path:
-    """Find a data directory: `path` itself, `path/data`, or `path/controller` of a node with
-    both roles.
+    """Find a controller's data directory at `path`, `path/data` or `path/controller`.
 
     Raises:
-        StartError: None of them is one.
+        StartError: None of these is a controller's data directory.
     """
     for directory in (path, path / "data", path / "controller"):
         if (directory / META_PROPERTIES).is_file() and not both_roles.is_marked(directory):
@@ -93,7 +92,7 @@ def read_meta(files: Files, path: Path) -> MetaProperties:
     """Read meta.properties.
 
     Raises:
-        StartError: It is missing or damaged, or the directory has data of another format.
+        StartError: It is missing or damaged, or the directory uses a different data format.
     """
     check_data_format(files, path)
     try:
@@ -136,7 +135,7 @@ class _Inspection:
         start, start_epoch = self._snapshot()
         batches = self._batches(start)
         if batches and batches[-1].next_offset < start:
-            batches = ()  # The snapshot replaces the whole log, which was to be removed.
+            batches = ()  # The snapshot supersedes this log, which had not been deleted yet.
         first = batches[0] if batches else None
         if first is not None and first.base_offset > start:
             self._damage(

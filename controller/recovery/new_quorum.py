@@ -6,8 +6,8 @@
     3. Write the new epoch to quorum-state.
     4. Rename the snapshot.
 
-The snapshot's offset is after the log's end, so it replaces the log at the next start. A crash
-before the last step leaves the old quorum, in which only some epochs are skipped.
+The snapshot's offset is beyond the end of the log, so the snapshot replaces the log at the next
+start. A crash before the last step leaves the old quorum intact, apart from some skipped epochs.
 """
 
 import json
@@ -131,8 +131,7 @@ def divergence(compared: Comparison, node_id: int) -> dict[str, Any]:
 
 
 async def _replay(store: LogStore) -> MetadataLoader:
-    """Replay a survivor's latest snapshot and whole log, including records that may not be
-    committed.
+    """Replay a survivor's latest snapshot and whole log, including uncommitted records.
 
     Raises:
         StartError: A record cannot be read.
