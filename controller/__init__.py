@@ -1,4 +1,4 @@
 """A controller: consensus, metadata decisions, and the gRPC services.
 
-README.md says where to begin, and has the map. `kafka-server-start` starts controllers and brokers.
+See README.md for a guide to the code. Use `kafka-server-start` to start a controller.
 """

@@ -7,7 +7,7 @@ from klamm.common.collector import YOUNG_OBJECTS_OF_NODES_MAX, collect_rarely
 
 
 def main() -> int:
-    """Runs until SIGTERM. Returns the exit code."""
+    """Run the controller until SIGTERM, and return the exit code."""
     collect_rarely(YOUNG_OBJECTS_OF_NODES_MAX)
     # gRPC reads this when it is first imported. Its own log lines do not help users.
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")

@@ -1,22 +1,25 @@
 """Decides whether a controller may start with an empty directory, and who the first voters are.
 
-An empty directory may belong to a new node, or to one whose disk was wiped. With `kafka-storage
-format`, an operator says that the node is new. Otherwise it depends on the configuration:
+An empty directory can mean either a new node or a wiped disk. Running `kafka-storage format`
+declares that the node is new. For an unformatted directory, the configuration decides:
 
-    the node is the only voter     it does not start, because it could begin a second cluster
-    it is one of several voters    it starts, but does not vote until its log has recovered
-                                   (controller/raft/log_recovery.py)
-    it is not a voter              it starts as an observer
+- A sole voter refuses to start, because it could create a second cluster, unless
+  `klamm.quorum.begin.alone` is set.
+- One of several voters starts, but does not vote until it has recovered its log (see
+  `controller/raft/log_recovery.py`).
+- A non-voter starts as an observer.
 
-`kafka-storage format` can also name the first voters of a dynamic quorum (KIP-853). These replace
-the configured ones, and are used until the log has its own:
+`kafka-storage format` can also set the initial voters of a dynamic quorum (KIP-853). They override
+the configured voters, and apply until the log contains a Voters record:
 
-    --standalone                   the node begins a cluster, as its only voter; unless a bootstrap
-                                   server has this cluster already. Then it starts as an observer
-    --no-initial-controllers       it starts as an observer
-    --initial-controllers          it starts as one of several voters, as above
+    --standalone               The node creates a cluster as its only voter. If a bootstrap server
+                               already has this cluster's metadata, it starts as an observer
+                               instead.
+    --no-initial-controllers   The node starts as an observer.
+    --initial-controllers      The node starts as one of several voters, as described above.
 
-Start scripts format every empty directory, so such a disk may still replace one that was wiped.
+Startup scripts often format any empty directory, so even a formatted disk may have replaced a wiped
+one.
 """
 
 import asyncio
@@ -39,7 +42,7 @@ PROBE_TIMEOUT_MS = 2_000
 
 
 def check_unformatted_directory(config: ControllerConfig, path: Path, files: Files) -> None:
-    """Refuse an empty directory of a single voter, or mark that of any other voter as new.
+    """Reject a sole voter's empty directory, or mark it as a new disk if there are other voters.
 
     Raises:
         StartError: It is empty and the node could begin a second cluster, or it cannot be written.
@@ -58,9 +61,10 @@ def check_unformatted_directory(config: ControllerConfig, path: Path, files: Fil
 async def use_initial_controllers(
     config: ControllerConfig, directory: DataDirectory, files: Files
 ) -> ControllerConfig:
-    """The configuration with the voters that the directory was formatted with, if it has any.
+    """Return the configuration with the directory's initial voters, if it was formatted with any.
 
-    Before the first start, this may mark the disk as new, or make it that of an observer.
+    On the first start, this may also mark the disk as new, or turn a standalone node into an
+    observer.
 
     Raises:
         StartError: The directory cannot be written.
@@ -82,8 +86,9 @@ async def use_initial_controllers(
         )
         directory.clear_initial_controllers()
         voters = ()
-    # The node may have moved since it was formatted. But if it listens on all interfaces, the
-    # address that the others were given is better than the name of its machine.
+    # Use the current advertised address, since the node may have moved after it was formatted. If
+    # it listens on all interfaces, though, the address that the other voters were given is more
+    # reliable than its host name.
     if len(voters) == 1 or config.listener.host == config.advertised.host:
         host = config.advertised.host
         port = config.advertised.port
@@ -116,9 +121,9 @@ def _not_writable(path: Path, error: OSError) -> StartError:
 def _refuse_second_cluster(config: ControllerConfig, path: Path) -> None:
     """Refuse to start as the only voter with an empty directory, unless that was asked for.
 
-    The first voter of a quorum may still be configured as its only voter after others were added.
-    If it lost its disk, it would otherwise lead a second cluster with the same id, and what that
-    acknowledges would be lost.
+    A quorum's first voter may still be configured as the only voter after others were added. If it
+    then lost its disk, it would lead a second cluster with the same id, and every write that it
+    acknowledged would be lost.
     """
     if not is_formatted(path) and not config.settings.flag("klamm.quorum.begin.alone"):
         raise StartError(
