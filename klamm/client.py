@@ -1,11 +1,11 @@
-"""The Python client of the controllers' gRPC services; see docs/how-to/watch-the-metadata.md.
+"""A Python client for the controllers' gRPC services; see docs/how-to/watch-the-metadata.md.
 
     async with connect("kafka-1:9093,kafka-2:9093,kafka-3:9093") as controllers:
         async for response in controllers.watch_partitions(["orders"]):
             ...
 
-It is the client that brokers and the command `klamm` use. Requests and responses are the messages
-of `klamm.v1`.
+Brokers and the `klamm` command use the same client. Requests and responses are the protobuf
+messages in `klamm.v1`.
 """
 
 from pathlib import Path
@@ -61,19 +61,19 @@ __all__ = [
 def connect(
     controllers: str, command_config: str | Path | None = None, *, cluster: Identity = ANY_CLUSTER
 ) -> ControllerClient:
-    """A client for the running event loop. It connects at its first call, and must be closed.
+    """Create a client for the running event loop. It connects on first use, and must be closed.
 
-    The client never changes its cluster. It avoids addresses that lead to another one, and raises
-    WrongClusterError if only these respond.
+    The client never switches clusters. It skips addresses that lead to a different cluster, and
+    raises WrongClusterError if those are the only ones that respond.
 
     Args:
-        controllers: `host:port` of the controllers, separated by commas. Name all of them, so that
-            queries and watches go on if one fails; or name a load balancer in front of them.
-        command_config: For TLS: a file with `security.protocol` and the ssl.* keys, as for Kafka's
-            commands.
-        cluster: The cluster that is meant; see `ControllerClient.identify`. By default, it is the
-            first that responds. The other addresses then get 200 ms before the first change, which
-            raises WrongClusterError if they disagree.
+        controllers: Comma-separated `host:port` addresses. List every controller, or a load
+            balancer in front of them, so that queries and watches survive a controller failure.
+        command_config: For TLS, the path of a properties file with `security.protocol` and the
+            `ssl.*` keys, as used by Kafka's command-line tools.
+        cluster: The expected cluster; see `ControllerClient.identify`. The default is whichever
+            cluster responds first. In that case, the first write gives the other addresses 200 ms
+            to respond, and raises WrongClusterError if any belongs to a different cluster.
 
     Raises:
         ValueError: An address is not `host:port`.
