@@ -73,7 +73,7 @@ class HoldRequest(_message.Message):
     broker_id: _builtins.int
     """node.id of the broker."""
     broker_epoch: _builtins.int
-    """Its broker epoch."""
+    """The broker's epoch, which it received when it registered."""
     def __init__(
         self,
         *,
@@ -90,7 +90,7 @@ Global___HoldRequest: _TypeAlias = HoldRequest  # noqa: Y015
 
 @_typing.final
 class HoldResponse(_message.Message):
-    """The controller has seen the stream."""
+    """Confirms that the controller is tracking the stream."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -107,7 +107,7 @@ Global___HoldResponse: _TypeAlias = HoldResponse  # noqa: Y015
 
 @_typing.final
 class RegisterBrokerRequest(_message.Message):
-    """Registers a broker after its start."""
+    """Registers a broker at startup."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -127,7 +127,7 @@ class RegisterBrokerRequest(_message.Message):
     broker_id: _builtins.int
     """node.id of the broker."""
     incarnation_id: _builtins.bytes
-    """A new random id for each registration, but not for its retries; 16 bytes."""
+    """A random 16-byte id that is new for each registration. Retries reuse the same id."""
     rack: _builtins.str
     """broker.rack, if set."""
     previous_broker_epoch: _builtins.int
@@ -136,31 +136,30 @@ class RegisterBrokerRequest(_message.Message):
     lacks records that were committed since.
     """
     validate_only: _builtins.bool
-    """Only find `strays`, and register nothing. Any controller responds to this."""
+    """If true, only check for `strays`, without registering. Standbys can serve such a request too."""
     @_builtins.property
     def endpoints(self) -> _containers.RepeatedCompositeFieldContainer[_records_pb2.Endpoint]:
-        """Its listeners, the inter-broker listener first."""
+        """The broker's listeners, with the inter-broker listener first."""
 
     @_builtins.property
     def log_dirs(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
-        """Directory ids of its log directories; 16 bytes each."""
+        """The ids of the broker's log directories; 16 bytes each."""
 
     @_builtins.property
     def features(self) -> _containers.RepeatedCompositeFieldContainer[_records_pb2.SupportedFeature]:
-        """The feature levels that the broker supports. If a finalized level is not among them, the
-        registration is refused (UNSUPPORTED_VERSION).
+        """The feature levels that the broker supports. Registration fails with UNSUPPORTED_VERSION unless
+        they include every finalized level.
         """
 
     @_builtins.property
     def stored(self) -> _containers.RepeatedCompositeFieldContainer[Global___StoredTopic]:
-        """The partitions in its log directories; at most 100,000."""
+        """The partitions in the broker's log directories; at most 100,000."""
 
     @_builtins.property
     def previous_incarnation_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
-        """Incarnations that have tried to register with this log directory after
-        `previous_broker_epoch`, and ended before they could write their broker epoch; 16 bytes each,
-        at most 100. If the controllers know one of them as the broker's last, the directory is no old
-        copy.
+        """The ids of incarnations that tried to register with this log directory after
+        `previous_broker_epoch`, but exited before saving their broker epoch; 16 bytes each, at most
+        100. If one of them made the broker's latest registration, the directory is not a stale copy.
         """
 
     def __init__(
@@ -197,10 +196,10 @@ class StoredTopic(_message.Message):
     TOPIC_ID_FIELD_NUMBER: _builtins.int
     PARTITIONS_FIELD_NUMBER: _builtins.int
     topic_id: _builtins.bytes
-    """The topic's id; 16 bytes. All are zero if the broker cannot read it."""
+    """The topic's id; 16 bytes. All zeros if the broker cannot read it."""
     @_builtins.property
     def partitions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
-        """The numbers of the partitions."""
+        """The partition numbers."""
 
     def __init__(
         self,
@@ -218,7 +217,7 @@ Global___StoredTopic: _TypeAlias = StoredTopic  # noqa: Y015
 
 @_typing.final
 class RegisterBrokerResponse(_message.Message):
-    """The registration is committed, unless there are `strays`."""
+    """Confirms the registration, unless `strays` is not empty or the request was `validate_only`."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -231,8 +230,8 @@ class RegisterBrokerResponse(_message.Message):
     """The controller's epoch."""
     @_builtins.property
     def strays(self) -> _containers.RepeatedCompositeFieldContainer[Global___StoredTopic]:
-        """All of `stored`, if the controllers know neither the broker's log directories nor any of these
-        topics. Then the broker is not registered.
+        """Normally empty. If the controllers recognize neither the broker's log directories nor any of
+        its topics, this lists everything in `stored`, and the broker is not registered.
         """
 
     def __init__(
@@ -265,7 +264,7 @@ class SessionRequest(_message.Message):
     broker_id: _builtins.int
     """node.id of the broker."""
     broker_epoch: _builtins.int
-    """Its broker epoch."""
+    """The broker's epoch, which it received when it registered."""
     applied_offset: _builtins.int
     """The broker has applied the metadata log up to this end offset (exclusive)."""
     want_fence: _builtins.bool
@@ -312,8 +311,8 @@ class SessionResponse(_message.Message):
     controller_epoch: _builtins.int
     """The controller's epoch."""
     lease_offset: _builtins.int
-    """Present if the controller grants a lease: for 400 ms from when the heartbeat was sent, the
-    broker loses no partition, except by the records before this offset.
+    """Set if the controller grants a lease. For 400 ms after the heartbeat was sent, no record at or
+    after this offset will take a partition's leadership away from the broker.
     """
     def __init__(
         self,
@@ -346,7 +345,7 @@ class AlterPartitionRequest(_message.Message):
     broker_id: _builtins.int
     """node.id of the partitions' leader, which sends the request."""
     broker_epoch: _builtins.int
-    """Its broker epoch."""
+    """The broker's epoch, which it received when it registered."""
     @_builtins.property
     def partitions(self) -> _containers.RepeatedCompositeFieldContainer[Global___AlterPartitionChange]:
         """One per partition."""
@@ -441,7 +440,7 @@ class AlterPartitionResponse(_message.Message):
     RESULTS_FIELD_NUMBER: _builtins.int
     COMMITTED_OFFSET_FIELD_NUMBER: _builtins.int
     committed_offset: _builtins.int
-    """Metadata up to this end offset (exclusive) includes the change."""
+    """Any metadata read at this offset or later includes the change."""
     @_builtins.property
     def results(self) -> _containers.RepeatedCompositeFieldContainer[Global___AlterPartitionResult]:
         """One per partition."""
@@ -479,7 +478,7 @@ class AlterPartitionResult(_message.Message):
     partition: _builtins.int
     """Partition number."""
     error_code: _builtins.int
-    """Kafka's error code; 0 is none."""
+    """Kafka's error code, or 0 for success."""
     error_message: _builtins.str
     """Describes the error."""
     leader_id: _builtins.int
@@ -514,7 +513,7 @@ Global___AlterPartitionResult: _TypeAlias = AlterPartitionResult  # noqa: Y015
 
 @_typing.final
 class ReportLostReplicasRequest(_message.Message):
-    """Reports up to 10,000 replicas that have lost committed records, and as many ends of logs."""
+    """Reports up to 10,000 replicas that lost committed records, and up to 10,000 log ends."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -525,14 +524,14 @@ class ReportLostReplicasRequest(_message.Message):
     broker_id: _builtins.int
     """node.id of the broker that reports."""
     broker_epoch: _builtins.int
-    """Its broker epoch."""
+    """The broker's epoch, which it received when it registered."""
     @_builtins.property
     def replicas(self) -> _containers.RepeatedCompositeFieldContainer[Global___LostReplica]:
         """One per partition."""
 
     @_builtins.property
     def log_ends(self) -> _containers.RepeatedCompositeFieldContainer[Global___ReportedLogEnd]:
-        """At most one per partition. They are applied after the losses."""
+        """The log ends, at most one per partition. They are applied after `replicas`."""
 
     def __init__(
         self,
@@ -552,7 +551,7 @@ Global___ReportLostReplicasRequest: _TypeAlias = ReportLostReplicasRequest  # no
 
 @_typing.final
 class ReportedLogEnd(_message.Message):
-    """The end of the caller's log of a partition that has no leader."""
+    """Where the caller's log ends, for a partition that has no leader."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -565,10 +564,10 @@ class ReportedLogEnd(_message.Message):
     partition: _builtins.int
     """Partition number."""
     leader_epoch: _builtins.int
-    """The leader epoch in which the partition has no leader. In any other, the report is ignored."""
+    """The partition's leaderless epoch. The report is ignored if the epoch has since changed."""
     @_builtins.property
     def end(self) -> _records_pb2.LogEnd:
-        """The end. It is ignored unless it has the caller's id and broker epoch."""
+        """The log end. It is ignored unless its broker id and broker epoch match the caller's."""
 
     def __init__(
         self,
@@ -603,19 +602,21 @@ class LostReplica(_message.Message):
     partition: _builtins.int
     """Partition number."""
     leader_epoch: _builtins.int
-    """Present: the replica belongs to the leader of this epoch, whose log ends before the caller's
-    high watermark. Absent: the replica is the caller's own.
+    """If set, the report is about the leader of this epoch, whose log ends before the caller's high
+    watermark. If absent, it is about the caller's own replica.
     """
     perhaps: _builtins.bool
-    """True: the log may lack its last records, but nothing shows that it does. The replica can lead
+    """True if the log may be missing its last records, but there is no proof. The replica can lead
     again if it was the last leader and no other replica has more records.
     """
     last_leader_epoch: _builtins.int
-    """With leader_epoch: the leader epoch of the last batch in the caller's log; -1 if it is unknown."""
+    """The leader epoch of the caller's last batch, or -1 if unknown. Used only if leader_epoch is
+    set.
+    """
     @_builtins.property
     def power_failure(self) -> _records_pb2.BrokerList:
-        """Present: the caller's machine has lost power, and its log lacks at most what was not flushed.
-        The list has the replicas whose brokers were active then, as far as the caller knows.
+        """Set if the caller's machine lost power, so that only unflushed records can be missing. It lists
+        the replicas whose brokers were active at that time, as far as the caller knows.
         """
 
     def __init__(
@@ -645,15 +646,15 @@ Global___LostReplica: _TypeAlias = LostReplica  # noqa: Y015
 
 @_typing.final
 class ReportLostReplicasResponse(_message.Message):
-    """The report is committed. A leader that has lost records remains leader if no other active replica
-    is complete.
+    """Confirms that the report is committed. A leader that reported its own loss remains the leader if
+    no other active replica has all the committed records, unless its whole disk failed.
     """
 
     DESCRIPTOR: _descriptor.Descriptor
 
     COMMITTED_OFFSET_FIELD_NUMBER: _builtins.int
     committed_offset: _builtins.int
-    """Metadata up to this end offset (exclusive) includes the change."""
+    """Any metadata read at this offset or later includes the change."""
     def __init__(
         self,
         *,
@@ -678,7 +679,7 @@ class AllocateProducerIdsRequest(_message.Message):
     broker_id: _builtins.int
     """node.id of the broker."""
     broker_epoch: _builtins.int
-    """Its broker epoch."""
+    """The broker's epoch, which it received when it registered."""
     def __init__(
         self,
         *,

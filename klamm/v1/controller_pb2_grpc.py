@@ -6,8 +6,8 @@ from klamm.v1 import controller_pb2 as klamm_dot_v1_dot_controller__pb2
 
 
 class ControllerServiceStub(object):
-    """Registration, heartbeats and partition changes of brokers. Only the active controller serves
-    these calls; others refuse with FAILED_PRECONDITION, reason NOT_CONTROLLER, and name the leader.
+    """Handles broker registration, heartbeats and partition changes. A standby rejects these calls with
+    FAILED_PRECONDITION, reason NOT_CONTROLLER, and identifies the active controller.
     """
 
     def __init__(self, channel):
@@ -44,12 +44,12 @@ class ControllerServiceStub(object):
 
 
 class ControllerServiceServicer(object):
-    """Registration, heartbeats and partition changes of brokers. Only the active controller serves
-    these calls; others refuse with FAILED_PRECONDITION, reason NOT_CONTROLLER, and name the leader.
+    """Handles broker registration, heartbeats and partition changes. A standby rejects these calls with
+    FAILED_PRECONDITION, reason NOT_CONTROLLER, and identifies the active controller.
     """
 
     def RegisterBroker(self, request, context):
-        """Registers a broker after its start; responds when the registration is committed.
+        """Registers a broker at startup; responds when the registration is committed.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -70,9 +70,10 @@ class ControllerServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def ReportLostReplicas(self, request, context):
-        """Reports replicas that have lost committed records. They are removed from the ISRs, and can no
-        longer lead. A certain loss raises the partition's leader epoch, even if its leader stays.
-        Also reports where logs without a leader end, so that the longest can be elected (KIP-966).
+        """Reports replicas that lost committed records. They are removed from the ISR and stop being
+        eligible leaders. A definite loss bumps the leader epoch even if the leader stays the same.
+        This call also reports the log end offsets of leaderless partitions, so that the longest log
+        can be elected (KIP-966).
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -121,8 +122,8 @@ def add_ControllerServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class ControllerService(object):
-    """Registration, heartbeats and partition changes of brokers. Only the active controller serves
-    these calls; others refuse with FAILED_PRECONDITION, reason NOT_CONTROLLER, and name the leader.
+    """Handles broker registration, heartbeats and partition changes. A standby rejects these calls with
+    FAILED_PRECONDITION, reason NOT_CONTROLLER, and identifies the active controller.
     """
 
     @staticmethod
@@ -212,8 +213,8 @@ class ControllerService(object):
 
 
 class LivenessServiceStub(object):
-    """Tells a lost node from a busy one. A controller has a second port, the liveness port, on which it
-    sends frequent HTTP/2 pings, and closes a connection as soon as a response is late.
+    """Distinguishes a lost node from a busy one. Each controller has a second port, the liveness port,
+    on which it sends frequent HTTP/2 pings and closes any connection that does not answer promptly.
     """
 
     def __init__(self, channel):
@@ -235,8 +236,8 @@ class LivenessServiceStub(object):
 
 
 class LivenessServiceServicer(object):
-    """Tells a lost node from a busy one. A controller has a second port, the liveness port, on which it
-    sends frequent HTTP/2 pings, and closes a connection as soon as a response is late.
+    """Distinguishes a lost node from a busy one. Each controller has a second port, the liveness port,
+    on which it sends frequent HTTP/2 pings and closes any connection that does not answer promptly.
     """
 
     def Locate(self, request, context):
@@ -248,8 +249,9 @@ class LivenessServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def Hold(self, request, context):
-        """A broker calls this on the liveness port of each controller. It responds once, and stays open.
-        Meanwhile the broker is fenced only after the session timeout.
+        """Holds a connection open for pings. A broker calls this on every controller's liveness port. The
+        stream sends one response and then stays open. While it is open, missed heartbeats get the
+        broker fenced only after the full session timeout.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -276,8 +278,8 @@ def add_LivenessServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class LivenessService(object):
-    """Tells a lost node from a busy one. A controller has a second port, the liveness port, on which it
-    sends frequent HTTP/2 pings, and closes a connection as soon as a response is late.
+    """Distinguishes a lost node from a busy one. Each controller has a second port, the liveness port,
+    on which it sends frequent HTTP/2 pings and closes any connection that does not answer promptly.
     """
 
     @staticmethod

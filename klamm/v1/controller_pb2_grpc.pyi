@@ -27,8 +27,8 @@ GRPC_GENERATED_VERSION: str
 GRPC_VERSION: str
 
 class ControllerServiceStub:
-    """Registration, heartbeats and partition changes of brokers. Only the active controller serves
-    these calls; others refuse with FAILED_PRECONDITION, reason NOT_CONTROLLER, and name the leader.
+    """Handles broker registration, heartbeats and partition changes. A standby rejects these calls with
+    FAILED_PRECONDITION, reason NOT_CONTROLLER, and identifies the active controller.
     """
 
     @_typing.overload
@@ -36,43 +36,45 @@ class ControllerServiceStub:
     @_typing.overload
     def __new__(cls, channel: _aio.Channel) -> ControllerServiceAsyncStub: ...
     RegisterBroker: _grpc.UnaryUnaryMultiCallable[_controller_pb2.RegisterBrokerRequest, _controller_pb2.RegisterBrokerResponse]
-    """Registers a broker after its start; responds when the registration is committed."""
+    """Registers a broker at startup; responds when the registration is committed."""
     Session: _grpc.StreamStreamMultiCallable[_controller_pb2.SessionRequest, _controller_pb2.SessionResponse]
     """Heartbeats over a stream. A broker whose stream breaks opens another one, and keeps its session."""
     AlterPartition: _grpc.UnaryUnaryMultiCallable[_controller_pb2.AlterPartitionRequest, _controller_pb2.AlterPartitionResponse]
     """A partition leader proposes a new ISR."""
     ReportLostReplicas: _grpc.UnaryUnaryMultiCallable[_controller_pb2.ReportLostReplicasRequest, _controller_pb2.ReportLostReplicasResponse]
-    """Reports replicas that have lost committed records. They are removed from the ISRs, and can no
-    longer lead. A certain loss raises the partition's leader epoch, even if its leader stays.
-    Also reports where logs without a leader end, so that the longest can be elected (KIP-966).
+    """Reports replicas that lost committed records. They are removed from the ISR and stop being
+    eligible leaders. A definite loss bumps the leader epoch even if the leader stays the same.
+    This call also reports the log end offsets of leaderless partitions, so that the longest log
+    can be elected (KIP-966).
     """
     AllocateProducerIds: _grpc.UnaryUnaryMultiCallable[_controller_pb2.AllocateProducerIdsRequest, _controller_pb2.AllocateProducerIdsResponse]
     """Allocates a block of producer ids to a broker."""
 
 @_typing.type_check_only
 class ControllerServiceAsyncStub(ControllerServiceStub):
-    """Registration, heartbeats and partition changes of brokers. Only the active controller serves
-    these calls; others refuse with FAILED_PRECONDITION, reason NOT_CONTROLLER, and name the leader.
+    """Handles broker registration, heartbeats and partition changes. A standby rejects these calls with
+    FAILED_PRECONDITION, reason NOT_CONTROLLER, and identifies the active controller.
     """
 
     def __init__(self, channel: _aio.Channel) -> None: ...
     RegisterBroker: _aio.UnaryUnaryMultiCallable[_controller_pb2.RegisterBrokerRequest, _controller_pb2.RegisterBrokerResponse]  # type: ignore[assignment]
-    """Registers a broker after its start; responds when the registration is committed."""
+    """Registers a broker at startup; responds when the registration is committed."""
     Session: _aio.StreamStreamMultiCallable[_controller_pb2.SessionRequest, _controller_pb2.SessionResponse]  # type: ignore[assignment]
     """Heartbeats over a stream. A broker whose stream breaks opens another one, and keeps its session."""
     AlterPartition: _aio.UnaryUnaryMultiCallable[_controller_pb2.AlterPartitionRequest, _controller_pb2.AlterPartitionResponse]  # type: ignore[assignment]
     """A partition leader proposes a new ISR."""
     ReportLostReplicas: _aio.UnaryUnaryMultiCallable[_controller_pb2.ReportLostReplicasRequest, _controller_pb2.ReportLostReplicasResponse]  # type: ignore[assignment]
-    """Reports replicas that have lost committed records. They are removed from the ISRs, and can no
-    longer lead. A certain loss raises the partition's leader epoch, even if its leader stays.
-    Also reports where logs without a leader end, so that the longest can be elected (KIP-966).
+    """Reports replicas that lost committed records. They are removed from the ISR and stop being
+    eligible leaders. A definite loss bumps the leader epoch even if the leader stays the same.
+    This call also reports the log end offsets of leaderless partitions, so that the longest log
+    can be elected (KIP-966).
     """
     AllocateProducerIds: _aio.UnaryUnaryMultiCallable[_controller_pb2.AllocateProducerIdsRequest, _controller_pb2.AllocateProducerIdsResponse]  # type: ignore[assignment]
     """Allocates a block of producer ids to a broker."""
 
 class ControllerServiceServicer(metaclass=_abc_1.ABCMeta):
-    """Registration, heartbeats and partition changes of brokers. Only the active controller serves
-    these calls; others refuse with FAILED_PRECONDITION, reason NOT_CONTROLLER, and name the leader.
+    """Handles broker registration, heartbeats and partition changes. A standby rejects these calls with
+    FAILED_PRECONDITION, reason NOT_CONTROLLER, and identifies the active controller.
     """
 
     @_abc_1.abstractmethod
@@ -81,7 +83,7 @@ class ControllerServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _controller_pb2.RegisterBrokerRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_controller_pb2.RegisterBrokerResponse, _abc.Awaitable[_controller_pb2.RegisterBrokerResponse]]:
-        """Registers a broker after its start; responds when the registration is committed."""
+        """Registers a broker at startup; responds when the registration is committed."""
 
     @_abc_1.abstractmethod
     def Session(
@@ -105,9 +107,10 @@ class ControllerServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _controller_pb2.ReportLostReplicasRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_controller_pb2.ReportLostReplicasResponse, _abc.Awaitable[_controller_pb2.ReportLostReplicasResponse]]:
-        """Reports replicas that have lost committed records. They are removed from the ISRs, and can no
-        longer lead. A certain loss raises the partition's leader epoch, even if its leader stays.
-        Also reports where logs without a leader end, so that the longest can be elected (KIP-966).
+        """Reports replicas that lost committed records. They are removed from the ISR and stop being
+        eligible leaders. A definite loss bumps the leader epoch even if the leader stays the same.
+        This call also reports the log end offsets of leaderless partitions, so that the longest log
+        can be elected (KIP-966).
         """
 
     @_abc_1.abstractmethod
@@ -121,8 +124,8 @@ class ControllerServiceServicer(metaclass=_abc_1.ABCMeta):
 def add_ControllerServiceServicer_to_server(servicer: ControllerServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...
 
 class LivenessServiceStub:
-    """Tells a lost node from a busy one. A controller has a second port, the liveness port, on which it
-    sends frequent HTTP/2 pings, and closes a connection as soon as a response is late.
+    """Distinguishes a lost node from a busy one. Each controller has a second port, the liveness port,
+    on which it sends frequent HTTP/2 pings and closes any connection that does not answer promptly.
     """
 
     @_typing.overload
@@ -134,14 +137,15 @@ class LivenessServiceStub:
     liveness port to check that both lead to the same process.
     """
     Hold: _grpc.UnaryStreamMultiCallable[_controller_pb2.HoldRequest, _controller_pb2.HoldResponse]
-    """A broker calls this on the liveness port of each controller. It responds once, and stays open.
-    Meanwhile the broker is fenced only after the session timeout.
+    """Holds a connection open for pings. A broker calls this on every controller's liveness port. The
+    stream sends one response and then stays open. While it is open, missed heartbeats get the
+    broker fenced only after the full session timeout.
     """
 
 @_typing.type_check_only
 class LivenessServiceAsyncStub(LivenessServiceStub):
-    """Tells a lost node from a busy one. A controller has a second port, the liveness port, on which it
-    sends frequent HTTP/2 pings, and closes a connection as soon as a response is late.
+    """Distinguishes a lost node from a busy one. Each controller has a second port, the liveness port,
+    on which it sends frequent HTTP/2 pings and closes any connection that does not answer promptly.
     """
 
     def __init__(self, channel: _aio.Channel) -> None: ...
@@ -150,13 +154,14 @@ class LivenessServiceAsyncStub(LivenessServiceStub):
     liveness port to check that both lead to the same process.
     """
     Hold: _aio.UnaryStreamMultiCallable[_controller_pb2.HoldRequest, _controller_pb2.HoldResponse]  # type: ignore[assignment]
-    """A broker calls this on the liveness port of each controller. It responds once, and stays open.
-    Meanwhile the broker is fenced only after the session timeout.
+    """Holds a connection open for pings. A broker calls this on every controller's liveness port. The
+    stream sends one response and then stays open. While it is open, missed heartbeats get the
+    broker fenced only after the full session timeout.
     """
 
 class LivenessServiceServicer(metaclass=_abc_1.ABCMeta):
-    """Tells a lost node from a busy one. A controller has a second port, the liveness port, on which it
-    sends frequent HTTP/2 pings, and closes a connection as soon as a response is late.
+    """Distinguishes a lost node from a busy one. Each controller has a second port, the liveness port,
+    on which it sends frequent HTTP/2 pings and closes any connection that does not answer promptly.
     """
 
     @_abc_1.abstractmethod
@@ -175,8 +180,9 @@ class LivenessServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _controller_pb2.HoldRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_abc.Iterator[_controller_pb2.HoldResponse], _abc.AsyncIterator[_controller_pb2.HoldResponse]]:
-        """A broker calls this on the liveness port of each controller. It responds once, and stays open.
-        Meanwhile the broker is fenced only after the session timeout.
+        """Holds a connection open for pings. A broker calls this on every controller's liveness port. The
+        stream sends one response and then stays open. While it is open, missed heartbeats get the
+        broker fenced only after the full session timeout.
         """
 
 def add_LivenessServiceServicer_to_server(servicer: LivenessServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

@@ -36,12 +36,12 @@ class _ConsistencyLevelEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Cons
     CONSISTENCY_LEVEL_BOUNDED: _ConsistencyLevel.ValueType  # 2
     """Includes everything before min_offset. The controller waits until it has reached that offset."""
     CONSISTENCY_LEVEL_LOCAL: _ConsistencyLevel.ValueType  # 3
-    """The present state of this controller.
-    A controller that has applied nothing since its start fails with UNAVAILABLE.
+    """Whatever this controller has now, which may be stale. The call fails with UNAVAILABLE if the
+    controller has not applied any metadata since it started.
     """
     CONSISTENCY_LEVEL_EXACT: _ConsistencyLevel.ValueType  # 4
-    """The state at `offset`, which may be long ago. If the log begins later, the call fails with
-    OUT_OF_RANGE, reason COMPACTED, and names the first available offset.
+    """The state as of `offset`. If the log has been trimmed past that offset, the call fails with
+    OUT_OF_RANGE, reason COMPACTED, and reports the first available offset.
     """
 
 class ConsistencyLevel(_ConsistencyLevel, metaclass=_ConsistencyLevelEnumTypeWrapper):
@@ -56,12 +56,12 @@ for the offset (read index).
 CONSISTENCY_LEVEL_BOUNDED: ConsistencyLevel.ValueType  # 2
 """Includes everything before min_offset. The controller waits until it has reached that offset."""
 CONSISTENCY_LEVEL_LOCAL: ConsistencyLevel.ValueType  # 3
-"""The present state of this controller.
-A controller that has applied nothing since its start fails with UNAVAILABLE.
+"""Whatever this controller has now, which may be stale. The call fails with UNAVAILABLE if the
+controller has not applied any metadata since it started.
 """
 CONSISTENCY_LEVEL_EXACT: ConsistencyLevel.ValueType  # 4
-"""The state at `offset`, which may be long ago. If the log begins later, the call fails with
-OUT_OF_RANGE, reason COMPACTED, and names the first available offset.
+"""The state as of `offset`. If the log has been trimmed past that offset, the call fails with
+OUT_OF_RANGE, reason COMPACTED, and reports the first available offset.
 """
 Global___ConsistencyLevel: _TypeAlias = ConsistencyLevel  # noqa: Y015
 
@@ -104,7 +104,9 @@ class _ConfigSourceEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_ConfigSo
     CONFIG_SOURCE_TOPIC: _ConfigSource.ValueType  # 1
     """Set on the topic."""
     CONFIG_SOURCE_NODE: _ConfigSource.ValueType  # 2
-    """Set in the configuration of the controller that responds. Brokers should have the same value."""
+    """Set as a cluster-wide default, or in the responding controller's own configuration. In the
+    latter case, the brokers should be configured with the same value.
+    """
     CONFIG_SOURCE_DEFAULT: _ConfigSource.ValueType  # 3
     """The default, because no value is set."""
 
@@ -116,7 +118,9 @@ CONFIG_SOURCE_UNSPECIFIED: ConfigSource.ValueType  # 0
 CONFIG_SOURCE_TOPIC: ConfigSource.ValueType  # 1
 """Set on the topic."""
 CONFIG_SOURCE_NODE: ConfigSource.ValueType  # 2
-"""Set in the configuration of the controller that responds. Brokers should have the same value."""
+"""Set as a cluster-wide default, or in the responding controller's own configuration. In the
+latter case, the brokers should be configured with the same value.
+"""
 CONFIG_SOURCE_DEFAULT: ConfigSource.ValueType  # 3
 """The default, because no value is set."""
 Global___ConfigSource: _TypeAlias = ConfigSource  # noqa: Y015
@@ -130,34 +134,34 @@ class _PartitionEventTypeEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Pa
     PARTITION_EVENT_TYPE_UNSPECIFIED: _PartitionEventType.ValueType  # 0
     """Unknown."""
     PARTITION_EVENT_TYPE_PRESENT: _PartitionEventType.ValueType  # 1
-    """It existed when the watch began."""
+    """The partition already existed when the watch started."""
     PARTITION_EVENT_TYPE_CREATED: _PartitionEventType.ValueType  # 2
-    """It was created, with its topic or later."""
+    """The partition was created, either with its topic or later."""
     PARTITION_EVENT_TYPE_CHANGED: _PartitionEventType.ValueType  # 3
-    """Its leader, ISR or replicas have changed. Its partition_epoch is one higher than before."""
+    """The partition's leader, ISR or replicas changed, and its partition_epoch increased by one."""
     PARTITION_EVENT_TYPE_DELETED: _PartitionEventType.ValueType  # 4
-    """Its topic was deleted."""
+    """The partition's topic was deleted."""
     PARTITION_EVENT_TYPE_CONFIG: _PartitionEventType.ValueType  # 5
-    """Only if requested: a config of the topic itself was set when the watch began, or has been set or
-    removed since. Deleting a topic removes its configs. The event has no partition.
+    """A topic config override existed when the watch started, or was set or removed later. Deleting a
+    topic removes its configs. These events require with_configs, and have no partition.
     """
 
 class PartitionEventType(_PartitionEventType, metaclass=_PartitionEventTypeEnumTypeWrapper):
-    """Why a partition is sent."""
+    """The kind of a PartitionEvent."""
 
 PARTITION_EVENT_TYPE_UNSPECIFIED: PartitionEventType.ValueType  # 0
 """Unknown."""
 PARTITION_EVENT_TYPE_PRESENT: PartitionEventType.ValueType  # 1
-"""It existed when the watch began."""
+"""The partition already existed when the watch started."""
 PARTITION_EVENT_TYPE_CREATED: PartitionEventType.ValueType  # 2
-"""It was created, with its topic or later."""
+"""The partition was created, either with its topic or later."""
 PARTITION_EVENT_TYPE_CHANGED: PartitionEventType.ValueType  # 3
-"""Its leader, ISR or replicas have changed. Its partition_epoch is one higher than before."""
+"""The partition's leader, ISR or replicas changed, and its partition_epoch increased by one."""
 PARTITION_EVENT_TYPE_DELETED: PartitionEventType.ValueType  # 4
-"""Its topic was deleted."""
+"""The partition's topic was deleted."""
 PARTITION_EVENT_TYPE_CONFIG: PartitionEventType.ValueType  # 5
-"""Only if requested: a config of the topic itself was set when the watch began, or has been set or
-removed since. Deleting a topic removes its configs. The event has no partition.
+"""A topic config override existed when the watch started, or was set or removed later. Deleting a
+topic removes its configs. These events require with_configs, and have no partition.
 """
 Global___PartitionEventType: _TypeAlias = PartitionEventType  # noqa: Y015
 
@@ -180,9 +184,8 @@ class Consistency(_message.Message):
     timeout_ms: _builtins.int
     """The timeout in milliseconds: at most 60,000; 0 means 5,000."""
     offset: _builtins.int
-    """For EXACT: the end offset (exclusive) of the metadata. Changes are atomic: if the offset is
-    between the records of one change, the response has the state before that change. Must be 0
-    for other levels.
+    """For EXACT: the end offset (exclusive) of the metadata to read. Changes are atomic, so an offset
+    in the middle of a change returns the state before that change. Must be 0 for other levels.
     """
     def __init__(
         self,
@@ -202,7 +205,7 @@ Global___Consistency: _TypeAlias = Consistency  # noqa: Y015
 
 @_typing.final
 class ResponseHeader(_message.Message):
-    """The state for which a response is valid, and the controller that sent it."""
+    """Identifies the version of the metadata in a response, and the controller that sent it."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -221,7 +224,7 @@ class ResponseHeader(_message.Message):
     responder_id: _builtins.int
     """node.id of the responder."""
     cluster_id: _builtins.str
-    """Cluster id. It is configured, so several clusters may have the same."""
+    """The cluster id. It comes from the configuration, so different clusters can share it."""
     cluster_uid: _builtins.str
     """A random id that the cluster got when it was created. An offset is valid only for the cluster
     with this uid, so store both together. Empty if the responder has no metadata yet.
@@ -253,11 +256,11 @@ class FindControllerRequest(_message.Message):
     AFTER_EPOCH_FIELD_NUMBER: _builtins.int
     MAX_WAIT_MS_FIELD_NUMBER: _builtins.int
     after_epoch: _builtins.int
-    """Respond when a leader with a later epoch than this is known; -1 for any leader."""
+    """Wait for a leader whose epoch is greater than this. Use -1 to accept any leader."""
     max_wait_ms: _builtins.int
-    """The maximum time to wait for such a leader, and again for a majority to confirm that it still
-    leads, in milliseconds; at most 60,000. With 0, the response names the leader that this
-    controller knows, which may have been replaced.
+    """How long to wait for a leader, in milliseconds; at most 60,000. The call may then wait this
+    long again for a majority to confirm that leader. With 0, the controller immediately returns
+    the leader that it knows, which may be out of date.
     """
     def __init__(
         self,
@@ -284,7 +287,7 @@ class FindControllerResponse(_message.Message):
     NO_LEADER_REASON_FIELD_NUMBER: _builtins.int
     NO_LEADER_FIELD_NUMBER: _builtins.int
     no_leader_reason: _builtins.str
-    """For people: why this controller knows no leader, and what to do. Empty if it knows one."""
+    """A human-readable explanation of why there is no known leader, with advice. Otherwise empty."""
     @_builtins.property
     def header(self) -> Global___ResponseHeader:
         """Contains the leader's id and epoch; the id is -1 if no leader was known in time."""
@@ -295,7 +298,7 @@ class FindControllerResponse(_message.Message):
 
     @_builtins.property
     def no_leader(self) -> _quorum_pb2.NoLeader:
-        """The same for programs; absent if this controller knows a leader."""
+        """The machine-readable form of no_leader_reason. Absent if this controller knows a leader."""
 
     def __init__(
         self,
@@ -322,7 +325,7 @@ class DescribeClusterRequest(_message.Message):
     CONSISTENCY_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def consistency(self) -> Global___Consistency:
-        """How up to date the response must be. Not EXACT, since only the present voters are known."""
+        """How up to date the response must be. EXACT is not allowed, since past voter sets are not kept."""
 
     def __init__(
         self,
@@ -350,9 +353,9 @@ class Controller(_message.Message):
     node_id: _builtins.int
     """The node.id."""
     grpc: _builtins.str
-    """Address of its gRPC server, as host:port."""
+    """The address of the controller's gRPC server, as host:port."""
     active: _builtins.bool
-    """Whether it leads the quorum."""
+    """Whether this is the active controller, which leads the quorum."""
     is_removed: _builtins.bool
     """True if the responder's log removes it from the voter set, but the responder does not know yet
     that the removal is committed. It may still be the leader, but does not count toward a majority.
@@ -432,7 +435,7 @@ class DescribeClusterResponse(_message.Message):
 
     @_builtins.property
     def brokers(self) -> _containers.RepeatedCompositeFieldContainer[Global___Broker]:
-        """Sorted by id."""
+        """The brokers, sorted by id."""
 
     @_builtins.property
     def writable_partition_counts(self) -> _containers.ScalarMap[_builtins.int, _builtins.int]:
@@ -497,20 +500,20 @@ class MetadataServiceDescribeQuorumResponse(_message.Message):
     NO_LEADER_REASON_FIELD_NUMBER: _builtins.int
     NO_LEADER_FIELD_NUMBER: _builtins.int
     no_leader_reason: _builtins.str
-    """For people: why this controller knows no leader, and what to do. Empty if it knows one."""
+    """A human-readable explanation of why there is no known leader, with advice. Otherwise empty."""
     @_builtins.property
     def header(self) -> Global___ResponseHeader:
         """The metadata offset and epoch for which the response is valid."""
 
     @_builtins.property
     def quorum(self) -> _quorum_pb2.DescribeQuorumResponse:
-        """The state as the leader sees it. If no leader responds, it is what this controller knows: then
-        its responder_id is not its leader_id.
+        """The quorum as the leader sees it. If no leader responds, this is the controller's own view,
+        which you can recognize because responder_id differs from leader_id.
         """
 
     @_builtins.property
     def no_leader(self) -> _quorum_pb2.NoLeader:
-        """The same for programs; absent if this controller knows a leader."""
+        """The machine-readable form of no_leader_reason. Absent if this controller knows a leader."""
 
     def __init__(
         self,
@@ -545,22 +548,22 @@ class Broker(_message.Message):
     broker_id: _builtins.int
     """The node.id."""
     broker_epoch: _builtins.int
-    """Its present broker epoch."""
+    """The broker's current epoch."""
     state: Global___BrokerState.ValueType
-    """Its state."""
+    """Whether the broker is active, fenced or shutting down."""
     rack: _builtins.str
-    """Its rack, if set."""
+    """The broker's rack, if set."""
     leader_count: _builtins.int
-    """Number of partitions that it leads."""
+    """The number of partitions that the broker leads."""
     replica_count: _builtins.int
-    """Number of partitions that it has a replica of."""
+    """The number of replicas on the broker."""
     @_builtins.property
     def endpoints(self) -> _containers.RepeatedCompositeFieldContainer[_records_pb2.Endpoint]:
-        """Its listeners."""
+        """The broker's listeners."""
 
     @_builtins.property
     def features(self) -> _containers.RepeatedCompositeFieldContainer[_records_pb2.SupportedFeature]:
-        """The feature levels that it supports."""
+        """The feature levels that the broker supports."""
 
     def __init__(
         self,
@@ -651,7 +654,7 @@ class Feature(_message.Message):
     MIN_LEVEL_FIELD_NUMBER: _builtins.int
     MAX_LEVEL_FIELD_NUMBER: _builtins.int
     name: _builtins.str
-    """The name."""
+    """The feature's name."""
     finalized_level: _builtins.int
     """The finalized level; 0 if there is none."""
     min_level: _builtins.int
@@ -716,7 +719,7 @@ class ListAclsResponse(_message.Message):
     ACLS_FIELD_NUMBER: _builtins.int
     NEXT_PAGE_TOKEN_FIELD_NUMBER: _builtins.int
     next_page_token: _builtins.str
-    """Empty on the last page."""
+    """The page_token for the next page, or empty on the last page."""
     @_builtins.property
     def header(self) -> Global___ResponseHeader:
         """The metadata offset and epoch for which the response is valid."""
@@ -782,14 +785,14 @@ class ListClientQuotasResponse(_message.Message):
     QUOTAS_FIELD_NUMBER: _builtins.int
     NEXT_PAGE_TOKEN_FIELD_NUMBER: _builtins.int
     next_page_token: _builtins.str
-    """Empty on the last page."""
+    """The page_token for the next page, or empty on the last page."""
     @_builtins.property
     def header(self) -> Global___ResponseHeader:
         """The metadata offset and epoch for which the response is valid."""
 
     @_builtins.property
     def quotas(self) -> _containers.RepeatedCompositeFieldContainer[_records_pb2.ClientQuotaRecord]:
-        """Quotas of the same entity follow each other."""
+        """The quotas, grouped by entity."""
 
     def __init__(
         self,
@@ -848,7 +851,7 @@ class ListUsersResponse(_message.Message):
     USERS_FIELD_NUMBER: _builtins.int
     NEXT_PAGE_TOKEN_FIELD_NUMBER: _builtins.int
     next_page_token: _builtins.str
-    """Empty on the last page."""
+    """The page_token for the next page, or empty on the last page."""
     @_builtins.property
     def header(self) -> Global___ResponseHeader:
         """The metadata offset and epoch for which the response is valid."""
@@ -874,9 +877,7 @@ Global___ListUsersResponse: _TypeAlias = ListUsersResponse  # noqa: Y015
 
 @_typing.final
 class ListConfigsRequest(_message.Message):
-    """Asks for the configs that are set on brokers and groups. DescribeTopics returns the configs of
-    topics.
-    """
+    """Asks for all configs except topic configs, which DescribeTopics returns."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -916,7 +917,7 @@ class ListConfigsResponse(_message.Message):
     CONFIGS_FIELD_NUMBER: _builtins.int
     NEXT_PAGE_TOKEN_FIELD_NUMBER: _builtins.int
     next_page_token: _builtins.str
-    """Empty on the last page."""
+    """The page_token for the next page, or empty on the last page."""
     @_builtins.property
     def header(self) -> Global___ResponseHeader:
         """The metadata offset and epoch for which the response is valid."""
@@ -985,14 +986,14 @@ class ListBrokersResponse(_message.Message):
     BROKERS_FIELD_NUMBER: _builtins.int
     NEXT_PAGE_TOKEN_FIELD_NUMBER: _builtins.int
     next_page_token: _builtins.str
-    """Empty on the last page."""
+    """The page_token for the next page, or empty on the last page."""
     @_builtins.property
     def header(self) -> Global___ResponseHeader:
         """The metadata offset and epoch for which the response is valid."""
 
     @_builtins.property
     def brokers(self) -> _containers.RepeatedCompositeFieldContainer[Global___Broker]:
-        """Sorted by id."""
+        """The brokers, sorted by id."""
 
     def __init__(
         self,
@@ -1024,7 +1025,7 @@ class ListTopicsRequest(_message.Message):
     page_token: _builtins.str
     """next_page_token of the previous response; empty for the first page."""
     name_prefix: _builtins.str
-    """Only topics whose names begin with this."""
+    """Include only topics whose names start with this prefix."""
     @_builtins.property
     def consistency(self) -> Global___Consistency:
         """How up to date the response must be."""
@@ -1058,11 +1059,11 @@ class TopicListing(_message.Message):
     topic_id: _builtins.bytes
     """The topic's id; 16 bytes."""
     name: _builtins.str
-    """The name."""
+    """The topic's name."""
     partition_count: _builtins.int
     """Number of partitions."""
     replication_factor: _builtins.int
-    """Number of replicas of the first partition."""
+    """The first partition's replica count, excluding replicas that a reassignment is adding."""
     def __init__(
         self,
         *,
@@ -1089,14 +1090,14 @@ class ListTopicsResponse(_message.Message):
     TOPICS_FIELD_NUMBER: _builtins.int
     NEXT_PAGE_TOKEN_FIELD_NUMBER: _builtins.int
     next_page_token: _builtins.str
-    """Empty on the last page."""
+    """The page_token for the next page, or empty on the last page."""
     @_builtins.property
     def header(self) -> Global___ResponseHeader:
         """The metadata offset and epoch for which the response is valid."""
 
     @_builtins.property
     def topics(self) -> _containers.RepeatedCompositeFieldContainer[Global___TopicListing]:
-        """Sorted by name."""
+        """The topics, sorted by name."""
 
     def __init__(
         self,
@@ -1126,13 +1127,15 @@ class DescribeTopicsRequest(_message.Message):
     WITH_EFFECTIVE_CONFIGS_FIELD_NUMBER: _builtins.int
     NAME_PREFIX_FIELD_NUMBER: _builtins.int
     page_size: _builtins.int
-    """The maximum number of topics to return; 0 means 100. Values above 1,000 count as 1,000."""
+    """The maximum number of topics to return; 0 means 100. It is capped at 1,000, or at 100 if
+    with_effective_configs is set.
+    """
     page_token: _builtins.str
     """next_page_token of the previous response; empty for the first page."""
     with_effective_configs: _builtins.bool
     """Whether to fill Topic.effective_configs."""
     name_prefix: _builtins.str
-    """Only topics whose names begin with this."""
+    """Include only topics whose names start with this prefix."""
     @_builtins.property
     def consistency(self) -> Global___Consistency:
         """How up to date the response must be."""
@@ -1264,12 +1267,12 @@ class Topic(_message.Message):
     topic_id: _builtins.bytes
     """The topic's id; 16 bytes."""
     name: _builtins.str
-    """The name."""
+    """The topic's name."""
     min_insync_replicas: _builtins.int
     """The effective min.insync.replicas. A partition with fewer replicas than that needs all of them."""
     @_builtins.property
     def partitions(self) -> _containers.RepeatedCompositeFieldContainer[Global___Partition]:
-        """Sorted by number."""
+        """The partitions, sorted by number."""
 
     @_builtins.property
     def configs(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
@@ -1329,7 +1332,7 @@ Global___EffectiveConfig: _TypeAlias = EffectiveConfig  # noqa: Y015
 
 @_typing.final
 class DescribeTopicsResponse(_message.Message):
-    """A page of topics: as many as fit into 3 MiB, but at least one."""
+    """A page of topics. It ends early at 3 MiB or 20,000 partitions, but never splits a topic."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1338,18 +1341,18 @@ class DescribeTopicsResponse(_message.Message):
     UNKNOWN_NAMES_FIELD_NUMBER: _builtins.int
     NEXT_PAGE_TOKEN_FIELD_NUMBER: _builtins.int
     next_page_token: _builtins.str
-    """Empty on the last page."""
+    """The page_token for the next page, or empty on the last page."""
     @_builtins.property
     def header(self) -> Global___ResponseHeader:
         """The metadata offset and epoch for which the response is valid."""
 
     @_builtins.property
     def topics(self) -> _containers.RepeatedCompositeFieldContainer[Global___Topic]:
-        """Sorted by name."""
+        """The topics, sorted by name."""
 
     @_builtins.property
     def unknown_names(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Requested names that do not exist."""
+        """The requested names that do not exist. They are reported only on the first page."""
 
     def __init__(
         self,
@@ -1378,15 +1381,15 @@ class WatchPartitionsRequest(_message.Message):
     NAME_PREFIX_FIELD_NUMBER: _builtins.int
     WITH_CONFIGS_FIELD_NUMBER: _builtins.int
     resume_token: _builtins.str
-    """Empty to begin with the present state. Otherwise the resume_token of the last response that was
-    received for the same topics, from any controller: the watch continues with the next event. If
-    the log no longer reaches back that far, the call fails with OUT_OF_RANGE, reason COMPACTED. A
-    token that is damaged, or belongs to other topics, fails with INVALID_ARGUMENT.
+    """Leave this empty to start with the current state. To resume a watch on any controller, pass the
+    resume_token from the last response that you received. If the log no longer reaches back that
+    far, the call fails with OUT_OF_RANGE, reason COMPACTED. A token that is damaged or was issued
+    for different topics fails with INVALID_ARGUMENT.
     """
     name_prefix: _builtins.str
-    """Only topics whose names begin with this. A resume_token needs the same value."""
+    """Watch only topics whose names start with this prefix. It must not change when resuming."""
     with_configs: _builtins.bool
-    """Whether to send events of the type CONFIG, too. A resume_token needs the same value."""
+    """Whether to send CONFIG events too. It must not change when resuming."""
     @_builtins.property
     def topics(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Names of the topics, which need not exist yet; at most 1,000. Empty for all topics."""
@@ -1409,7 +1412,7 @@ Global___WatchPartitionsRequest: _TypeAlias = WatchPartitionsRequest  # noqa: Y0
 
 @_typing.final
 class WatchPartitionsResponse(_message.Message):
-    """Events, or only a sign that the controller works."""
+    """A group of events, or an empty response that shows that the watch is still alive."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1419,14 +1422,14 @@ class WatchPartitionsResponse(_message.Message):
     RESUME_TOKEN_FIELD_NUMBER: _builtins.int
     FRAGMENT_FIELD_NUMBER: _builtins.int
     synced: _builtins.bool
-    """True if the events so far add up to the state at header.offset. False until the present state
-    is complete, and in fragments.
+    """True if applying all the events so far gives the exact state at header.offset. False in
+    fragments, and until the initial state has been sent in full.
     """
     resume_token: _builtins.str
-    """Where the watch continues after this response. Its format may change."""
+    """An opaque token for resuming the watch after this response."""
     fragment: _builtins.bool
     """True if the next response continues this one. A fragment may end in the middle of a change, so
-    apply its events together with those that follow, up to a response that is not a fragment.
+    buffer its events until a response that is not a fragment arrives, and apply them all together.
     """
     @_builtins.property
     def header(self) -> Global___ResponseHeader:
@@ -1434,7 +1437,9 @@ class WatchPartitionsResponse(_message.Message):
 
     @_builtins.property
     def events(self) -> _containers.RepeatedCompositeFieldContainer[Global___PartitionEvent]:
-        """The present state, sorted by topic and partition; later the changes, in the order of the log."""
+        """The events. The initial state is sorted by topic and partition, and changes follow in log
+        order.
+        """
 
     def __init__(
         self,
@@ -1467,20 +1472,22 @@ class PartitionEvent(_message.Message):
     CONFIG_KEY_FIELD_NUMBER: _builtins.int
     CONFIG_VALUE_FIELD_NUMBER: _builtins.int
     type: Global___PartitionEventType.ValueType
-    """Why it is sent."""
+    """The kind of event."""
     topic: _builtins.str
-    """The name of its topic."""
+    """The topic's name."""
     topic_id: _builtins.bytes
-    """The id of its topic; 16 bytes."""
+    """The topic's id; 16 bytes."""
     offset: _builtins.int
-    """Offset of the record that made the change; in the present state, the end offset of that state."""
+    """The offset of the record that made the change. Initial-state events have that state's end
+    offset.
+    """
     config_key: _builtins.str
     """For CONFIG: the name of the config in Kafka."""
     config_value: _builtins.str
     """For CONFIG: its value; absent if it was removed."""
     @_builtins.property
     def partition(self) -> Global___Partition:
-        """The whole partition as it is afterwards; for DELETED, as it was last."""
+        """The partition's full state after the change or, for DELETED, just before it."""
 
     def __init__(
         self,
@@ -1514,21 +1521,22 @@ class WatchRequest(_message.Message):
     KINDS_FIELD_NUMBER: _builtins.int
     ALLOW_STALE_FIELD_NUMBER: _builtins.int
     from_offset: _builtins.int
-    """The first offset to return. If the log begins later, the call fails with OUT_OF_RANGE, reason
-    COMPACTED, and names the first available offset; if it ends earlier, with INVALID_ARGUMENT.
-    With -1, the watch begins after everything that was acknowledged before the call, and at once
-    sends a response without events, whose header has that offset.
+    """The first offset to return. If the log has been trimmed past it, the call fails with
+    OUT_OF_RANGE, reason COMPACTED, and reports the first available offset. An offset beyond the
+    end of the log fails with INVALID_ARGUMENT. Use -1 to skip everything that was acknowledged
+    before the call. The first response is then empty, and its header gives the starting offset.
     """
     progress_interval_ms: _builtins.int
     """Send an empty response whenever nothing else was sent for this long; 0 means never."""
     allow_stale: _builtins.bool
-    """Go on while this controller is not part of a majority, or is behind the leader. Records may then
-    be late by any time, and a from_offset of -1 means the end of this controller's log.
+    """Keep streaming even if this controller is cut off from the majority or lags behind the leader.
+    Records can then be arbitrarily late, and a from_offset of -1 means this controller's own high
+    watermark.
     """
     @_builtins.property
     def kinds(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Only events of these types: "leader_change", or a field of MetadataRecord, e.g.
-        "partition_change". Empty for all.
+        """The kinds of event to send: "leader_change", "voters", or a field name from MetadataRecord such
+        as "partition_change". Empty means all kinds.
         """
 
     def __init__(
@@ -1549,7 +1557,7 @@ Global___WatchRequest: _TypeAlias = WatchRequest  # noqa: Y015
 
 @_typing.final
 class WatchResponse(_message.Message):
-    """Events, or only the progress of the stream."""
+    """A group of events, or an empty response that only reports progress."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1558,7 +1566,7 @@ class WatchResponse(_message.Message):
     FRAGMENT_FIELD_NUMBER: _builtins.int
     fragment: _builtins.bool
     """True if the next response continues this one. A fragment may end in the middle of a change, so
-    apply its events together with those that follow, up to a response that is not a fragment.
+    buffer its events until a response that is not a fragment arrives, and apply them all together.
     """
     @_builtins.property
     def header(self) -> Global___ResponseHeader:
@@ -1679,7 +1687,7 @@ class BackupResponse(_message.Message):
     RECORD_COUNT_FIELD_NUMBER: _builtins.int
     LAST_FIELD_NUMBER: _builtins.int
     position: _builtins.int
-    """Position of the chunk in the file, in bytes. Chunks follow each other without gaps, from 0 on."""
+    """The chunk's byte position in the file. Chunks are contiguous and start at 0."""
     chunk: _builtins.bytes
     """The bytes of the chunk; never empty."""
     record_count: _builtins.int
@@ -1688,7 +1696,7 @@ class BackupResponse(_message.Message):
     """True for the last chunk."""
     @_builtins.property
     def header(self) -> Global___ResponseHeader:
-        """The state that the whole backup contains; the same in every response of the call."""
+        """The response header. Every chunk reports the same offset, at which the backup was taken."""
 
     def __init__(
         self,

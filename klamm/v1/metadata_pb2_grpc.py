@@ -6,13 +6,13 @@ from klamm.v1 import metadata_pb2 as klamm_dot_v1_dot_metadata__pb2
 
 
 class MetadataServiceStub(object):
-    """Queries. Most requests choose a consistency level, and each response says for which offset it is
-    valid.
+    """Queries the cluster's metadata. Most requests can choose a consistency level, and every response
+    includes the metadata offset that it reflects.
 
-    All pages of a list show the state of the first one, at any controller. Between pages, only
-    page_size may change. A page_token that is damaged, or belongs to another query, is refused with
-    INVALID_ARGUMENT. If the state is no longer available, the call fails with OUT_OF_RANGE, reason
-    COMPACTED.
+    All the pages of a list reflect the same offset, even if different controllers serve them. Only
+    page_size may change between pages. A page_token that is damaged or belongs to a different query
+    fails with INVALID_ARGUMENT. If the metadata at its offset is no longer available, the call fails
+    with OUT_OF_RANGE, reason COMPACTED.
     """
 
     def __init__(self, channel):
@@ -94,13 +94,13 @@ class MetadataServiceStub(object):
 
 
 class MetadataServiceServicer(object):
-    """Queries. Most requests choose a consistency level, and each response says for which offset it is
-    valid.
+    """Queries the cluster's metadata. Most requests can choose a consistency level, and every response
+    includes the metadata offset that it reflects.
 
-    All pages of a list show the state of the first one, at any controller. Between pages, only
-    page_size may change. A page_token that is damaged, or belongs to another query, is refused with
-    INVALID_ARGUMENT. If the state is no longer available, the call fails with OUT_OF_RANGE, reason
-    COMPACTED.
+    All the pages of a list reflect the same offset, even if different controllers serve them. Only
+    page_size may change between pages. A page_token that is damaged or belongs to a different query
+    fails with INVALID_ARGUMENT. If the metadata at its offset is no longer available, the call fails
+    with OUT_OF_RANGE, reason COMPACTED.
     """
 
     def FindController(self, request, context):
@@ -176,26 +176,27 @@ class MetadataServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def ListConfigs(self, request, context):
-        """Returns the configs that are set on brokers and groups.
+        """Returns the configs that are set on brokers, groups and client metrics subscriptions.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def WatchPartitions(self, request, context):
-        """Streams the present state of partitions, and then each change, until the caller cancels. There
-        is a response at least every 3 s. The call fails with UNAVAILABLE if this controller is not part
-        of a majority, or cannot keep up with the leader; continue at another one with `resume_token`.
+        """Streams the current state of the partitions and then every change, until the caller cancels. A
+        response is sent at least every 3 s. The call fails with UNAVAILABLE if this controller is cut
+        off from the majority or cannot keep up with the leader. In that case, use `resume_token` to
+        continue on another controller.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Watch(self, request, context):
-        """Streams the records of the metadata log, from an offset on, until the caller cancels. The call
-        fails with UNAVAILABLE if this controller is not part of a majority, or cannot keep up with the
-        leader; continue at another one from header.offset of the last response that was not a
-        fragment.
+        """Streams the metadata log's records from a given offset, until the caller cancels. The call
+        fails with UNAVAILABLE if this controller is cut off from the majority or cannot keep up with
+        the leader. In that case, continue on another controller from the header.offset of the last
+        response that was not a fragment.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -290,13 +291,13 @@ def add_MetadataServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class MetadataService(object):
-    """Queries. Most requests choose a consistency level, and each response says for which offset it is
-    valid.
+    """Queries the cluster's metadata. Most requests can choose a consistency level, and every response
+    includes the metadata offset that it reflects.
 
-    All pages of a list show the state of the first one, at any controller. Between pages, only
-    page_size may change. A page_token that is damaged, or belongs to another query, is refused with
-    INVALID_ARGUMENT. If the state is no longer available, the call fails with OUT_OF_RANGE, reason
-    COMPACTED.
+    All the pages of a list reflect the same offset, even if different controllers serve them. Only
+    page_size may change between pages. A page_token that is damaged or belongs to a different query
+    fails with INVALID_ARGUMENT. If the metadata at its offset is no longer available, the call fails
+    with OUT_OF_RANGE, reason COMPACTED.
     """
 
     @staticmethod

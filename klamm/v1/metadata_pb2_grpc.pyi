@@ -27,13 +27,13 @@ GRPC_GENERATED_VERSION: str
 GRPC_VERSION: str
 
 class MetadataServiceStub:
-    """Queries. Most requests choose a consistency level, and each response says for which offset it is
-    valid.
+    """Queries the cluster's metadata. Most requests can choose a consistency level, and every response
+    includes the metadata offset that it reflects.
 
-    All pages of a list show the state of the first one, at any controller. Between pages, only
-    page_size may change. A page_token that is damaged, or belongs to another query, is refused with
-    INVALID_ARGUMENT. If the state is no longer available, the call fails with OUT_OF_RANGE, reason
-    COMPACTED.
+    All the pages of a list reflect the same offset, even if different controllers serve them. Only
+    page_size may change between pages. A page_token that is damaged or belongs to a different query
+    fails with INVALID_ARGUMENT. If the metadata at its offset is no longer available, the call fails
+    with OUT_OF_RANGE, reason COMPACTED.
     """
 
     @_typing.overload
@@ -64,17 +64,18 @@ class MetadataServiceStub:
     ListUsers: _grpc.UnaryUnaryMultiCallable[_metadata_pb2.ListUsersRequest, _metadata_pb2.ListUsersResponse]
     """Returns users that have SCRAM credentials."""
     ListConfigs: _grpc.UnaryUnaryMultiCallable[_metadata_pb2.ListConfigsRequest, _metadata_pb2.ListConfigsResponse]
-    """Returns the configs that are set on brokers and groups."""
+    """Returns the configs that are set on brokers, groups and client metrics subscriptions."""
     WatchPartitions: _grpc.UnaryStreamMultiCallable[_metadata_pb2.WatchPartitionsRequest, _metadata_pb2.WatchPartitionsResponse]
-    """Streams the present state of partitions, and then each change, until the caller cancels. There
-    is a response at least every 3 s. The call fails with UNAVAILABLE if this controller is not part
-    of a majority, or cannot keep up with the leader; continue at another one with `resume_token`.
+    """Streams the current state of the partitions and then every change, until the caller cancels. A
+    response is sent at least every 3 s. The call fails with UNAVAILABLE if this controller is cut
+    off from the majority or cannot keep up with the leader. In that case, use `resume_token` to
+    continue on another controller.
     """
     Watch: _grpc.UnaryStreamMultiCallable[_metadata_pb2.WatchRequest, _metadata_pb2.WatchResponse]
-    """Streams the records of the metadata log, from an offset on, until the caller cancels. The call
-    fails with UNAVAILABLE if this controller is not part of a majority, or cannot keep up with the
-    leader; continue at another one from header.offset of the last response that was not a
-    fragment.
+    """Streams the metadata log's records from a given offset, until the caller cancels. The call
+    fails with UNAVAILABLE if this controller is cut off from the majority or cannot keep up with
+    the leader. In that case, continue on another controller from the header.offset of the last
+    response that was not a fragment.
     """
     Backup: _grpc.UnaryStreamMultiCallable[_metadata_pb2.BackupRequest, _metadata_pb2.BackupResponse]
     """Streams a backup: a snapshot file with all metadata, which also records its origin. By default,
@@ -83,13 +84,13 @@ class MetadataServiceStub:
 
 @_typing.type_check_only
 class MetadataServiceAsyncStub(MetadataServiceStub):
-    """Queries. Most requests choose a consistency level, and each response says for which offset it is
-    valid.
+    """Queries the cluster's metadata. Most requests can choose a consistency level, and every response
+    includes the metadata offset that it reflects.
 
-    All pages of a list show the state of the first one, at any controller. Between pages, only
-    page_size may change. A page_token that is damaged, or belongs to another query, is refused with
-    INVALID_ARGUMENT. If the state is no longer available, the call fails with OUT_OF_RANGE, reason
-    COMPACTED.
+    All the pages of a list reflect the same offset, even if different controllers serve them. Only
+    page_size may change between pages. A page_token that is damaged or belongs to a different query
+    fails with INVALID_ARGUMENT. If the metadata at its offset is no longer available, the call fails
+    with OUT_OF_RANGE, reason COMPACTED.
     """
 
     def __init__(self, channel: _aio.Channel) -> None: ...
@@ -117,17 +118,18 @@ class MetadataServiceAsyncStub(MetadataServiceStub):
     ListUsers: _aio.UnaryUnaryMultiCallable[_metadata_pb2.ListUsersRequest, _metadata_pb2.ListUsersResponse]  # type: ignore[assignment]
     """Returns users that have SCRAM credentials."""
     ListConfigs: _aio.UnaryUnaryMultiCallable[_metadata_pb2.ListConfigsRequest, _metadata_pb2.ListConfigsResponse]  # type: ignore[assignment]
-    """Returns the configs that are set on brokers and groups."""
+    """Returns the configs that are set on brokers, groups and client metrics subscriptions."""
     WatchPartitions: _aio.UnaryStreamMultiCallable[_metadata_pb2.WatchPartitionsRequest, _metadata_pb2.WatchPartitionsResponse]  # type: ignore[assignment]
-    """Streams the present state of partitions, and then each change, until the caller cancels. There
-    is a response at least every 3 s. The call fails with UNAVAILABLE if this controller is not part
-    of a majority, or cannot keep up with the leader; continue at another one with `resume_token`.
+    """Streams the current state of the partitions and then every change, until the caller cancels. A
+    response is sent at least every 3 s. The call fails with UNAVAILABLE if this controller is cut
+    off from the majority or cannot keep up with the leader. In that case, use `resume_token` to
+    continue on another controller.
     """
     Watch: _aio.UnaryStreamMultiCallable[_metadata_pb2.WatchRequest, _metadata_pb2.WatchResponse]  # type: ignore[assignment]
-    """Streams the records of the metadata log, from an offset on, until the caller cancels. The call
-    fails with UNAVAILABLE if this controller is not part of a majority, or cannot keep up with the
-    leader; continue at another one from header.offset of the last response that was not a
-    fragment.
+    """Streams the metadata log's records from a given offset, until the caller cancels. The call
+    fails with UNAVAILABLE if this controller is cut off from the majority or cannot keep up with
+    the leader. In that case, continue on another controller from the header.offset of the last
+    response that was not a fragment.
     """
     Backup: _aio.UnaryStreamMultiCallable[_metadata_pb2.BackupRequest, _metadata_pb2.BackupResponse]  # type: ignore[assignment]
     """Streams a backup: a snapshot file with all metadata, which also records its origin. By default,
@@ -135,13 +137,13 @@ class MetadataServiceAsyncStub(MetadataServiceStub):
     """
 
 class MetadataServiceServicer(metaclass=_abc_1.ABCMeta):
-    """Queries. Most requests choose a consistency level, and each response says for which offset it is
-    valid.
+    """Queries the cluster's metadata. Most requests can choose a consistency level, and every response
+    includes the metadata offset that it reflects.
 
-    All pages of a list show the state of the first one, at any controller. Between pages, only
-    page_size may change. A page_token that is damaged, or belongs to another query, is refused with
-    INVALID_ARGUMENT. If the state is no longer available, the call fails with OUT_OF_RANGE, reason
-    COMPACTED.
+    All the pages of a list reflect the same offset, even if different controllers serve them. Only
+    page_size may change between pages. A page_token that is damaged or belongs to a different query
+    fails with INVALID_ARGUMENT. If the metadata at its offset is no longer available, the call fails
+    with OUT_OF_RANGE, reason COMPACTED.
     """
 
     @_abc_1.abstractmethod
@@ -233,7 +235,7 @@ class MetadataServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _metadata_pb2.ListConfigsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_metadata_pb2.ListConfigsResponse, _abc.Awaitable[_metadata_pb2.ListConfigsResponse]]:
-        """Returns the configs that are set on brokers and groups."""
+        """Returns the configs that are set on brokers, groups and client metrics subscriptions."""
 
     @_abc_1.abstractmethod
     def WatchPartitions(
@@ -241,9 +243,10 @@ class MetadataServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _metadata_pb2.WatchPartitionsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_abc.Iterator[_metadata_pb2.WatchPartitionsResponse], _abc.AsyncIterator[_metadata_pb2.WatchPartitionsResponse]]:
-        """Streams the present state of partitions, and then each change, until the caller cancels. There
-        is a response at least every 3 s. The call fails with UNAVAILABLE if this controller is not part
-        of a majority, or cannot keep up with the leader; continue at another one with `resume_token`.
+        """Streams the current state of the partitions and then every change, until the caller cancels. A
+        response is sent at least every 3 s. The call fails with UNAVAILABLE if this controller is cut
+        off from the majority or cannot keep up with the leader. In that case, use `resume_token` to
+        continue on another controller.
         """
 
     @_abc_1.abstractmethod
@@ -252,10 +255,10 @@ class MetadataServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _metadata_pb2.WatchRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_abc.Iterator[_metadata_pb2.WatchResponse], _abc.AsyncIterator[_metadata_pb2.WatchResponse]]:
-        """Streams the records of the metadata log, from an offset on, until the caller cancels. The call
-        fails with UNAVAILABLE if this controller is not part of a majority, or cannot keep up with the
-        leader; continue at another one from header.offset of the last response that was not a
-        fragment.
+        """Streams the metadata log's records from a given offset, until the caller cancels. The call
+        fails with UNAVAILABLE if this controller is cut off from the majority or cannot keep up with
+        the leader. In that case, continue on another controller from the header.offset of the last
+        response that was not a fragment.
         """
 
     @_abc_1.abstractmethod

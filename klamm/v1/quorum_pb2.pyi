@@ -37,7 +37,7 @@ class _QuorumErrorEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_QuorumErr
     QUORUM_ERROR_INCONSISTENT_CLUSTER_ID: _QuorumError.ValueType  # 4
     """The caller belongs to another cluster (Kafka 104)."""
     QUORUM_ERROR_INVALID_VOTER_KEY: _QuorumError.ValueType  # 5
-    """The request was meant for another node or directory id (Kafka 125)."""
+    """The request was addressed to a different node.id (Kafka 125)."""
     QUORUM_ERROR_INVALID_REQUEST: _QuorumError.ValueType  # 6
     """A field has an invalid value (Kafka 42)."""
     QUORUM_ERROR_SNAPSHOT_NOT_FOUND: _QuorumError.ValueType  # 7
@@ -52,7 +52,7 @@ class _QuorumErrorEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_QuorumErr
     """The caller has the same node.id as the responder (Kafka 126)."""
 
 class QuorumError(_QuorumError, metaclass=_QuorumErrorEnumTypeWrapper):
-    """Why a quorum request was refused. The comments name Kafka's error codes."""
+    """Why a quorum request was rejected. The matching Kafka error codes are given in parentheses."""
 
 QUORUM_ERROR_UNSPECIFIED: QuorumError.ValueType  # 0
 """No error."""
@@ -65,7 +65,7 @@ QUORUM_ERROR_NOT_LEADER_OR_FOLLOWER: QuorumError.ValueType  # 3
 QUORUM_ERROR_INCONSISTENT_CLUSTER_ID: QuorumError.ValueType  # 4
 """The caller belongs to another cluster (Kafka 104)."""
 QUORUM_ERROR_INVALID_VOTER_KEY: QuorumError.ValueType  # 5
-"""The request was meant for another node or directory id (Kafka 125)."""
+"""The request was addressed to a different node.id (Kafka 125)."""
 QUORUM_ERROR_INVALID_REQUEST: QuorumError.ValueType  # 6
 """A field has an invalid value (Kafka 42)."""
 QUORUM_ERROR_SNAPSHOT_NOT_FOUND: QuorumError.ValueType  # 7
@@ -91,9 +91,9 @@ class _LogRunKindEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_LogRunKind
     LOG_RUN_KIND_LEADER_CHANGE: _LogRunKind.ValueType  # 1
     """The first record of a leader."""
     LOG_RUN_KIND_VOTERS: _LogRunKind.ValueType  # 2
-    """Sets of voters."""
+    """Voters records."""
     LOG_RUN_KIND_DATA: _LogRunKind.ValueType  # 3
-    """Changes of the metadata."""
+    """Metadata changes."""
     LOG_RUN_KIND_IDLE: _LogRunKind.ValueType  # 4
     """The NoOp records of an idle leader."""
 
@@ -105,9 +105,9 @@ LOG_RUN_KIND_UNSPECIFIED: LogRunKind.ValueType  # 0
 LOG_RUN_KIND_LEADER_CHANGE: LogRunKind.ValueType  # 1
 """The first record of a leader."""
 LOG_RUN_KIND_VOTERS: LogRunKind.ValueType  # 2
-"""Sets of voters."""
+"""Voters records."""
 LOG_RUN_KIND_DATA: LogRunKind.ValueType  # 3
-"""Changes of the metadata."""
+"""Metadata changes."""
 LOG_RUN_KIND_IDLE: LogRunKind.ValueType  # 4
 """The NoOp records of an idle leader."""
 Global___LogRunKind: _TypeAlias = LogRunKind  # noqa: Y015
@@ -121,51 +121,55 @@ class _RaftEventKindEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_RaftEve
     RAFT_EVENT_KIND_UNSPECIFIED: _RaftEventKind.ValueType  # 0
     """Never sent."""
     RAFT_EVENT_KIND_LOST_LEADER: _RaftEventKind.ValueType  # 1
-    """It lost its leader: peer_id, loss."""
+    """The controller lost its leader. Fields: peer_id, loss."""
     RAFT_EVENT_KIND_ASKED_FOR_VOTES: _RaftEventKind.ValueType  # 2
-    """It asked for votes or pre-votes: pre_vote. For votes, granting_voters has those that granted
-    pre-votes, or else peer_id is the leader that named it as its successor.
+    """The controller asked for votes or pre-votes. Fields: pre_vote. For a real vote, granting_voters
+    lists who granted the pre-vote, or peer_id is the leader that chose it as successor.
     """
     RAFT_EVENT_KIND_TOO_FEW_VOTES: _RaftEventKind.ValueType  # 3
-    """No majority said yes: pre_vote, granting_voters."""
+    """The controller did not get a majority. Fields: pre_vote, granting_voters."""
     RAFT_EVENT_KIND_GRANTED_VOTE: _RaftEventKind.ValueType  # 4
-    """It said yes to a candidate: peer_id, pre_vote."""
+    """The controller granted a vote or pre-vote. Fields: peer_id, pre_vote."""
     RAFT_EVENT_KIND_REFUSED_VOTE: _RaftEventKind.ValueType  # 5
-    """It said no to a candidate: peer_id, pre_vote, refusal."""
+    """The controller rejected a vote or pre-vote request. Fields: peer_id, pre_vote, refusal."""
     RAFT_EVENT_KIND_BECAME_LEADER: _RaftEventKind.ValueType  # 6
-    """It won an election: granting_voters."""
+    """The controller won an election. Fields: granting_voters."""
     RAFT_EVENT_KIND_BECAME_FOLLOWER: _RaftEventKind.ValueType  # 7
-    """It found the leader: peer_id."""
+    """The controller started following a leader. Fields: peer_id."""
     RAFT_EVENT_KIND_STOPPED_LEADING: _RaftEventKind.ValueType  # 8
-    """It resigned or was deposed: loss, and as peer_id the successor that it named, if any."""
+    """The controller resigned or was deposed. Fields: loss, peer_id (its chosen successor, if any)."""
     RAFT_EVENT_KIND_TRUNCATED: _RaftEventKind.ValueType  # 9
-    """It removed uncommitted records that its leader does not have: peer_id, offset, record_count."""
+    """The controller removed uncommitted records that its leader does not have. Fields: peer_id,
+    offset, record_count.
+    """
 
 class RaftEventKind(_RaftEventKind, metaclass=_RaftEventKindEnumTypeWrapper):
-    """The kinds of RaftEvent. The comments name the fields that each kind has besides its epoch."""
+    """The kinds of RaftEvent. Each comment lists the fields that are set in addition to the epoch."""
 
 RAFT_EVENT_KIND_UNSPECIFIED: RaftEventKind.ValueType  # 0
 """Never sent."""
 RAFT_EVENT_KIND_LOST_LEADER: RaftEventKind.ValueType  # 1
-"""It lost its leader: peer_id, loss."""
+"""The controller lost its leader. Fields: peer_id, loss."""
 RAFT_EVENT_KIND_ASKED_FOR_VOTES: RaftEventKind.ValueType  # 2
-"""It asked for votes or pre-votes: pre_vote. For votes, granting_voters has those that granted
-pre-votes, or else peer_id is the leader that named it as its successor.
+"""The controller asked for votes or pre-votes. Fields: pre_vote. For a real vote, granting_voters
+lists who granted the pre-vote, or peer_id is the leader that chose it as successor.
 """
 RAFT_EVENT_KIND_TOO_FEW_VOTES: RaftEventKind.ValueType  # 3
-"""No majority said yes: pre_vote, granting_voters."""
+"""The controller did not get a majority. Fields: pre_vote, granting_voters."""
 RAFT_EVENT_KIND_GRANTED_VOTE: RaftEventKind.ValueType  # 4
-"""It said yes to a candidate: peer_id, pre_vote."""
+"""The controller granted a vote or pre-vote. Fields: peer_id, pre_vote."""
 RAFT_EVENT_KIND_REFUSED_VOTE: RaftEventKind.ValueType  # 5
-"""It said no to a candidate: peer_id, pre_vote, refusal."""
+"""The controller rejected a vote or pre-vote request. Fields: peer_id, pre_vote, refusal."""
 RAFT_EVENT_KIND_BECAME_LEADER: RaftEventKind.ValueType  # 6
-"""It won an election: granting_voters."""
+"""The controller won an election. Fields: granting_voters."""
 RAFT_EVENT_KIND_BECAME_FOLLOWER: RaftEventKind.ValueType  # 7
-"""It found the leader: peer_id."""
+"""The controller started following a leader. Fields: peer_id."""
 RAFT_EVENT_KIND_STOPPED_LEADING: RaftEventKind.ValueType  # 8
-"""It resigned or was deposed: loss, and as peer_id the successor that it named, if any."""
+"""The controller resigned or was deposed. Fields: loss, peer_id (its chosen successor, if any)."""
 RAFT_EVENT_KIND_TRUNCATED: RaftEventKind.ValueType  # 9
-"""It removed uncommitted records that its leader does not have: peer_id, offset, record_count."""
+"""The controller removed uncommitted records that its leader does not have. Fields: peer_id,
+offset, record_count.
+"""
 Global___RaftEventKind: _TypeAlias = RaftEventKind  # noqa: Y015
 
 class _VoteRefusal:
@@ -181,15 +185,17 @@ class _VoteRefusalEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_VoteRefus
     VOTE_REFUSAL_LOG_BEHIND: _VoteRefusal.ValueType  # 2
     """The candidate's log is behind the voter's."""
     VOTE_REFUSAL_HAS_LEADER: _VoteRefusal.ValueType  # 3
-    """The voter leads or hears a leader; for a vote, it knows who has won this epoch."""
+    """The voter is the leader or has a live leader. For a real vote, knowing this epoch's winner is
+    enough.
+    """
     VOTE_REFUSAL_ALREADY_VOTED: _VoteRefusal.ValueType  # 4
     """The voter has voted for another candidate in this epoch, which may be itself."""
     VOTE_REFUSAL_OWN_CANDIDACY: _VoteRefusal.ValueType  # 5
-    """The voter stands for election itself, and has precedence."""
+    """The voter is running for election itself, and takes precedence."""
     VOTE_REFUSAL_RECOVERING: _VoteRefusal.ValueType  # 6
     """The voter's log may lack records that it has acknowledged."""
     VOTE_REFUSAL_NOT_A_VOTER: _VoteRefusal.ValueType  # 7
-    """The candidate is not a voter, and a leader is heard."""
+    """The candidate is not a voter, and there is a live leader."""
 
 class VoteRefusal(_VoteRefusal, metaclass=_VoteRefusalEnumTypeWrapper):
     """Why a voter refused a vote or a pre-vote."""
@@ -201,15 +207,17 @@ VOTE_REFUSAL_OLD_EPOCH: VoteRefusal.ValueType  # 1
 VOTE_REFUSAL_LOG_BEHIND: VoteRefusal.ValueType  # 2
 """The candidate's log is behind the voter's."""
 VOTE_REFUSAL_HAS_LEADER: VoteRefusal.ValueType  # 3
-"""The voter leads or hears a leader; for a vote, it knows who has won this epoch."""
+"""The voter is the leader or has a live leader. For a real vote, knowing this epoch's winner is
+enough.
+"""
 VOTE_REFUSAL_ALREADY_VOTED: VoteRefusal.ValueType  # 4
 """The voter has voted for another candidate in this epoch, which may be itself."""
 VOTE_REFUSAL_OWN_CANDIDACY: VoteRefusal.ValueType  # 5
-"""The voter stands for election itself, and has precedence."""
+"""The voter is running for election itself, and takes precedence."""
 VOTE_REFUSAL_RECOVERING: VoteRefusal.ValueType  # 6
 """The voter's log may lack records that it has acknowledged."""
 VOTE_REFUSAL_NOT_A_VOTER: VoteRefusal.ValueType  # 7
-"""The candidate is not a voter, and a leader is heard."""
+"""The candidate is not a voter, and there is a live leader."""
 Global___VoteRefusal: _TypeAlias = VoteRefusal  # noqa: Y015
 
 class _NoLeaderReason:
@@ -219,49 +227,49 @@ class _NoLeaderReason:
 class _NoLeaderReasonEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_NoLeaderReason.ValueType], _builtins.type):
     DESCRIPTOR: _descriptor.EnumDescriptor
     NO_LEADER_REASON_UNSPECIFIED: _NoLeaderReason.ValueType  # 0
-    """It knows a leader."""
+    """The controller knows a leader."""
     NO_LEADER_REASON_ELECTING: _NoLeaderReason.ValueType  # 1
-    """It may reach a majority, but no leader yet. Concerned: the voters that it cannot reach."""
+    """A majority appears reachable, but there is no leader yet. `concerned` lists unreachable voters."""
     NO_LEADER_REASON_NO_MAJORITY: _NoLeaderReason.ValueType  # 2
-    """It reaches too few voters for an election, although the others may have a leader. Concerned:
-    the voters that it cannot reach.
+    """The controller can reach too few voters for an election, although the others may have a leader.
+    `concerned` lists the unreachable voters.
     """
     NO_LEADER_REASON_EMPTY_LOG: _NoLeaderReason.ValueType  # 3
-    """Its log is empty, so it votes only if all other voters report empty logs. Concerned: the voters
-    that it cannot reach.
+    """The controller's log is empty, so it can vote only if all the other voters report empty logs.
+    `concerned` lists the unreachable voters.
     """
     NO_LEADER_REASON_NOT_ACCEPTED: _NoLeaderReason.ValueType  # 4
-    """The others follow a leader of an earlier epoch, and do not accept it as a voter. Concerned:
-    that leader.
+    """The other voters follow a leader from an earlier epoch, and do not accept this controller as a
+    voter. `concerned` contains that leader.
     """
     NO_LEADER_REASON_QUORUM_NOT_FOUND: _NoLeaderReason.ValueType  # 5
-    """It joins a quorum of which it knows no voter yet."""
+    """The controller is joining a quorum, and has not found any of its voters yet."""
     NO_LEADER_REASON_OTHER_CLUSTER: _NoLeaderReason.ValueType  # 6
-    """Concerned: the voters at whose addresses it finds another cluster id."""
+    """A different cluster responds at some voters' addresses. `concerned` lists those voters."""
 
 class NoLeaderReason(_NoLeaderReason, metaclass=_NoLeaderReasonEnumTypeWrapper):
-    """Why a controller knows no leader. The comments say which controllers NoLeader.concerned has."""
+    """Why a controller has no known leader. The reason determines what NoLeader.concerned lists."""
 
 NO_LEADER_REASON_UNSPECIFIED: NoLeaderReason.ValueType  # 0
-"""It knows a leader."""
+"""The controller knows a leader."""
 NO_LEADER_REASON_ELECTING: NoLeaderReason.ValueType  # 1
-"""It may reach a majority, but no leader yet. Concerned: the voters that it cannot reach."""
+"""A majority appears reachable, but there is no leader yet. `concerned` lists unreachable voters."""
 NO_LEADER_REASON_NO_MAJORITY: NoLeaderReason.ValueType  # 2
-"""It reaches too few voters for an election, although the others may have a leader. Concerned:
-the voters that it cannot reach.
+"""The controller can reach too few voters for an election, although the others may have a leader.
+`concerned` lists the unreachable voters.
 """
 NO_LEADER_REASON_EMPTY_LOG: NoLeaderReason.ValueType  # 3
-"""Its log is empty, so it votes only if all other voters report empty logs. Concerned: the voters
-that it cannot reach.
+"""The controller's log is empty, so it can vote only if all the other voters report empty logs.
+`concerned` lists the unreachable voters.
 """
 NO_LEADER_REASON_NOT_ACCEPTED: NoLeaderReason.ValueType  # 4
-"""The others follow a leader of an earlier epoch, and do not accept it as a voter. Concerned:
-that leader.
+"""The other voters follow a leader from an earlier epoch, and do not accept this controller as a
+voter. `concerned` contains that leader.
 """
 NO_LEADER_REASON_QUORUM_NOT_FOUND: NoLeaderReason.ValueType  # 5
-"""It joins a quorum of which it knows no voter yet."""
+"""The controller is joining a quorum, and has not found any of its voters yet."""
 NO_LEADER_REASON_OTHER_CLUSTER: NoLeaderReason.ValueType  # 6
-"""Concerned: the voters at whose addresses it finds another cluster id."""
+"""A different cluster responds at some voters' addresses. `concerned` lists those voters."""
 Global___NoLeaderReason: _TypeAlias = NoLeaderReason  # noqa: Y015
 
 class _NoVoteReason:
@@ -271,41 +279,41 @@ class _NoVoteReason:
 class _NoVoteReasonEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_NoVoteReason.ValueType], _builtins.type):
     DESCRIPTOR: _descriptor.EnumDescriptor
     NO_VOTE_REASON_UNSPECIFIED: _NoVoteReason.ValueType  # 0
-    """It has a vote."""
+    """The controller can vote."""
     NO_VOTE_REASON_RECOVERING: _NoVoteReason.ValueType  # 1
-    """Its log may lack records that it has acknowledged. It votes again when it has fetched them."""
+    """The controller may have lost records that it acknowledged, and must refetch them first."""
     NO_VOTE_REASON_DISK_NOT_COMMITTED: _NoVoteReason.ValueType  # 2
-    """The record that names its directory id is not committed yet."""
+    """The Voters record that lists the controller's directory id is not committed yet."""
     NO_VOTE_REASON_JOINING: _NoVoteReason.ValueType  # 3
-    """Auto-join has not made it a voter yet."""
+    """Auto-join has not made the controller a voter yet."""
     NO_VOTE_REASON_NEW_DISK: _NoVoteReason.ValueType  # 4
-    """The voter with its node.id has another directory id."""
+    """The voter set lists the controller's node.id with a different directory id."""
     NO_VOTE_REASON_REMOVED: _NoVoteReason.ValueType  # 5
-    """Its directory id was removed from the voters."""
+    """The controller's directory id was removed from the voter set."""
     NO_VOTE_REASON_OBSERVER: _NoVoteReason.ValueType  # 6
-    """No voter has its node.id."""
+    """The controller's node.id is not in the voter set."""
     NO_VOTE_REASON_DISK_FULL: _NoVoteReason.ValueType  # 7
-    """It is one of several voters, and has just failed to write because its disk is full."""
+    """A recent write failed because the controller's disk is full. Not reported by a sole voter."""
 
 class NoVoteReason(_NoVoteReason, metaclass=_NoVoteReasonEnumTypeWrapper):
-    """Why a controller has no vote."""
+    """Why a controller cannot vote."""
 
 NO_VOTE_REASON_UNSPECIFIED: NoVoteReason.ValueType  # 0
-"""It has a vote."""
+"""The controller can vote."""
 NO_VOTE_REASON_RECOVERING: NoVoteReason.ValueType  # 1
-"""Its log may lack records that it has acknowledged. It votes again when it has fetched them."""
+"""The controller may have lost records that it acknowledged, and must refetch them first."""
 NO_VOTE_REASON_DISK_NOT_COMMITTED: NoVoteReason.ValueType  # 2
-"""The record that names its directory id is not committed yet."""
+"""The Voters record that lists the controller's directory id is not committed yet."""
 NO_VOTE_REASON_JOINING: NoVoteReason.ValueType  # 3
-"""Auto-join has not made it a voter yet."""
+"""Auto-join has not made the controller a voter yet."""
 NO_VOTE_REASON_NEW_DISK: NoVoteReason.ValueType  # 4
-"""The voter with its node.id has another directory id."""
+"""The voter set lists the controller's node.id with a different directory id."""
 NO_VOTE_REASON_REMOVED: NoVoteReason.ValueType  # 5
-"""Its directory id was removed from the voters."""
+"""The controller's directory id was removed from the voter set."""
 NO_VOTE_REASON_OBSERVER: NoVoteReason.ValueType  # 6
-"""No voter has its node.id."""
+"""The controller's node.id is not in the voter set."""
 NO_VOTE_REASON_DISK_FULL: NoVoteReason.ValueType  # 7
-"""It is one of several voters, and has just failed to write because its disk is full."""
+"""A recent write failed because the controller's disk is full. Not reported by a sole voter."""
 Global___NoVoteReason: _TypeAlias = NoVoteReason  # noqa: Y015
 
 @_typing.final
@@ -389,8 +397,8 @@ class VoteRequest(_message.Message):
     epoch: _builtins.int
     """The epoch in which the candidate wants to lead; for a pre-vote, its current epoch."""
     pre_vote: _builtins.bool
-    """True: asks only whether the responder would vote for the caller, and changes nothing there
-    (KIP-996).
+    """If true, only ask whether the responder would vote for the caller. This does not change the
+    responder's epoch or vote (KIP-996).
     """
     @_builtins.property
     def caller(self) -> Global___Caller:
@@ -438,9 +446,7 @@ class VoteResponse(_message.Message):
     vote_granted: _builtins.bool
     """Whether the responder grants the vote."""
     directory_id: _builtins.bytes
-    """Directory id of the responder; 16 bytes. The vote does not count if the voter has another
-    directory id.
-    """
+    """The responder's directory id; 16 bytes. The vote counts only if this matches the voter set."""
     log_is_empty: _builtins.bool
     """Whether the responder's log is empty. Once all other voters have reported this, a voter with a
     new disk knows that its previous disk had no records that could be lost.
@@ -506,7 +512,7 @@ class BeginQuorumEpochResponse(_message.Message):
     EPOCH_FIELD_NUMBER: _builtins.int
     LEADER_ID_FIELD_NUMBER: _builtins.int
     error: Global___QuorumError.ValueType
-    """Set if the announcement was refused."""
+    """Set if the announcement was rejected."""
     epoch: _builtins.int
     """The responder's epoch."""
     leader_id: _builtins.int
@@ -539,7 +545,7 @@ class EndQuorumEpochRequest(_message.Message):
     epoch: _builtins.int
     """The epoch that ends."""
     reason: _records_pb2.LossReason.ValueType
-    """Why the leader has resigned. It is only recorded, and changes nothing."""
+    """Why the leader resigned. Used only for diagnostics."""
     @_builtins.property
     def caller(self) -> Global___Caller:
         """The former leader, and the node that it wants to reach."""
@@ -574,7 +580,7 @@ class EndQuorumEpochResponse(_message.Message):
     EPOCH_FIELD_NUMBER: _builtins.int
     LEADER_ID_FIELD_NUMBER: _builtins.int
     error: Global___QuorumError.ValueType
-    """Set if the request was refused."""
+    """Set if the request was rejected."""
     epoch: _builtins.int
     """The responder's epoch."""
     leader_id: _builtins.int
@@ -596,8 +602,8 @@ Global___EndQuorumEpochResponse: _TypeAlias = EndQuorumEpochResponse  # noqa: Y0
 
 @_typing.final
 class FetchRequest(_message.Message):
-    """Asks for the log from an offset on. It also acknowledges that a voter has everything before this
-    offset on disk.
+    """Asks for the records after log_end. For a voter, it also acknowledges that everything before that
+    offset is on disk.
     """
 
     DESCRIPTOR: _descriptor.Descriptor
@@ -624,14 +630,14 @@ class FetchRequest(_message.Message):
     max_wait_ms: _builtins.int
     """The longest time that the responder may delay its response."""
     observer: _builtins.bool
-    """True: the fetcher is not a voter, and wants only committed records."""
+    """True for a reader, such as a broker, that wants only committed records."""
     read_round: _builtins.int
-    """The last read round in this leader's responses in this epoch. It proves that the fetcher still
-    followed the leader after that round began.
+    """The latest read_round that the fetcher has received in this epoch. Echoing it proves that the
+    fetcher was still following the leader after that round started.
     """
     recovering: _builtins.bool
-    """True: the fetcher's log has lost records that it had acknowledged. It neither votes nor leads
-    until it has fetched them again.
+    """True if the fetcher lost records that it had acknowledged. It cannot vote or lead until it has
+    fetched them again.
     """
     @_builtins.property
     def caller(self) -> Global___Caller:
@@ -682,7 +688,7 @@ class FetchResponse(_message.Message):
     LEADER_ENDPOINT_FIELD_NUMBER: _builtins.int
     RESIGN_REASON_FIELD_NUMBER: _builtins.int
     error: Global___QuorumError.ValueType
-    """Set if the request was refused."""
+    """Set if the request was rejected."""
     epoch: _builtins.int
     """The responder's epoch."""
     leader_id: _builtins.int
@@ -694,30 +700,32 @@ class FetchResponse(_message.Message):
     batches: _builtins.bytes
     """Whole record batches from the fetch offset on, in the format of the log files."""
     read_round: _builtins.int
-    """The leader's current read round. The fetcher returns it in its next request."""
+    """The leader's current read round, a counter that it uses to confirm its leadership for
+    linearizable reads. The fetcher echoes it in its next request.
+    """
     log_end_offset: _builtins.int
-    """The end of the leader's log at the time of the response; absent for observers. A fetcher that
-    has lost records is complete again when it has everything before this offset.
+    """The leader's log end offset; absent for observers. A fetcher that lost records must reach this
+    offset before it can vote again.
     """
     resign_reason: _records_pb2.LossReason.ValueType
-    """With preferred_successors: why the leader has resigned, as in EndQuorumEpoch."""
+    """Why the leader resigned. Set together with preferred_successors."""
     @_builtins.property
     def diverging(self) -> Global___OffsetAndEpoch:
         """Set if the fetcher's log is not a prefix of the responder's: the position to truncate to."""
 
     @_builtins.property
     def snapshot_id(self) -> Global___OffsetAndEpoch:
-        """Set if the fetcher's log ends before the responder's begins: the snapshot to fetch."""
+        """The snapshot to download, if the fetcher's log is empty or ends before the responder's starts."""
 
     @_builtins.property
     def preferred_successors(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
-        """With NOT_LEADER_OR_FOLLOWER from a leader that has resigned: the voters that should become
-        candidates first, as in EndQuorumEpoch, which may arrive later than this response.
+        """The voters that should run for election first, sent with NOT_LEADER_OR_FOLLOWER by a leader
+        that resigned. It repeats the list in EndQuorumEpoch, because this response may arrive first.
         """
 
     @_builtins.property
     def leader_endpoint(self) -> _records_pb2.Endpoint:
-        """The address of the leader, if the responder refuses because it is not the leader."""
+        """The leader's address, if the request was rejected and the responder knows the leader."""
 
     def __init__(
         self,
@@ -763,9 +771,9 @@ class FetchSnapshotRequest(_message.Message):
     position: _builtins.int
     """Position of the chunk in the snapshot, in bytes."""
     max_bytes: _builtins.int
-    """The largest size of the chunk."""
+    """The maximum chunk size, in bytes."""
     observer: _builtins.bool
-    """True: the fetcher is not a voter, and its epoch is ignored."""
+    """True for a reader such as a broker. Its epoch is ignored, and any controller can serve it."""
     @_builtins.property
     def caller(self) -> Global___Caller:
         """The caller, and the node that it wants to reach."""
@@ -806,7 +814,7 @@ class FetchSnapshotResponse(_message.Message):
     CHUNK_FIELD_NUMBER: _builtins.int
     SNAPSHOT_ID_FIELD_NUMBER: _builtins.int
     error: Global___QuorumError.ValueType
-    """Set if the request was refused."""
+    """Set if the request was rejected."""
     epoch: _builtins.int
     """The responder's epoch."""
     leader_id: _builtins.int
@@ -907,9 +915,9 @@ class DescribeQuorumRequest(_message.Message):
     INCLUDE_EVENTS_FIELD_NUMBER: _builtins.int
     INCLUDE_LOG_FIELD_NUMBER: _builtins.int
     include_events: _builtins.bool
-    """True: also return the responder's recent Raft events."""
+    """Whether to include the responder's recent Raft events."""
     include_log: _builtins.bool
-    """True: also return the end of the responder's log."""
+    """Whether to include an outline of the newest records in the responder's log."""
     def __init__(
         self,
         *,
@@ -939,9 +947,9 @@ class LogRun(_message.Message):
     end_offset: _builtins.int
     """The offset after the last record."""
     epoch: _builtins.int
-    """The epoch of the leader that has written them."""
+    """The epoch of the leader that wrote the records."""
     kind: Global___LogRunKind.ValueType
-    """Their kind."""
+    """The kind of the records."""
     def __init__(
         self,
         *,
@@ -960,7 +968,7 @@ Global___LogRun: _TypeAlias = LogRun  # noqa: Y015
 
 @_typing.final
 class LogOutline(_message.Message):
-    """The end of one controller's metadata log."""
+    """An outline of the newest records in one controller's metadata log."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -968,13 +976,13 @@ class LogOutline(_message.Message):
     TRUNCATED_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def runs(self) -> _containers.RepeatedCompositeFieldContainer[Global___LogRun]:
-        """The latest runs, at most 64, by offset. Those from the high watermark on may be uncommitted.
-        After a restart, they begin at the controller's latest snapshot.
+        """Up to 64 of the latest runs, in offset order. Records at or above the high watermark may be
+        uncommitted. After a restart, the runs start at the controller's latest snapshot.
         """
 
     @_builtins.property
     def truncated(self) -> _containers.RepeatedCompositeFieldContainer[Global___LogRun]:
-        """The runs that the latest truncation since the controller's start has removed, by offset."""
+        """The runs removed by the most recent truncation since the controller started, in offset order."""
 
     def __init__(
         self,
@@ -992,7 +1000,7 @@ Global___LogOutline: _TypeAlias = LogOutline  # noqa: Y015
 
 @_typing.final
 class RaftEvent(_message.Message):
-    """Something that a controller has seen or done in Raft, once or repeatedly."""
+    """A diagnostic record of something that a controller saw or did in Raft, possibly repeatedly."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1015,7 +1023,7 @@ class RaftEvent(_message.Message):
     peer_id: _builtins.int
     """The other controller, or -1 if there is none."""
     pre_vote: _builtins.bool
-    """True: it is about pre-votes, and not about votes."""
+    """True if the event concerns a pre-vote rather than a real vote."""
     loss: _records_pb2.LossReason.ValueType
     """Why the leadership ended."""
     refusal: Global___VoteRefusal.ValueType
@@ -1025,14 +1033,14 @@ class RaftEvent(_message.Message):
     record_count: _builtins.int
     """The number of records that were removed."""
     count: _builtins.int
-    """How often it happened."""
+    """How many times the event occurred."""
     first_timestamp_ms: _builtins.int
-    """When it first happened, in ms since the Unix epoch, on the responder's clock."""
+    """When the event first occurred, in ms since the Unix epoch, on the responder's clock."""
     last_timestamp_ms: _builtins.int
-    """When it last happened, on the same clock."""
+    """When the event last occurred, in ms since the Unix epoch, on the responder's clock."""
     @_builtins.property
     def granting_voters(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
-        """The voters that said yes, including the responder."""
+        """The voters that granted their vote or pre-vote, including the responder itself."""
 
     def __init__(
         self,
@@ -1078,16 +1086,16 @@ class ReplicaState(_message.Message):
     node_id: _builtins.int
     """The node.id."""
     directory_id: _builtins.bytes
-    """Its directory id; 16 bytes, or empty if unknown."""
+    """The replica's directory id; 16 bytes, or empty if unknown."""
     log_end_offset: _builtins.int
-    """The end of its log; -1 if unknown."""
+    """The replica's log end offset, or -1 if unknown."""
     last_fetch_timestamp_ms: _builtins.int
     """When it last fetched, in ms since the Unix epoch; -1 if never."""
     last_caught_up_timestamp_ms: _builtins.int
     """When it was last caught up with the leader, in ms since the Unix epoch; -1 if never."""
     recovering: _builtins.bool
-    """True: its log has lost records that it had acknowledged, and it has no vote until it has them
-    again.
+    """True if the replica lost records that it had acknowledged, and cannot vote until it refetches
+    them.
     """
     is_reader: _builtins.bool
     """True for an observer that only reads committed records, such as a broker; false for controllers."""
@@ -1130,7 +1138,7 @@ Global___ReplicaState: _TypeAlias = ReplicaState  # noqa: Y015
 
 @_typing.final
 class NoLeader(_message.Message):
-    """Why a controller knows no leader, for programs."""
+    """A machine-readable explanation of why a controller has no known leader."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1164,12 +1172,12 @@ class NoLeader(_message.Message):
     voter_count: _builtins.int
     """The number of voters that the controller knows."""
     has_log: _builtins.bool
-    """Whether its log has ever had a record."""
+    """Whether the controller's log has ever contained a record."""
     earlier_epoch: _builtins.int
-    """For NOT_ACCEPTED: the epoch of the others."""
+    """For NOT_ACCEPTED: the epoch that the other voters are in."""
     @_builtins.property
     def concerned(self) -> _containers.ScalarMap[_builtins.int, _builtins.str]:
-        """The controllers that the reason is about: their host:port by node.id, or empty if unknown."""
+        """Maps the node.id of each controller involved to its host:port, or to "" if that is unknown."""
 
     def __init__(
         self,
@@ -1190,7 +1198,7 @@ Global___NoLeader: _TypeAlias = NoLeader  # noqa: Y015
 
 @_typing.final
 class NoVote(_message.Message):
-    """Why a controller has no vote, for programs."""
+    """A machine-readable explanation of why a controller cannot vote."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1200,9 +1208,11 @@ class NoVote(_message.Message):
     reason: Global___NoVoteReason.ValueType
     """The reason."""
     detail: _builtins.str
-    """For people. RECOVERING: how records were lost. JOINING: why the last attempt has failed."""
+    """Human-readable details: how records were lost (RECOVERING), or why the last attempt to join
+    failed (JOINING).
+    """
     is_id_taken: _builtins.bool
-    """For REMOVED: whether a voter with another directory id has its node.id."""
+    """For REMOVED: whether the same node.id is now a voter with a different directory id."""
     def __init__(
         self,
         *,
@@ -1276,12 +1286,12 @@ class DescribeQuorumResponse(_message.Message):
     responder_log_end_offset: _builtins.int
     """The end of the responder's log."""
     responder_recovering: _builtins.str
-    """Why the responder has no vote until its log is complete again; empty if it is complete."""
+    """Why the responder must recover its log before it can vote. Empty if its log is complete."""
     responder_voted_id: _builtins.int
-    """For whom the responder has voted in its epoch; -1 if it has not voted."""
+    """The candidate that the responder voted for in its current epoch, or -1 if it has not voted."""
     @_builtins.property
     def current_voters(self) -> _containers.RepeatedCompositeFieldContainer[Global___ReplicaState]:
-        """The voters, including the leader. Positions are -1 unless the responder leads."""
+        """The voters, including the leader. A standby reports -1 for the other voters' positions."""
 
     @_builtins.property
     def observers(self) -> _containers.RepeatedCompositeFieldContainer[Global___ReplicaState]:
@@ -1297,7 +1307,7 @@ class DescribeQuorumResponse(_message.Message):
 
     @_builtins.property
     def responder_no_vote(self) -> Global___NoVote:
-        """Why the responder has no vote; absent if it has one."""
+        """Why the responder cannot vote; absent if it can."""
 
     @_builtins.property
     def responder_events(self) -> _containers.RepeatedCompositeFieldContainer[Global___RaftEvent]:
@@ -1307,7 +1317,7 @@ class DescribeQuorumResponse(_message.Message):
 
     @_builtins.property
     def responder_log(self) -> Global___LogOutline:
-        """The end of the responder's own log; only with include_log."""
+        """An outline of the newest records in the responder's log. Requires include_log."""
 
     @_builtins.property
     def responder_hears(self) -> _containers.ScalarMap[_builtins.int, _builtins.bool]:

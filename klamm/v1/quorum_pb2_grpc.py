@@ -6,8 +6,7 @@ from klamm.v1 import quorum_pb2 as klamm_dot_v1_dot_quorum__pb2
 
 
 class QuorumServiceStub(object):
-    """Requests of the quorum protocol. Every response has the responder's epoch and the leader that it
-    knows.
+    """The consensus protocol. Every response includes the responder's epoch and known leader.
     """
 
     def __init__(self, channel):
@@ -54,8 +53,7 @@ class QuorumServiceStub(object):
 
 
 class QuorumServiceServicer(object):
-    """Requests of the quorum protocol. Every response has the responder's epoch and the leader that it
-    knows.
+    """The consensus protocol. Every response includes the responder's epoch and known leader.
     """
 
     def Vote(self, request, context):
@@ -99,9 +97,8 @@ class QuorumServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def ReadIndex(self, request, context):
-        """Returns the leader's high watermark, after a majority has confirmed that it still leads. A
-        linearizable read must include everything below this offset. Controllers that are not the
-        leader refuse.
+        """Returns the leader's high watermark, once a majority has confirmed its leadership. A
+        linearizable read must include everything below this offset. Only the leader serves this call.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -161,8 +158,7 @@ def add_QuorumServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class QuorumService(object):
-    """Requests of the quorum protocol. Every response has the responder's epoch and the leader that it
-    knows.
+    """The consensus protocol. Every response includes the responder's epoch and known leader.
     """
 
     @staticmethod

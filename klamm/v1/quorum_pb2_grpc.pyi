@@ -27,9 +27,7 @@ GRPC_GENERATED_VERSION: str
 GRPC_VERSION: str
 
 class QuorumServiceStub:
-    """Requests of the quorum protocol. Every response has the responder's epoch and the leader that it
-    knows.
-    """
+    """The consensus protocol. Every response includes the responder's epoch and known leader."""
 
     @_typing.overload
     def __new__(cls, channel: _grpc.Channel) -> _Self: ...
@@ -53,9 +51,8 @@ class QuorumServiceStub:
     serves voters; any controller serves observers.
     """
     ReadIndex: _grpc.UnaryUnaryMultiCallable[_quorum_pb2.ReadIndexRequest, _quorum_pb2.ReadIndexResponse]
-    """Returns the leader's high watermark, after a majority has confirmed that it still leads. A
-    linearizable read must include everything below this offset. Controllers that are not the
-    leader refuse.
+    """Returns the leader's high watermark, once a majority has confirmed its leadership. A
+    linearizable read must include everything below this offset. Only the leader serves this call.
     """
     DescribeQuorum: _grpc.UnaryUnaryMultiCallable[_quorum_pb2.DescribeQuorumRequest, _quorum_pb2.DescribeQuorumResponse]
     """Returns the quorum's state as this controller knows it. Only the leader knows the followers'
@@ -64,9 +61,7 @@ class QuorumServiceStub:
 
 @_typing.type_check_only
 class QuorumServiceAsyncStub(QuorumServiceStub):
-    """Requests of the quorum protocol. Every response has the responder's epoch and the leader that it
-    knows.
-    """
+    """The consensus protocol. Every response includes the responder's epoch and known leader."""
 
     def __init__(self, channel: _aio.Channel) -> None: ...
     Vote: _aio.UnaryUnaryMultiCallable[_quorum_pb2.VoteRequest, _quorum_pb2.VoteResponse]  # type: ignore[assignment]
@@ -87,9 +82,8 @@ class QuorumServiceAsyncStub(QuorumServiceStub):
     serves voters; any controller serves observers.
     """
     ReadIndex: _aio.UnaryUnaryMultiCallable[_quorum_pb2.ReadIndexRequest, _quorum_pb2.ReadIndexResponse]  # type: ignore[assignment]
-    """Returns the leader's high watermark, after a majority has confirmed that it still leads. A
-    linearizable read must include everything below this offset. Controllers that are not the
-    leader refuse.
+    """Returns the leader's high watermark, once a majority has confirmed its leadership. A
+    linearizable read must include everything below this offset. Only the leader serves this call.
     """
     DescribeQuorum: _aio.UnaryUnaryMultiCallable[_quorum_pb2.DescribeQuorumRequest, _quorum_pb2.DescribeQuorumResponse]  # type: ignore[assignment]
     """Returns the quorum's state as this controller knows it. Only the leader knows the followers'
@@ -97,9 +91,7 @@ class QuorumServiceAsyncStub(QuorumServiceStub):
     """
 
 class QuorumServiceServicer(metaclass=_abc_1.ABCMeta):
-    """Requests of the quorum protocol. Every response has the responder's epoch and the leader that it
-    knows.
-    """
+    """The consensus protocol. Every response includes the responder's epoch and known leader."""
 
     @_abc_1.abstractmethod
     def Vote(
@@ -154,9 +146,8 @@ class QuorumServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _quorum_pb2.ReadIndexRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_quorum_pb2.ReadIndexResponse, _abc.Awaitable[_quorum_pb2.ReadIndexResponse]]:
-        """Returns the leader's high watermark, after a majority has confirmed that it still leads. A
-        linearizable read must include everything below this offset. Controllers that are not the
-        leader refuse.
+        """Returns the leader's high watermark, once a majority has confirmed its leadership. A
+        linearizable read must include everything below this offset. Only the leader serves this call.
         """
 
     @_abc_1.abstractmethod

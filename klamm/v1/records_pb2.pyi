@@ -37,7 +37,7 @@ class _ConfigResourceTypeEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Co
     """A consumer group; its id is the resource name. The group need not exist yet."""
 
 class ConfigResourceType(_ConfigResourceType, metaclass=_ConfigResourceTypeEnumTypeWrapper):
-    """Types of resources that have configs, with Kafka's numbers."""
+    """The types of resource that have configs. The values match Kafka's."""
 
 CONFIG_RESOURCE_TYPE_UNSPECIFIED: ConfigResourceType.ValueType  # 0
 """Invalid."""
@@ -62,15 +62,17 @@ class _LossReasonEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_LossReason
     LOSS_REASON_NO_EARLIER_LEADER: _LossReason.ValueType  # 1
     """The controller has known no leader since it started."""
     LOSS_REASON_CONNECTION_CLOSED: _LossReason.ValueType  # 2
-    """The connection to the leader was closed or refused, as when its process ends."""
+    """The connection to the leader was closed or refused, for example because its process exited."""
     LOSS_REASON_PINGS_ENDED: _LossReason.ValueType  # 3
-    """The leader fell silent, and its pings ended, as when it is paused or cut off."""
+    """The leader stopped answering both fetches and pings, for example because it was paused or cut
+    off.
+    """
     LOSS_REASON_FETCH_TIMEOUT: _LossReason.ValueType  # 4
-    """The leader fell silent until a fetch timed out."""
+    """A fetch timed out without a response from the leader."""
     LOSS_REASON_FETCH_FAILED: _LossReason.ValueType  # 5
-    """The response to a fetch was invalid, or came from another node."""
+    """A fetch response was invalid or came from the wrong node."""
     LOSS_REASON_NOT_LEADER: _LossReason.ValueType  # 6
-    """The leader refused a fetch because it no longer leads."""
+    """The leader rejected a fetch because it is no longer the leader."""
     LOSS_REASON_LATER_EPOCH: _LossReason.ValueType  # 7
     """Another controller began a later epoch."""
     LOSS_REASON_TRANSFER: _LossReason.ValueType  # 8
@@ -86,7 +88,7 @@ class _LossReasonEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_LossReason
     LOSS_REASON_REMOVED: _LossReason.ValueType  # 13
     """The leader resigned because it was removed from the voters."""
     LOSS_REASON_RESIGNED: _LossReason.ValueType  # 14
-    """The leader resigned, and gave no reason that the controller knows."""
+    """The leader resigned without giving a reason that this controller recognizes."""
 
 class LossReason(_LossReason, metaclass=_LossReasonEnumTypeWrapper):
     """What a controller observed when it lost its leader. It never says what happened to the leader's
@@ -98,15 +100,17 @@ LOSS_REASON_UNSPECIFIED: LossReason.ValueType  # 0
 LOSS_REASON_NO_EARLIER_LEADER: LossReason.ValueType  # 1
 """The controller has known no leader since it started."""
 LOSS_REASON_CONNECTION_CLOSED: LossReason.ValueType  # 2
-"""The connection to the leader was closed or refused, as when its process ends."""
+"""The connection to the leader was closed or refused, for example because its process exited."""
 LOSS_REASON_PINGS_ENDED: LossReason.ValueType  # 3
-"""The leader fell silent, and its pings ended, as when it is paused or cut off."""
+"""The leader stopped answering both fetches and pings, for example because it was paused or cut
+off.
+"""
 LOSS_REASON_FETCH_TIMEOUT: LossReason.ValueType  # 4
-"""The leader fell silent until a fetch timed out."""
+"""A fetch timed out without a response from the leader."""
 LOSS_REASON_FETCH_FAILED: LossReason.ValueType  # 5
-"""The response to a fetch was invalid, or came from another node."""
+"""A fetch response was invalid or came from the wrong node."""
 LOSS_REASON_NOT_LEADER: LossReason.ValueType  # 6
-"""The leader refused a fetch because it no longer leads."""
+"""The leader rejected a fetch because it is no longer the leader."""
 LOSS_REASON_LATER_EPOCH: LossReason.ValueType  # 7
 """Another controller began a later epoch."""
 LOSS_REASON_TRANSFER: LossReason.ValueType  # 8
@@ -122,7 +126,7 @@ LOSS_REASON_SLOW_DISK: LossReason.ValueType  # 12
 LOSS_REASON_REMOVED: LossReason.ValueType  # 13
 """The leader resigned because it was removed from the voters."""
 LOSS_REASON_RESIGNED: LossReason.ValueType  # 14
-"""The leader resigned, and gave no reason that the controller knows."""
+"""The leader resigned without giving a reason that this controller recognizes."""
 Global___LossReason: _TypeAlias = LossReason  # noqa: Y015
 
 @_typing.final
@@ -150,7 +154,7 @@ class MetadataRecord(_message.Message):
     TOPICS_ALTERED_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def register_broker(self) -> Global___RegisterBrokerRecord:
-        """Registers a broker after its start."""
+        """Registers a broker at startup."""
 
     @_builtins.property
     def unregister_broker(self) -> Global___UnregisterBrokerRecord:
@@ -214,7 +218,7 @@ class MetadataRecord(_message.Message):
 
     @_builtins.property
     def topics_altered(self) -> Global___TopicsAlteredRecord:
-        """Says that an administrator has changed topics."""
+        """Marks topics as changed by an administrator."""
 
     def __init__(
         self,
@@ -313,7 +317,7 @@ Global___SupportedFeature: _TypeAlias = SupportedFeature  # noqa: Y015
 
 @_typing.final
 class RegisterBrokerRecord(_message.Message):
-    """Registers a broker after its start. The broker is fenced at first. Its broker epoch is the offset
+    """Registers a broker at startup. The broker starts out fenced, and its broker epoch is the offset
     of this record.
     """
 
@@ -334,19 +338,19 @@ class RegisterBrokerRecord(_message.Message):
     rack: _builtins.str
     """broker.rack, if set."""
     broker_epoch: _builtins.int
-    """The broker epoch, in snapshots only, where records have other offsets. Absent in the log."""
+    """The broker epoch. Set only in snapshots, where the record no longer has its original offset."""
     history_id: _builtins.bytes
-    """A random id that stays the same while the controllers know this log directory without
-    interruption; 16 bytes. A restore or a recovery replaces it. The broker deletes partitions only
-    if it has followed this history before.
+    """A random 16-byte id that stays the same for as long as the controllers have an unbroken record
+    of this log directory. A restore or quorum recovery replaces it. The broker deletes partitions
+    that are missing from the metadata only if this matches the id that it saw before.
     """
     @_builtins.property
     def endpoints(self) -> _containers.RepeatedCompositeFieldContainer[Global___Endpoint]:
-        """Its listeners, the inter-broker listener first."""
+        """The broker's listeners, with the inter-broker listener first."""
 
     @_builtins.property
     def log_dirs(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
-        """Directory ids of its log directories; 16 bytes each."""
+        """The ids of the broker's log directories; 16 bytes each."""
 
     @_builtins.property
     def features(self) -> _containers.RepeatedCompositeFieldContainer[Global___SupportedFeature]:
@@ -390,7 +394,7 @@ class UnregisterBrokerRecord(_message.Message):
     broker_id: _builtins.int
     """node.id of the broker."""
     broker_epoch: _builtins.int
-    """Its last broker epoch."""
+    """The broker's last epoch."""
     def __init__(
         self,
         *,
@@ -456,7 +460,7 @@ class TopicRecord(_message.Message):
     NAME_FIELD_NUMBER: _builtins.int
     UNCHANGED_SINCE_FIELD_NUMBER: _builtins.int
     topic_id: _builtins.bytes
-    """The id; 16 bytes."""
+    """The topic's id; 16 bytes."""
     name: _builtins.str
     """The name; unique among existing topics."""
     unchanged_since: _builtins.int
@@ -482,9 +486,9 @@ Global___TopicRecord: _TypeAlias = TopicRecord  # noqa: Y015
 
 @_typing.final
 class TopicsAlteredRecord(_message.Message):
-    """Says that an administrator has changed topics, so that a request with an earlier
-    `if_unchanged_since` is refused. It follows the records with the changes. There are none if a
-    conditional request has set the present values.
+    """Marks topics as changed by an administrator, so that requests with an earlier
+    `if_unchanged_since` are rejected. It follows the records that make the changes, or stands alone
+    if a conditional request left every value the same.
     """
 
     DESCRIPTOR: _descriptor.Descriptor
@@ -540,8 +544,8 @@ class NewPartition(_message.Message):
     unclean_leader_epoch: _builtins.int
     """The last leader epoch that began with an unclean election, if there was one."""
     recovery_leader_epoch: _builtins.int
-    """The last leader epoch that began with an unclean recovery, unless a replica that was not complete
-    has been elected in another way since.
+    """The latest leader epoch that started with an unclean recovery. It is cleared if some other kind
+    of election later picks a replica that may lack committed records.
     """
     @_builtins.property
     def replicas(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
@@ -569,7 +573,7 @@ class NewPartition(_message.Message):
 
     @_builtins.property
     def recovery(self) -> Global___UncleanRecovery:
-        """What is known of the replicas' logs, if the partition has no leader."""
+        """The state of unclean recovery, if the partition has no leader."""
 
     def __init__(
         self,
@@ -627,15 +631,15 @@ class LogEnd(_message.Message):
     broker_id: _builtins.int
     """node.id of the replica's broker."""
     broker_epoch: _builtins.int
-    """The broker epoch in which it has reported this. The end does not count in a later one."""
+    """The broker's epoch at the time of the report. The report is stale once the broker re-registers."""
     last_leader_epoch: _builtins.int
-    """The leader epoch of the log's last batch, even if that is deleted; -1 if it is unknown."""
+    """The leader epoch of the log's last batch, even if that batch was deleted; -1 if unknown."""
     end_offset: _builtins.int
     """The log end offset."""
     high_watermark: _builtins.int
     """The highest high watermark that the replica knows of; above end_offset if it has lost records."""
     damaged: _builtins.bool
-    """True: the log has a damaged batch, has lost flushed records, or cannot be used."""
+    """True if the log contains a damaged batch, lost flushed records, or cannot be used."""
     def __init__(
         self,
         *,
@@ -656,7 +660,7 @@ Global___LogEnd: _TypeAlias = LogEnd  # noqa: Y015
 
 @_typing.final
 class UncleanRecovery(_message.Message):
-    """What is known of the logs of a partition without a leader (KIP-966)."""
+    """What the controller knows about the replicas' logs while a partition has no leader (KIP-966)."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -665,18 +669,22 @@ class UncleanRecovery(_message.Message):
     UNFIT_REPLICAS_FIELD_NUMBER: _builtins.int
     WITNESS_FIELD_NUMBER: _builtins.int
     witness: _builtins.int
-    """The replica for which the recovery runs again: it has committed records that the leader lacked."""
+    """The replica that triggered a rerun of the recovery by having committed records that the leader
+    lacked.
+    """
     @_builtins.property
     def awaited_replicas(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
-        """The replicas whose ends the election needs. Empty unless a complete replica has lost power."""
+        """The replicas that must report their log end before a leader is elected. Empty unless a replica
+        that had all the committed records lost power.
+        """
 
     @_builtins.property
     def log_ends(self) -> _containers.RepeatedCompositeFieldContainer[Global___LogEnd]:
-        """At most one per replica."""
+        """The reported log ends, at most one per replica."""
 
     @_builtins.property
     def unfit_replicas(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
-        """Replicas that were complete or awaited, and are back with damage or an older or another disk."""
+        """In-sync, eligible or awaited replicas that came back damaged or with a stale or different disk."""
 
     def __init__(
         self,
@@ -705,10 +713,10 @@ class PartitionRecord(_message.Message):
     TOPIC_ID_FIELD_NUMBER: _builtins.int
     PARTITIONS_FIELD_NUMBER: _builtins.int
     topic_id: _builtins.bytes
-    """The id; 16 bytes."""
+    """The topic's id; 16 bytes."""
     @_builtins.property
     def partitions(self) -> _containers.RepeatedCompositeFieldContainer[Global___NewPartition]:
-        """Their numbers are consecutive, and begin at the topic's current number of partitions."""
+        """The new partitions, numbered consecutively from the topic's current partition count."""
 
     def __init__(
         self,
@@ -772,11 +780,12 @@ class PartitionChange(_message.Message):
     stays the same.
     """
     unclean: _builtins.bool
-    """True: the new leader may lack committed records. Replicas with more records truncate their logs
-    to match it. If the partition has no leader after this change, that holds for the next one.
+    """True if the new leader may lack committed records. Replicas with more records truncate their
+    logs to match it. If this change leaves the partition leaderless, it applies to the next
+    leader.
     """
     recovered: _builtins.bool
-    """True: the new leader was elected by an unclean recovery, because it has the longest log."""
+    """True if unclean recovery elected the new leader for having the longest log."""
     @_builtins.property
     def isr(self) -> Global___BrokerList:
         """The new ISR."""
@@ -803,7 +812,7 @@ class PartitionChange(_message.Message):
 
     @_builtins.property
     def recovery(self) -> Global___UncleanRecovery:
-        """What is known of the replicas' logs. It is dropped when the partition has a leader."""
+        """The new state of unclean recovery. The state is discarded once the partition has a leader."""
 
     def __init__(
         self,
@@ -868,7 +877,7 @@ class PartitionChangeRecord(_message.Message):
     TOPIC_ID_FIELD_NUMBER: _builtins.int
     CHANGES_FIELD_NUMBER: _builtins.int
     topic_id: _builtins.bytes
-    """The id; 16 bytes."""
+    """The topic's id; 16 bytes."""
     @_builtins.property
     def changes(self) -> _containers.RepeatedCompositeFieldContainer[Global___PartitionChange]:
         """At most one per partition."""
@@ -895,7 +904,7 @@ class RemoveTopicRecord(_message.Message):
 
     TOPIC_ID_FIELD_NUMBER: _builtins.int
     topic_id: _builtins.bytes
-    """The id; 16 bytes."""
+    """The topic's id; 16 bytes."""
     def __init__(
         self,
         *,
@@ -922,7 +931,7 @@ class ConfigRecord(_message.Message):
     resource_type: Global___ConfigResourceType.ValueType
     """The type of the resource."""
     resource_name: _builtins.str
-    """The name."""
+    """The resource's name."""
     key: _builtins.str
     """The name of the config in Kafka."""
     value: _builtins.str
@@ -1017,7 +1026,7 @@ class ProducerIdsRecord(_message.Message):
     broker_id: _builtins.int
     """node.id of the broker."""
     broker_epoch: _builtins.int
-    """Its broker epoch."""
+    """The broker's epoch, which it received when it registered."""
     next_producer_id: _builtins.int
     """The first id after the block."""
     def __init__(
@@ -1063,7 +1072,7 @@ Global___FeatureLevelRecord: _TypeAlias = FeatureLevelRecord  # noqa: Y015
 
 @_typing.final
 class AccessControlEntryRecord(_message.Message):
-    """Adds or removes an ACL. The numbers are Kafka's."""
+    """Adds or removes an ACL. The numeric fields use Kafka's codes."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1090,7 +1099,7 @@ class AccessControlEntryRecord(_message.Message):
     permission: _builtins.int
     """DENY 2, ALLOW 3."""
     removed: _builtins.bool
-    """True: the ACL is removed."""
+    """True to remove the ACL, false to add it."""
     def __init__(
         self,
         *,
@@ -1155,13 +1164,13 @@ Global___UserScramCredentialRecord: _TypeAlias = UserScramCredentialRecord  # no
 
 @_typing.final
 class ClusterUidRecord(_message.Message):
-    """Gives a new cluster its uid, which tells it from other clusters with the same cluster id."""
+    """Gives a new cluster its uid, which distinguishes it from other clusters with the same cluster id."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
     CLUSTER_UID_FIELD_NUMBER: _builtins.int
     cluster_uid: _builtins.bytes
-    """A random id; 16 bytes. ResponseHeader has it in URL-safe base64, without padding."""
+    """A random id; 16 bytes. ResponseHeader reports it as URL-safe base64 without padding."""
     def __init__(
         self,
         *,
@@ -1177,15 +1186,15 @@ Global___ClusterUidRecord: _TypeAlias = ClusterUidRecord  # noqa: Y015
 
 @_typing.final
 class AssignmentCount(_message.Message):
-    """How many decisions of one leadership of a controller have assigned replicas to brokers."""
+    """The number of decisions that assigned replicas to brokers during one active controller's term."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
     LEADERSHIP_ID_FIELD_NUMBER: _builtins.int
     DECISIONS_FIELD_NUMBER: _builtins.int
     leadership_id: _builtins.int
-    """A random id of the leadership. Unlike an epoch, it is not used again by controllers that start
-    from an older copy of their disks.
+    """A random id for the term. Unlike an epoch, it is not reused if the controllers' disks are
+    rolled back.
     """
     decisions: _builtins.int
     """The number of decisions."""
@@ -1205,8 +1214,9 @@ Global___AssignmentCount: _TypeAlias = AssignmentCount  # noqa: Y015
 
 @_typing.final
 class AssignmentCountsRecord(_message.Message):
-    """Replaces all counts of assignments. It is the last record of each decision that assigns replicas.
-    A broker deletes partitions only if the counts include the latest one that it has seen.
+    """Replaces all the assignment counts. It is the last record of every decision that assigns
+    replicas. Brokers use it to detect a controller rollback: they delete partitions only if the
+    counts include the latest assignment that they have seen.
     """
 
     DESCRIPTOR: _descriptor.Descriptor
@@ -1214,7 +1224,7 @@ class AssignmentCountsRecord(_message.Message):
     COUNTS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def counts(self) -> _containers.RepeatedCompositeFieldContainer[Global___AssignmentCount]:
-        """The counts of the last 32 leaderships that have assigned replicas, the latest last."""
+        """The counts for the last 32 controller terms that assigned replicas, oldest first."""
 
     def __init__(
         self,
@@ -1261,13 +1271,16 @@ class LeaderChangeRecord(_message.Message):
     leader_id: _builtins.int
     """The leader in the batch's epoch."""
     cause: Global___LossReason.ValueType
-    """Why the leader stood for election: how it lost the previous leader."""
+    """How the new leader lost its previous leader, which is why it ran for election."""
     previous_leader_id: _builtins.int
-    """The last leader that it knew, which may be itself; absent if it has known none since it started."""
+    """The last leader that the new leader knew, possibly itself. Absent if it knew none since
+    starting.
+    """
     last_heard_ms_ago: _builtins.int
     """The time from the previous leader's last message to this election, on the new leader's
-    monotonic clock; absent if it has had no such message, or if its own process was paused around
-    then. That leader may have worked for up to one fetch wait after its last message.
+    monotonic clock. Absent if there was no such message, or if the new leader's process was paused
+    around that time. Fetches are long polls, so the previous leader may have kept running for up
+    to one fetch wait after its last message.
     """
     @_builtins.property
     def voters(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
@@ -1316,8 +1329,8 @@ class VotersRecord(_message.Message):
 
     @_builtins.property
     def removed(self) -> _containers.RepeatedCompositeFieldContainer[Global___RemovedVoter]:
-        """The last 64 voters that were removed, the latest last. They can only be added again if the
-        request explicitly allows it.
+        """The last 64 voters that were removed, oldest first. They can be added again only if the request
+        sets `readmit`.
         """
 
     def __init__(
@@ -1343,9 +1356,9 @@ class RemovedVoter(_message.Message):
     VOTER_ID_FIELD_NUMBER: _builtins.int
     DIRECTORY_ID_FIELD_NUMBER: _builtins.int
     voter_id: _builtins.int
-    """Its node.id."""
+    """The former voter's node.id."""
     directory_id: _builtins.bytes
-    """Its directory id; 16 bytes."""
+    """The former voter's directory id; 16 bytes."""
     def __init__(
         self,
         *,
@@ -1372,15 +1385,15 @@ class SnapshotHeaderRecord(_message.Message):
     LAST_CONTAINED_LOG_TIMESTAMP_MS_FIELD_NUMBER: _builtins.int
     BACKUP_FIELD_NUMBER: _builtins.int
     version: _builtins.int
-    """The data format, as in klamm.format of meta.properties. A snapshot of another one is refused."""
+    """The data format version (klamm.format in meta.properties). Nodes reject any other version."""
     last_contained_log_timestamp_ms: _builtins.int
     """Timestamp of the last record that the snapshot includes, in ms since the Unix epoch. Retention
     by age uses it.
     """
     @_builtins.property
     def backup(self) -> Global___BackupOrigin:
-        """Where a backup comes from; absent in other snapshots. Backups have it because their files can
-        have any name.
+        """Where a backup was taken; absent in ordinary snapshots. A backup needs this because its file
+        name does not have to include the offset and epoch.
         """
 
     def __init__(
@@ -1420,7 +1433,7 @@ class BackupOrigin(_message.Message):
     epoch.
     """
     taken_by: _builtins.int
-    """node.id of that controller."""
+    """The node.id of the controller that wrote the backup."""
     def __init__(
         self,
         *,
@@ -1472,10 +1485,10 @@ class Voter(_message.Message):
     voter_id: _builtins.int
     """node.id of the controller. Required in ChangeVoters."""
     directory_id: _builtins.bytes
-    """Its directory id; 16 bytes. Empty until the first leader has learned it."""
+    """The voter's directory id; 16 bytes. Empty until a leader has recorded it."""
     @_builtins.property
     def endpoint(self) -> Global___Endpoint:
-        """The address of its gRPC server."""
+        """The address of the voter's gRPC server."""
 
     def __init__(
         self,
