@@ -131,7 +131,7 @@ def _matching(
         if found and comparisons > COMPARISONS_MAX:
             raise ApiError(
                 ErrorCode.INVALID_REQUEST,
-                f"matching {len(filters)} filters against {len(every)} ACLs is too much for one "
+                f"matching {len(filters)} filters against {len(every)} ACLs is too costly for one "
                 "request: send fewer filters, or name a resource in each",
             )
         found.append(

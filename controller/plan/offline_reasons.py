@@ -36,7 +36,7 @@ def lasting_offline_reason(topic: str, partition: PartitionImage) -> str:
     election = elect(partition, EMPTY.brokers, lambda _: False)
     if election.outcome is Outcome.WAITS_FOR_COMPLETE_REPLICA:
         return _words(election, topic, partition, active=())
-    return f"{_NONE_IS_COMPLETE}. Describe the topic to see what the election waits for"
+    return f"{_NONE_IS_COMPLETE}. Describe the topic to see what the election is waiting for"
 
 
 def _words(
@@ -57,8 +57,8 @@ def _words(
             if inactive := excluding(election.waits_for, active):
                 advice = f"Start {_all_of(inactive)}. {_IF_RUNNING}"
             return (
-                "after a power failure or a failed disk, the election waits to hear from "
-                f"{_all_of(election.waits_for)} where the log ends. {advice}. {way_out}"
+                "after a power failure or a failed disk, the election needs the log end offset "
+                f"from {_all_of(election.waits_for)}. {advice}. {way_out}"
             )
         case Outcome.WAITS_FOR_LONGEST_LOG:
             return (
@@ -72,7 +72,7 @@ def _words(
                 unclean = f"Start {_all_of(inactive)} if you can. Then {unclean}"
             return (
                 f"{_NONE_IS_COMPLETE}: {_all_of(election.lost) if election.lost else 'a broker'} "
-                f"lost some, or had a disk that was replaced, older or damaged. {unclean}"
+                f"lost some, or came back with a replaced, stale or damaged disk. {unclean}"
             )
         case _:  # A failover that is written in parts has not reached this partition yet.
             return f"broker {election.leader} is about to be elected"

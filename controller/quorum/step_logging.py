@@ -144,8 +144,8 @@ class StepLogger:
     def log_damaged_log(self, error: CorruptLogError) -> None:
         metrics.RAFT_LOG_DAMAGE.inc()
         _log.error(
-            "the metadata log is damaged; the lost records will be fetched from the other voters "
-            "at the next start",
+            "the metadata log is damaged; if there are other voters, the lost records will be "
+            "fetched from them at the next start",
             path=error.path,
             position=error.position,
             reason=error.reason,

@@ -199,7 +199,7 @@ def _format_comparison(found: dict[str, Any]) -> str:
         )
     lines.append(
         f"Committed records from offset {found['unknown_from_offset']} onward may be lost, "
-        "because only the lost voters may have had them."
+        "because they may have existed only on the lost voters."
     )
     return "\n".join(lines)
 

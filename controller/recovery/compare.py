@@ -109,8 +109,8 @@ def compare(survivors: Sequence[Survivor], voter: int | None) -> Comparison:
             raise StartError(
                 f"The log of node {voter} ends at offset {chosen.end_offset} in epoch "
                 f"{chosen.last_epoch}, and the log of node {best.meta.node_id} at "
-                f"{best.end_offset} in epoch {best.last_epoch}. Only the latter may have all "
-                "committed records."
+                f"{best.end_offset} in epoch {best.last_epoch}. Choose node {best.meta.node_id}, "
+                f"which may have committed records that node {voter} lacks."
             )
     if chosen.intact and chosen.end_offset == LOG_START:
         # A controller that still had its log would overwrite it with the new quorum's empty state.

@@ -172,7 +172,7 @@ class _Inspection:
         if bounds is not None:
             epoch = max(epoch, bounds.epoch)
             if bounds.recovery_reason:
-                self._refuse_vote(f"the node did not vote: {bounds.recovery_reason}")
+                self._refuse_vote(f"the node cannot vote: {bounds.recovery_reason}")
         return epoch
 
     def _read_bounds(self) -> Bounds | None:

@@ -51,8 +51,8 @@ async def warn_near_limit(port: int, limit: int) -> None:
             is_near = True
             ((host, count),) = hosts.most_common(1)
             _log.warning(
-                "close to the limit of connections, at which brokers and voters cannot connect "
-                "either; check whether an application leaks gRPC channels",
+                "close to the connection limit, which will also lock out brokers and voters; "
+                "check whether an application is leaking gRPC channels",
                 connections=hosts.total(),
                 limit=limit,
                 busiest_host=normal_address(host),
@@ -60,7 +60,7 @@ async def warn_near_limit(port: int, limit: int) -> None:
             )
         elif is_near and hosts.total() < CLEAR_SHARE * limit:
             is_near = False
-            _log.info("no longer close to the limit of connections", connections=hosts.total())
+            _log.info("no longer close to the connection limit", connections=hosts.total())
 
 
 def _descriptors() -> list[int]:

@@ -112,5 +112,5 @@ def check_issuer(field: str, issuer: Identity, own: Identity) -> None:
         BadRequestError: A different cluster issued the token.
     """
     if not own.matches(issuer):
-        reason = f"belongs to another cluster; this is {own}. Begin again without the token"
+        reason = f"belongs to another cluster; this is {own}. Start over without the token"
         raise BadRequestError({field: reason})

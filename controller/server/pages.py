@@ -77,7 +77,7 @@ class Pages:
         offset, after, issuer = _parse(request.page_token, query)
         check_issuer("page_token", issuer, self._identity.current)
         if (is_exact and offset != consistency.offset) or offset < consistency.min_offset:
-            raise _invalid(f"belongs to a list at offset {offset}, which `consistency` excludes")
+            raise _invalid(f"was issued at offset {offset}, which conflicts with `consistency`")
         exact = pb.Consistency(
             level=pb.CONSISTENCY_LEVEL_EXACT, offset=offset, timeout_ms=consistency.timeout_ms
         )

@@ -51,7 +51,7 @@ class VoterRights:
             raise ApiError(
                 ErrorCode.POLICY_VIOLATION,
                 f"controllers {', '.join(map(str, lost))} would lose CLUSTER_ACTION on the "
-                "cluster, and the others are too few to commit anything. Allow it to "
+                "cluster, and the rest would not form a majority. Grant it to "
                 f"{'; '.join(principals)} first, in one request, or add them to super.users",
             )
 

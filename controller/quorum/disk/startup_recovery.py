@@ -247,8 +247,9 @@ class _StartupRecovery:
         """
         if not self._has_peers:
             raise StartError(
-                f"{what}. No other voter has it: restore {self._directory} from a copy, "
-                "or give a new directory the latest intact snapshot with `klamm metadata restore`. "
+                f"{what}. No other voter has it: restore {self._directory} from a copy, or "
+                "load the latest intact snapshot into a new directory with "
+                "`klamm metadata restore`. "
                 f"To continue without the lost records, remove {self._root / QUORUM_BOUNDS} and "
                 "everything after the damage."
             )

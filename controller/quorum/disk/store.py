@@ -326,7 +326,7 @@ class LogStore:
                 # The old bounds are still valid lower bounds, just as they are after a crash.
                 return
             raise StorageFailedError(
-                f"cannot write next to {self._log.directory}: {error}"
+                f"cannot write the quorum-bounds file for {self._log.directory}: {error}"
             ) from error
 
     async def _writing(
