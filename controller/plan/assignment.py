@@ -28,7 +28,7 @@ class Assignment(NamedTuple):
         return Assignment(partition.replicas, partition.adding, partition.removing)
 
     @property
-    def home(self) -> Nodes:
+    def original(self) -> Nodes:
         """The replicas from before the reassignment."""
         return excluding(self.replicas, self.adding)
 
@@ -38,10 +38,10 @@ class Assignment(NamedTuple):
         return excluding(self.replicas, self.removing)
 
     def towards(self, target: Nodes) -> "Assignment":
-        """Begin a reassignment, or change the target of one in progress; `home` stays the same."""
+        """Start a reassignment or change its target. The `original` replicas stay the same."""
         removing = tuple(sorted(set(self.replicas) - set(target)))
         replicas = (*target, *removing)
-        return Assignment(replicas, excluding(replicas, self.home), removing)
+        return Assignment(replicas, excluding(replicas, self.original), removing)
 
     def complete(self, isr: Nodes) -> "tuple[Assignment, Nodes]":
         """Complete the reassignment if this ISR allows it, and return the assignment and ISR.

@@ -83,7 +83,7 @@ def _part(view: View, progress: Progress, active: frozenset[NodeId]) -> Decision
         topic_id = progress.topics[index]
         topic = view.image.topics.by_id.get(topic_id)
         partitions = () if topic is None else topic.partitions[first_partition:]
-        for partition in _out_of_line(partitions, active):
+        for partition in _needing_failover(partitions, active):
             if cost >= CHANGES_MAX:
                 rest = progress._replace(topic=index, partition=partition.partition)
                 return Decision(changes.records(), rest)
@@ -96,7 +96,7 @@ def _part(view: View, progress: Progress, active: frozenset[NodeId]) -> Decision
     return Decision(changes.records(), progress._replace(topic=index, partition=0))
 
 
-def _out_of_line(
+def _needing_failover(
     partitions: Iterable[PartitionImage], active: frozenset[NodeId]
 ) -> Iterator[PartitionImage]:
     """Yield the partitions that have an inactive ISR member, or no leader but an active replica."""

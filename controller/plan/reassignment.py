@@ -101,14 +101,14 @@ def _assignment_before(
         raise ApiError(
             ErrorCode.NO_REASSIGNMENT_IN_PROGRESS, "the partition is not being reassigned"
         )
-    home = Assignment.from_partition(partition).home
+    original = Assignment.from_partition(partition).original
     in_sync = [replica for replica in partition.isr if replica in active]
     complete = in_sync or (*partition.elr, *partition.isr)
-    if unclean and active & set(home):
-        return Assignment(home)
-    awaited = excluding(partition.recovery.awaited, home)
+    if unclean and active & set(original):
+        return Assignment(original)
+    awaited = excluding(partition.recovery.awaited, original)
     longest = unclean_recovery.longest_logs(partition)
-    if not awaited and set(longest).isdisjoint(home):
+    if not awaited and set(longest).isdisjoint(original):
         awaited = longest
     if awaited and not complete:
         raise ApiError(
@@ -116,13 +116,14 @@ def _assignment_before(
             f"after a power failure, the new replicas {list(awaited)} may have the only copies of "
             "committed records: wait until the partition has a leader, or elect one",
         )
-    if complete and not set(complete) & set(home):
+    if complete and not set(complete) & set(original):
         raise ApiError(
             ErrorCode.INVALID_REPLICA_ASSIGNMENT,
             f"only the new replicas {list(complete)} have all committed records, not the old ones "
-            f"{list(home)}: complete the reassignment, or wait until an old replica is in sync",
+            f"{list(original)}: complete the reassignment, or wait until an old replica is "
+            "in sync",
         )
-    return Assignment(home)
+    return Assignment(original)
 
 
 def _check_factor(partition: PartitionImage, replicas: tuple[NodeId, ...]) -> None:

@@ -112,9 +112,9 @@ def snapshot_pieces(
         backup=backup,
     )
     yield header, end
-    for data, behind in image_batches(image, base_offset=end, timestamp_ms=timestamp_ms):
-        yield data, behind
-        end = behind
+    for data, end_offset in image_batches(image, base_offset=end, timestamp_ms=timestamp_ms):
+        yield data, end_offset
+        end = end_offset
     yield build_snapshot_footer(end, epoch=epoch, timestamp_ms=timestamp_ms), Offset(end + 1)
 
 

@@ -78,7 +78,7 @@ def watch_progress(before: RaftState, after: RaftState, moment: Moment) -> RaftS
     return replace(after, role=replace(role, progress_due_ms=due_ms))
 
 
-def stands_in_the_way(state: RaftState, role: Leader, moment: Moment) -> bool:
+def should_resign(state: RaftState, role: Leader, moment: Moment) -> bool:
     """Whether this leader should resign because a slow disk is blocking its progress.
 
     Once the progress deadline has passed, the leader resigns if the other voters are committing

@@ -11,8 +11,8 @@ Such a voter follows the leader, but does not vote until it has the records agai
 
 To see why this is safe, suppose voter A acknowledged record r to the leader of epoch e, and then
 lost r. If that acknowledgement helps to commit r, now or later, A must get r back before it votes.
-Suppose A finishes recovering under B, the leader of epoch b. A's quorum-state file is intact, so b
-≥ e, which leaves two cases:
+Suppose A finishes recovering under B, the leader of epoch b. A's quorum-state file is intact, so
+b ≥ e, which leaves two cases:
 
     b = e   B itself sent r to A, so r was in B's log before A restarted. A leader never truncates
             its log, so r is below the target, which is the log end offset in B's first response
@@ -108,7 +108,7 @@ def ask_for_empty_logs(state: RaftState) -> Effects:
     The question is sent as a pre-vote, which every voter answers without changing its epoch or
     vote.
     """
-    if not _has_nothing(state):
+    if not _is_recovering_empty_log(state):
         return ()
     request = VoteRequest(epoch=state.epoch, log_end=state.log.end, pre_vote=True)
     return tuple(SendRequest(voter, request) for voter in state.others)
@@ -119,7 +119,7 @@ def on_pre_vote_request(
 ) -> RaftState:
     """Repeat the empty-log check soon if a pre-vote shows that its sender is empty too."""
     role = state.role
-    if not _has_nothing(state) or not isinstance(role, Unattached):
+    if not _is_recovering_empty_log(state) or not isinstance(role, Unattached):
         return state
     assert state.recovering is not None
     if request.log_end.offset > LOG_START or sender.node_id in state.recovering.empty_logs:
@@ -132,7 +132,7 @@ def on_vote_response(
     state: RaftState, disk: ReplicaKey, response: VoteResponse, moment: Moment
 ) -> RaftState:
     """End the recovery once all other voters have responded that their logs are empty."""
-    if not _has_nothing(state):
+    if not _is_recovering_empty_log(state):
         return state
     assert state.recovering is not None
     says_so = response.log_is_empty and state.admits(disk)
@@ -146,9 +146,9 @@ def on_vote_response(
     return replace(state, recovering=None, role=role)
 
 
-def _has_nothing(state: RaftState) -> bool:
-    doubted = state.recovering is not None and state.is_voter
-    return doubted and state.log.end_offset == LOG_START
+def _is_recovering_empty_log(state: RaftState) -> bool:
+    is_recovering = state.recovering is not None and state.is_voter
+    return is_recovering and state.log.end_offset == LOG_START
 
 
 def _has_committed(state: RaftState, epoch: Epoch) -> bool:

@@ -86,7 +86,7 @@ def narrate(
                 RaftEvent(kind=EventKind.BECAME_FOLLOWER, epoch=after.epoch, peer_id=leader)
             )
     if isinstance(event, RequestReceived) and isinstance(event.request, VoteRequest):
-        events += _ballot(before, event, after, effects)
+        events += _vote_events(before, event, after, effects)
     if after.truncations != before.truncations:
         events += _truncation(before, after, effects)
     if leader not in (NO_NODE, after.config.me) and _is_from_leader(event, leader):
@@ -242,7 +242,7 @@ def _has_failed(before: RaftState, event: Event, after: RaftState) -> bool:
     return False
 
 
-def _ballot(
+def _vote_events(
     before: RaftState, event: RequestReceived, after: RaftState, effects: Effects
 ) -> Iterator[RaftEvent]:
     """Yield an event that describes how this voter answered a vote or pre-vote request."""

@@ -218,8 +218,8 @@ class _Inspection:
                 self._damage(f"{name} does not start where the previous segment ends")
                 break
             damage = find_damage(data, begin, epochs_checksummed=True)
-            sound = data if damage is None else data[: damage[0]]
-            found += self._describe(self._log / name, sound, snapshot_end)
+            intact = data if damage is None else data[: damage[0]]
+            found += self._describe(self._log / name, intact, snapshot_end)
             if damage is not None:
                 where = f"{self._log / name}, byte {damage[0]}"
                 expected = found[-1].next_offset if found else begin
@@ -232,10 +232,10 @@ class _Inspection:
 
     def _is_torn(self, data: bytes, position: int, expected: Offset) -> bool:
         """Whether the damage is a torn tail, by the rules of `klamm/common/log/recovery.py`."""
-        behind = whole_batch_in(data[position:], expected)
-        if behind is None:
+        next_batch = whole_batch_in(data[position:], expected)
+        if next_batch is None:
             return True
-        damaged = data[position : position + behind[0]]
+        damaged = data[position : position + next_batch[0]]
         if self._bounds is None or expected < self._bounds.end_offset:
             return False
         return was_not_written(damaged, position, expected)

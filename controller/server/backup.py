@@ -136,13 +136,13 @@ class Backups:
         position = 0
         waiting = bytearray()
         count = 0
-        for piece, behind in pieces:
+        for piece, end_offset in pieces:
             if len(waiting) >= CHUNK_BYTES:
                 yield Chunk(offset, position, bytes(waiting), count, last=False)
                 position = position + len(waiting)
                 waiting = bytearray()
             waiting += piece
-            count = behind
+            count = end_offset
             if self._now_ns() - began_ns >= ENCODE_MS_MAX * 1_000_000:
                 await asyncio.sleep(PAUSE_MS / 1_000)
                 began_ns = self._now_ns()

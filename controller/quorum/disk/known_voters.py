@@ -112,7 +112,7 @@ def _in_segments(files: Files, directory: Path) -> Iterator[tuple[Offset, VoterS
             data = file.read_at(0, file.size)
         finally:
             file.close()
-        for batch in _sound_batches(data):
+        for batch in _intact_control_batches(data):
             try:
                 for described in describe_batches(batch):
                     yield from described.voters
@@ -120,7 +120,7 @@ def _in_segments(files: Files, directory: Path) -> Iterator[tuple[Offset, VoterS
                 continue
 
 
-def _sound_batches(data: bytes) -> Iterator[bytes]:
+def _intact_control_batches(data: bytes) -> Iterator[bytes]:
     """Yield the intact control batches, skipping over any damaged parts of the file."""
     start = 0
     budget_bytes = _CHECK_PASSES_MAX * len(data)

@@ -34,7 +34,7 @@ def describe(
     """The quorum as this controller sees it. Only the leader knows the progress of the others."""
     role = state.role
     now_ms = clock.monotonic_ms()
-    behind_ms = clock.wall_ms() - now_ms
+    clock_offset_ms = clock.wall_ms() - now_ms
     progress: dict[NodeId, Progress] = {}
     learners = membership.learners(state, Moment(now_ms=now_ms, draw=0.0))
     if isinstance(role, Leader):
@@ -51,12 +51,14 @@ def describe(
                 voter.node_id,
                 progress.get(voter.node_id),
                 clock.wall_ms(),
-                behind_ms,
+                clock_offset_ms,
                 is_heard,
             )
             for voter in state.voters.voters
         ],
-        observers=[_learner(state, learner, endpoints, behind_ms, is_heard) for learner in learners]
+        observers=[
+            _learner(state, learner, endpoints, clock_offset_ms, is_heard) for learner in learners
+        ]
         + [
             pb.ReplicaState(
                 node_id=observer.key.node_id,
@@ -95,7 +97,7 @@ def _learner(
     state: RaftState,
     learner: Learner,
     endpoints: EndpointDirectory,
-    behind_ms: int,
+    clock_offset_ms: int,
     is_heard: Callable[[Progress], bool],
 ) -> pb.ReplicaState:
     disk = learner.key.directory_id
@@ -105,8 +107,10 @@ def _learner(
         node_id=learner.key.node_id,
         directory_id=b"" if disk is None else disk.bytes,
         log_end_offset=seen.end_offset,
-        last_fetch_timestamp_ms=seen.fetched_ms + behind_ms,
-        last_caught_up_timestamp_ms=seen.caught_up_ms + behind_ms if seen.caught_up_ms >= 0 else -1,
+        last_fetch_timestamp_ms=seen.fetched_ms + clock_offset_ms,
+        last_caught_up_timestamp_ms=seen.caught_up_ms + clock_offset_ms
+        if seen.caught_up_ms >= 0
+        else -1,
         endpoint=None if endpoint is None else endpoint_to_wire(endpoint),
         is_removed=learner.key in state.voters.removed,
         is_heard=is_heard(seen),
@@ -118,7 +122,7 @@ def _voter(
     node_id: NodeId,
     progress: Progress | None,
     wall_ms: int,
-    behind_ms: int,
+    clock_offset_ms: int,
     is_heard: Callable[[Progress], bool],
 ) -> pb.ReplicaState:
     voter = state.voters.find(node_id)
@@ -140,7 +144,7 @@ def _voter(
         row.log_end_offset = progress.end_offset
         row.recovering = progress.recovering
         row.is_heard = is_heard(progress)
-        row.last_fetch_timestamp_ms = progress.fetched_ms + behind_ms
+        row.last_fetch_timestamp_ms = progress.fetched_ms + clock_offset_ms
         if progress.caught_up_ms >= 0:
-            row.last_caught_up_timestamp_ms = progress.caught_up_ms + behind_ms
+            row.last_caught_up_timestamp_ms = progress.caught_up_ms + clock_offset_ms
     return row

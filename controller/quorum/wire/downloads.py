@@ -82,7 +82,7 @@ class Downloads:
         if hold is not None and end_offset > hold.end_offset and key.node_id != NO_NODE:
             self._holds[key] = replace(hold, end_offset=end_offset)
 
-    async def is_sound(self, wanted: OffsetAndEpoch, snapshots: tuple[HeldSnapshot, ...]) -> bool:
+    async def is_intact(self, wanted: OffsetAndEpoch, snapshots: tuple[HeldSnapshot, ...]) -> bool:
         """Whether the snapshot is intact and may be served.
 
         Each snapshot is verified once, on its first request. Verification continues even if the
@@ -98,10 +98,10 @@ class Downloads:
             look = _check(self._files, wanted)
             self._checks[wanted] = asyncio.get_running_loop().create_task(look)
         check = self._checks[wanted]
-        sound = await asyncio.shield(check)
-        if sound is None and self._checks.get(wanted) is check:
+        intact = await asyncio.shield(check)
+        if intact is None and self._checks.get(wanted) is check:
             del self._checks[wanted]
-        return bool(sound)
+        return bool(intact)
 
     def any_before(self, to: OffsetAndEpoch) -> bool:
         """Whether a download, in progress or recently completed, needs the log from before `to`."""

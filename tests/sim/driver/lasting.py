@@ -203,10 +203,10 @@ def _full_disk_is_ignored() -> list[Patch]:
 
 
 def _stays_while_it_hears_a_majority() -> list[Patch]:
-    def stands_in_the_way(state: RaftState, role: RaftLeader, moment: Moment) -> bool:
+    def should_resign(state: RaftState, role: RaftLeader, moment: Moment) -> bool:
         return moment.now_ms >= role.progress_due_ms and state.high_watermark > state.flushed
 
-    return [(disk, "stands_in_the_way", stands_in_the_way)]
+    return [(disk, "should_resign", should_resign)]
 
 
 MUTANTS = (

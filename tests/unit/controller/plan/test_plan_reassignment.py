@@ -47,7 +47,7 @@ def test_the_replicas_of_a_new_reassignment(
     turned = began.towards(nodes(*target))
     assert turned == Assignment(*(nodes(*ids) for ids in after))
     assert turned.target == target
-    assert set(turned.home) == set(began.home)
+    assert set(turned.original) == set(began.original)
 
 
 @pytest.mark.parametrize(
@@ -302,7 +302,7 @@ def test_no_committed_record_is_lost_in_random_reassignments(steps: list[tuple[s
             )
         if verb == "join":
             assignment = Assignment.from_partition(before)
-            without = set(before.isr) & set(assignment.home)
+            without = set(before.isr) & set(assignment.original)
             assert len(now.isr) >= min(len(assignment.target), len(without)), (
                 "fewer replicas are in sync than without the reassignment"
             )

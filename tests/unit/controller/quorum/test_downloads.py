@@ -105,13 +105,13 @@ async def test_a_snapshot_is_verified_again_after_a_read_error_but_not_after_dam
     snapshots = SnapshotFiles(files, DIRECTORY)
     held = Downloads(FakeClock(), snapshots, SnapshotScrub(snapshots))
     files.fail("read", errno.EMFILE, path=format_name(snapshot_id))
-    assert not await held.is_sound(snapshot_id, HELD)
-    assert await held.is_sound(snapshot_id, HELD)
+    assert not await held.is_intact(snapshot_id, HELD)
+    assert await held.is_intact(snapshot_id, HELD)
     again = Downloads(FakeClock(), snapshots, SnapshotScrub(snapshots))
     files.damage(DIRECTORY / format_name(snapshot_id), 100, 4)
-    assert not await again.is_sound(snapshot_id, HELD)
+    assert not await again.is_intact(snapshot_id, HELD)
     files.damage(DIRECTORY / format_name(snapshot_id), 100, 4)
-    assert not await again.is_sound(snapshot_id, HELD), "one damaged read is enough"
+    assert not await again.is_intact(snapshot_id, HELD), "one damaged read is enough"
 
 
 @pytest.mark.parametrize("verifies", [True, False])
@@ -134,7 +134,7 @@ async def test_a_snapshot_that_is_deleted_just_as_it_is_opened_is_gone_and_not_d
     monkeypatch.setattr(os, "open", too_late)
     if verifies:
         serving = Downloads(FakeClock(), snapshots, SnapshotScrub(snapshots))
-        assert not await serving.is_sound(at(100), HELD)
+        assert not await serving.is_intact(at(100), HELD)
     else:
         assert snapshots.read(at(100), 0, 100) == b""
     assert snapshots.list() == ()

@@ -258,13 +258,13 @@ async def test_a_snapshot_that_was_damaged_on_the_disk_is_replaced(
         assert first is not None
         await held(it, 1)
         downloads = it.node._service.downloads
-        assert await downloads.is_sound(first, it.node.snapshots)
+        assert await downloads.is_intact(first, it.node.snapshots)
         path = flip(tmp_path, first)
         await wait_until(lambda: it.node.damaged_snapshots == {first})
         assert metrics.RAFT_LOG_DAMAGE._value.get() == before + 1, (
             "the damage was reported more than once"
         )
-        assert not await downloads.is_sound(first, it.node.snapshots)
+        assert not await downloads.is_intact(first, it.node.snapshots)
         await it.snapshots.run_once()
         assert len(it.node.snapshots) == 1, "a snapshot was written without new records"
         await it.write(1)
