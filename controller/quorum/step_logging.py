@@ -1,7 +1,7 @@
 """Log messages and metrics about changes of the Raft state. `recent_events` logs elections."""
 
 from controller.quorum.explanations import advise_without_leader, explain_other_voters
-from controller.raft.state import Download, RaftState, SavedState
+from controller.raft.state import Download, Follower, RaftState, SavedState
 from klamm.common.clock import Clock
 from klamm.common.errors import CorruptLogError, NoSpaceError
 from klamm.common.ids import LOG_START, NO_NODE, OffsetAndEpoch
@@ -84,7 +84,8 @@ class StepLogger:
     def _on_refused_truncation(self, after: RaftState, diverging: OffsetAndEpoch) -> None:
         _log.error(
             "ignoring a response from the leader that would truncate committed records",
-            leader=after.leader,
+            # Not `after.leader`, because this follower has just given up on that leader.
+            leader=after.role.leader if isinstance(after.role, Follower) else NO_NODE,
             epoch=after.epoch,
             diverging_offset=diverging.offset,
             diverging_epoch=diverging.epoch,

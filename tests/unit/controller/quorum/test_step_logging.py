@@ -13,6 +13,7 @@ from controller.raft.voters import VoterSet
 from klamm.common.clock import SystemClock
 from klamm.common.ids import Epoch, Offset
 from klamm.common.log.epochs import EpochChain
+from tests.unit.controller.raft.voter import at, fetched, following
 from tests.unit.controller.raft.world import config
 
 NOW = Moment(now_ms=0, draw=0.5)
@@ -59,3 +60,10 @@ def test_a_list_of_voters_that_differs_from_the_quorum_is_warned_of(
     warnings = [record.getMessage() for record in caplog.records if record.levelname == "WARNING"]
     assert len(warnings) == (0 if advice is None else 2)
     assert all(str(advice) in warning for warning in warnings)
+
+
+def test_a_refused_truncation_names_the_leader(caplog: pytest.LogCaptureFixture) -> None:
+    before, _ = fetched(following(), high_watermark=5)
+    after, _ = fetched(before, diverging=at(3, 1))
+    StepLogger(SystemClock()).log_step(before, after)
+    assert vars(caplog.records[0])["fields"]["leader"] == before.leader
