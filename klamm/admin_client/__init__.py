@@ -13,8 +13,7 @@ this package.
     health        decides whether a cluster works; `health_wording` says it
     reachable     explains why a cluster cannot be reached
     same_cluster  the addresses of brokers, with the identity of the cluster that they must have
-    history       describes the cluster's events in words: their `changes` and their `reasons`
-    outages       finds the quorum's outages and their lengths, for the history
+    history       what happened to the cluster, and why the metadata has its current values
     quorum_by_grpc    sends the requests of --bootstrap-controller to controllers instead of brokers
     controllers   the interface of the controllers' gRPC services, and the loop over their pages
 """

@@ -1,27 +1,35 @@
-"""`klamm events`, what has happened, and `klamm why`, why it is so now."""
+"""`klamm events` lists what happened, and `klamm why` explains the current metadata."""
 
 import re
+from collections.abc import Iterator
 from datetime import datetime, time, timedelta
-from functools import partial
 from typing import Annotated
 
 import typer
 
-from klamm.admin_client import changes, history
 from klamm.admin_client.controllers import ControllerApi
-from klamm.admin_client.history import Fact, History, HistoryEntry
+from klamm.admin_client.history.entries import (
+    Attribute,
+    Decision,
+    Entry,
+    Fact,
+    Partition,
+    is_internal,
+)
+from klamm.admin_client.history.reader import Freshness, Reader
+from klamm.admin_client.history.wording import Wording
 from klamm.cli import output, target
 from klamm.cli.connection import Connection, pass_connection
 from klamm.cli.options import Output, OutputOption
 from klamm.common.errors import UnreachableError
 from klamm.common.ids import NO_NODE
-from klamm.local_cluster.processes import cluster_file
+from klamm.local_cluster.history import open_history
 
 DURATION = re.compile(r"([0-9]{1,5})([smhd])", re.ASCII)
 UNITS = {"s": "seconds", "m": "minutes", "h": "hours", "d": "days"}
 
 INDENT = " " * 26
-"""The width of the time, and of the time since the event before."""
+"""As wide as the two time columns of `klamm events`."""
 
 
 def add_to(app: typer.Typer) -> None:
@@ -50,8 +58,8 @@ def events(
 ) -> None:
     """Show what happened to the cluster: each change, its cause and its results.
 
-    The second column is the time since the previous event. Outages of the quorum are shown with
-    their lengths. The command also works without a majority.
+    The second column is the time since the previous event. Quorum outages are shown with their
+    durations. The command also works without a majority.
 
     \b
     klamm events --since 10m
@@ -60,24 +68,31 @@ def events(
     """
     now = datetime.now().astimezone()
     since_ms = 0 if since is None else round(begin_of(since, now).timestamp() * 1_000)
-    past = _new_history(connection)
 
-    async def question(controllers: ControllerApi) -> None:
-        before = None
-        of_nodes = partial(cluster_file.node_events, connection.target.directory)
-        async for decision in history.read(
-            controllers, past, connection.timeout_ms, node_events=of_nodes, follow=follow
-        ):
-            if decision.at_ms < since_ms or (decision.is_internal and not all_):
+    async def question(controllers: ControllerApi) -> Reader:
+        reader, wording = open_history(
+            controllers, connection.target.directory, connection.timeout_ms
+        )
+        previous = None
+        async for entry in reader.read(follow=follow):
+            if entry.at_ms < since_ms or (is_internal(entry) and not all_):
                 continue
             if format_ is Output.JSON:
-                output.write_json_line(decision.to_json(internal=all_))
-                continue
-            typer.echo(event_text(decision, before, datetime.now().astimezone(), internal=all_))
-            before = decision
+                output.write_json_line(wording.entry_json(entry, internal=all_))
+            else:
+                typer.echo(_entry_text(entry, previous, wording, internal=all_))
+            previous = entry
+        return reader
 
-    connection.ask(question, at_most_s=target.FOREVER_S, needs_majority=False)
-    _note_begin(past)
+    reader = connection.ask(question, at_most_s=target.FOREVER_S, needs_majority=False)
+    if reader.freshness is Freshness.LAST_KNOWN:
+        output.note("This is the last known history. Newer events may be missing.")
+    elif reader.freshness is Freshness.UNAVAILABLE:
+        output.note(
+            "The metadata log is unavailable: the controllers that respond have restarted, and "
+            "only a leader can tell them which records are committed. Run `klamm status` for help."
+        )
+    _note_log_start(reader)
 
 
 @pass_connection
@@ -102,33 +117,35 @@ def why(
     klamm why orders
     klamm why orders 0
     """
-    past = _new_history(connection)
 
-    async def question(controllers: ControllerApi) -> None:
-        of_nodes = partial(cluster_file.node_events, connection.target.directory)
-        decisions = history.read(controllers, past, connection.timeout_ms, node_events=of_nodes)
-        notices = [decision.outage async for decision in decisions if decision.outage]
-        # A topic that a stale log lacks may exist nevertheless.
-        is_topic_unknown = not past.is_current and topic is not None and not past.has_topic(topic)
-        if past.is_log_unknown or is_topic_unknown:
-            raise UnreachableError(notices[-1].what)
-        if notices:
-            at = output.clock(notices[-1].at_ms, datetime.now().astimezone())
-            warning = "" if past.is_current else " These are the last known values."
-            output.note(f"{at}: {notices[-1].what}.{warning}")
-        if past.is_current and topic is not None:
-            facts = past.explain(topic, partition)
+    async def question(controllers: ControllerApi) -> tuple[Reader, Wording]:
+        reader, wording = open_history(
+            controllers, connection.target.directory, connection.timeout_ms
+        )
+        async for _ in reader.read():
+            pass
+        history = reader.history
+        if (outage := history.outages.unreachable) is not None:
+            problem = wording.sentence(outage).text
+            # A topic may exist even though a stale copy of the log does not include it.
+            is_topic_unknown = topic is not None and not history.partition_count(topic)
+            if reader.freshness is Freshness.UNAVAILABLE or is_topic_unknown:
+                raise UnreachableError(problem)
+            output.note(f"These are the last known values: {problem}.")
+        elif topic is not None:
+            facts = history.explain(topic, partition)
             await _note_offline_reasons(controllers, topic, facts, connection.timeout_ms)
+        return reader, wording
 
-    connection.ask(question, at_most_s=target.FOREVER_S, needs_majority=False)
-    facts = past.explain_quorum() if topic is None else past.explain(topic, partition)
+    reader, wording = connection.ask(question, at_most_s=target.FOREVER_S, needs_majority=False)
+    history = reader.history
+    facts = history.explain_quorum() if topic is None else history.explain(topic, partition)
     if format_ is Output.JSON:
-        output.write_json([fact.to_json() for fact in facts])
+        output.write_json(wording.facts_json(facts))
         return
-    now = datetime.now().astimezone()
     columns = ["NAME", "FIELD", "VALUE", "SINCE", "AGO", "BECAUSE", "REQUEST", "AFTER"]
-    output.write_table(columns, [fact_row(fact, now) for fact in facts])
-    _note_begin(past)
+    output.write_table(columns, list(_fact_rows(facts, wording)))
+    _note_log_start(reader)
 
 
 def begin_of(since: str, now: datetime) -> datetime:
@@ -149,60 +166,44 @@ def begin_of(since: str, now: datetime) -> datetime:
         raise typer.BadParameter(f"--since must be {allowed}, got {since!r}") from None
 
 
-def event_text(
-    decision: HistoryEntry, before: HistoryEntry | None, now: datetime, *, internal: bool = False
-) -> str:
-    """An event with its time, in one line, and its results in others."""
-    after = ""
-    # With --follow, the beginning of an outage may become known only after later events.
-    if before is not None and before.at_ms <= decision.at_ms:
-        after = f"+{_step(decision.at_ms - before.at_ms)}"
-    request = f" ({decision.request})" if decision.request else ""
-    if decision.who and decision.who not in decision.what:
-        request = f" ({decision.request} by {decision.who})"
-    first = f"{output.clock(decision.at_ms, now)}  {after:>10}  {decision.what}{request}"
-    return "\n".join((first, *(INDENT + line for line in decision.lines(internal=internal))))
+def _entry_text(entry: Entry, previous: Entry | None, wording: Wording, *, internal: bool) -> str:
+    """Format an entry as a line with its time and cause, followed by its indented changes."""
+    elapsed = ""
+    # With --follow, the start of an outage may only become known after later events were printed.
+    if previous is not None and previous.at_ms <= entry.at_ms:
+        elapsed = f"+{_step(entry.at_ms - previous.at_ms)}"
+    at = output.clock(entry.at_ms, datetime.now().astimezone())
+    line = f"{at}  {elapsed:>10}  {wording.sentence(entry).text}"
+    if isinstance(entry, Decision) and entry.request:
+        line += f" ({wording.request(entry)})"
+    return f"\n{INDENT}".join((line, *wording.changes(entry, internal=internal)))
 
 
-def fact_row(fact: Fact, now: datetime) -> tuple[object, ...]:
-    made = fact.decision
-    if made is None:
-        return (
-            str(fact.key),
-            fact.field,
-            fact.value,
-            None,
-            None,
-            "set before the oldest record in the log",
-            None,
-            None,
-        )
-    ago = output.duration(max(0, round(now.timestamp() * 1_000) - made.at_ms))
-    after = (
-        None if made.after is None else f"{made.after.what} ({output.clock(made.after.at_ms, now)})"
-    )
-    by = f"{made.request} by {made.who}" if made.who else None
+def _fact_rows(facts: list[Fact], wording: Wording) -> Iterator[tuple[str | None, ...]]:
+    # Thousands of facts can share one large decision, so describe each decision only once.
+    decisions = {fact.decision.offset: fact.decision for fact in facts if fact.decision}
+    origins = {offset: _origin(decision, wording) for offset, decision in decisions.items()}
+    unknown = None, None, "set before the oldest record in the log", None, None
+    for subject, field, value, decision in facts:
+        origin = unknown if decision is None else origins[decision.offset]
+        yield wording.subject(subject), wording.field(field), wording.value(field, value), *origin
+
+
+def _origin(decision: Decision, wording: Wording) -> tuple[str | None, ...]:
+    """Return the SINCE, AGO, BECAUSE, REQUEST and AFTER cells for a decision."""
+    now = datetime.now().astimezone()
+    after = decision.after
     return (
-        str(fact.key),
-        fact.field,
-        fact.value,
-        output.clock(made.at_ms, now),
-        ago,
-        made.what,
-        by,
-        after,
-    )
-
-
-def _new_history(connection: Connection) -> History:
-    directory = connection.target.directory
-    return History(
-        cluster_file.controller_labels(directory), cluster_file.controller_names(directory)
+        output.clock(decision.at_ms, now),
+        output.duration(max(0, round(now.timestamp() * 1_000) - decision.at_ms)),
+        wording.sentence(decision).text,
+        f"{decision.request} by {wording.requester(decision)}" if decision.requester else None,
+        f"{wording.sentence(after).text} ({output.clock(after.at_ms, now)})" if after else None,
     )
 
 
 def _step(ms: int) -> str:
-    """The time between two events: in milliseconds for the steps of a failover."""
+    """Format the time between two events, in milliseconds if it is short."""
     return f"{ms} ms" if ms < 10_000 else output.duration(ms)
 
 
@@ -212,24 +213,18 @@ async def _note_offline_reasons(
     """Print the controllers' reason for each partition that has no leader according to `facts`."""
     from klamm.v1 import metadata_pb2 as pb
 
-    no_leader = changes.LEADER, changes.node_text(NO_NODE)
-    offline = {fact.key.partition for fact in facts if (fact.field, fact.value) == no_leader}
+    offline = {
+        fact.subject for fact in facts if fact.field is Attribute.LEADER and fact.value == NO_NODE
+    }
     if not offline:
         return
     request = pb.DescribeTopicsRequest(names=[topic])
     for described in (await controllers.describe_topics(request, timeout_ms)).topics:
         for partition in described.partitions:
-            if partition.partition in offline and partition.offline_reason:
+            if Partition(topic, partition.partition) in offline and partition.offline_reason:
                 output.note(f"{topic}-{partition.partition}: {partition.offline_reason}.")
 
 
-def _note_begin(past: History) -> None:
-    if past.is_log_unknown:
-        output.note(
-            "The metadata log is not shown: the controllers that respond have restarted, and only "
-            "a leader can tell them which records are committed. `klamm status` says what to do."
-        )
-    if past.begins_at:
-        output.note(
-            f"The log starts at offset {past.begins_at}. Earlier events are no longer available."
-        )
+def _note_log_start(reader: Reader) -> None:
+    if offset := reader.history.log_start_offset:
+        output.note(f"The log starts at offset {offset}. Earlier events are no longer available.")

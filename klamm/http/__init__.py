@@ -4,7 +4,8 @@
     GET  /events           view: what the page shows, as Server-Sent Events
                            overview: the verdict and the nodes; group_lags: the groups
                            strips: the controllers' logs and events, and who hears whom
-                           grid: partitions by brokers; failovers: the time line
+                           grid: partitions by brokers
+                           history_feed: follows the history; timeline: lays it out
     …    /api/…            cluster_api: what the pytest fixture can do, for every language
                            consumer_api: rebalances, and killed applications
                            history_api: what has happened, and why

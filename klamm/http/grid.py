@@ -3,8 +3,8 @@
 from collections.abc import Iterable
 from typing import Any
 
-from klamm.admin_client.changes import INTERNAL
 from klamm.admin_client.health import Severity
+from klamm.admin_client.history.entries import INTERNAL
 from klamm.common.ids import NO_NODE
 from klamm.v1 import metadata_pb2 as pb
 

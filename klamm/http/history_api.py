@@ -1,18 +1,17 @@
-"""What has happened, and why the metadata is as it is, over HTTP: see
-`klamm.admin_client.history`."""
+"""The HTTP routes for a cluster's history: the equivalents of `klamm events` and `klamm why`."""
 
 from collections import deque
 from collections.abc import Callable
-from functools import partial
 from pathlib import Path
 
 from fastapi import APIRouter, HTTPException
 
-from klamm.admin_client import history
 from klamm.admin_client.controllers import ControllerApi
+from klamm.admin_client.history.entries import is_internal
+from klamm.admin_client.history.reader import Freshness
 from klamm.common.errors import ApiError, UnreachableError
 from klamm.http.cluster_api import Model
-from klamm.local_cluster.processes import cluster_file
+from klamm.local_cluster.history import open_history
 
 TIMEOUT_MS = 10_000
 """How long to wait for a controller."""
@@ -60,7 +59,7 @@ class Event(Model):
 
 
 class Fact(Model):
-    """A value, and the event that has set it."""
+    """A value, and the event that set it."""
 
     topic: str
     partition: int | None
@@ -73,7 +72,7 @@ class Fact(Model):
 
 
 def history_routes(controllers: Callable[[], ControllerApi], directory: Path | None) -> APIRouter:
-    """Routes for any cluster. `controllers` returns the current client. `directory` is the
+    """Create the routes. `controllers` returns the current client. `directory` is the
     cluster's directory if it is a local cluster."""
     routes = APIRouter(prefix="/api", tags=["cluster"])
 
@@ -81,32 +80,33 @@ def history_routes(controllers: Callable[[], ControllerApi], directory: Path | N
     async def list_events(since: float = 0.0, internal: bool = False) -> list[Event]:
         """The cluster's latest events, at most 1,000, oldest first. Events before `since`, in
         seconds since the Unix epoch, are omitted. With `internal`, events of internal topics are
-        included."""
+        included. If no active controller can be reached, the last event says so, and newer events
+        may be missing."""
         found = deque[Event](maxlen=EVENTS_MAX)
-        past = history.History(
-            cluster_file.controller_labels(directory), cluster_file.controller_names(directory)
-        )
-        of_nodes = partial(cluster_file.node_events, directory)
+        reader, wording = open_history(controllers(), directory, TIMEOUT_MS)
         try:
-            async for event in history.read(controllers(), past, TIMEOUT_MS, node_events=of_nodes):
-                if event.at_ms >= 1_000 * since and (internal or not event.is_internal):
-                    found.append(Event(**event.to_json(internal=internal)))
+            async for entry in reader.read():
+                if entry.at_ms >= 1_000 * since and (internal or not is_internal(entry)):
+                    found.append(Event(**wording.entry_json(entry, internal=internal)))
         except UnreachableError:
-            if past.is_current or not found:  # Otherwise, the last event says so.
+            is_reported = found and reader.history.outages.unreachable is not None
+            if not is_reported:
                 raise
         return list(found)
 
     @routes.get("/why/{topic}/{partition}")
     async def explain(topic: str, partition: int) -> list[Fact]:
-        """Why a partition has its leader, ISR and replicas, and why the topic has its configs."""
-        past = history.History(cluster_file.controller_labels(directory))
-        async for _ in history.read(controllers(), past, TIMEOUT_MS):
+        """Why a partition has its leader, ISR and replicas, and why the topic has its configs.
+        Returns status 503 if no active controller can confirm that the values are current."""
+        reader, wording = open_history(controllers(), directory, TIMEOUT_MS)
+        async for _ in reader.read():
             pass
-        if not past.is_current:
+        if reader.freshness is not Freshness.CURRENT:
             raise HTTPException(503, "No active controller can be reached to confirm the values.")
         try:
-            return [Fact(**fact.to_json()) for fact in past.explain(topic, partition)]
+            facts = reader.history.explain(topic, partition)
         except ApiError as error:
             raise HTTPException(404, error.message) from error
+        return [Fact(**fact) for fact in wording.facts_json(facts)]
 
     return routes

@@ -14,16 +14,14 @@ from enum import StrEnum
 from itertools import pairwise
 
 from klamm.common.quorum import wording
-from klamm.common.quorum.event_codec import entry_from_wire
+from klamm.common.quorum.event_codec import entries_from_wire
 from klamm.common.quorum.event_wording import describe_event
+from klamm.common.quorum.events import EventKind, RaftEvent, VoteRefusal
 from klamm.common.quorum.status import ControllerStatus, QuorumStatus
 from klamm.v1 import quorum_pb2 as pb
 
 RUNS_SHOWN = 12
 """This many of the latest runs of each log get columns of their own."""
-
-EVENTS_SHOWN = 20
-"""The page has this many of the latest Raft events of each controller."""
 
 
 class Kind(StrEnum):
@@ -58,8 +56,11 @@ class Box:
 class Event:
     """A Raft event in words, and how often it has happened."""
 
-    at_ms: int
-    """When it last happened, in ms since the Unix epoch."""
+    first_ms: int
+    last_ms: int
+    """When it first and last happened, in ms since the Unix epoch."""
+    election_epoch: int
+    """The epoch of the election that the event led up to, or resulted from."""
     text: str
     count: int
 
@@ -80,7 +81,7 @@ class Strip:
     hears: list[bool | None]
     """For each controller, in the order of the strips; None if that is unknown, and for itself."""
     events: list[Event] | None
-    """The newest first; None if they are unknown."""
+    """The oldest first; None if they are unknown."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -144,7 +145,7 @@ def _strip(row: ControllerStatus, quorum: QuorumStatus, columns: list[tuple[int,
         for start, end in columns
     ]
     truncated = _shown_truncation(own)
-    entries = map(entry_from_wire, reversed(own.responder_events[-EVENTS_SHOWN:]))
+    entries = entries_from_wire(own.responder_events)
     names = quorum.names
     return Strip(
         name=row.name,
@@ -154,10 +155,23 @@ def _strip(row: ControllerStatus, quorum: QuorumStatus, columns: list[tuple[int,
         truncated=[_box(truncated, start, end) for start, end in columns] if truncated else [],
         hears=hears,
         events=[
-            Event(entry.last_ms, describe_event(entry.event, names), entry.count)
+            Event(
+                entry.first_ms,
+                entry.last_ms,
+                _election_epoch(entry.event),
+                describe_event(entry.event, names),
+                entry.count,
+            )
             for entry in entries
         ],
     )
+
+
+def _election_epoch(event: RaftEvent) -> int:
+    """Pre-votes and the loss of a leader happen one epoch before the election that they lead to."""
+    is_loss = event.kind in (EventKind.LOST_LEADER, EventKind.STOPPED_LEADING)
+    is_pre_vote = event.pre_vote and event.refusal is not VoteRefusal.OLD_EPOCH
+    return event.epoch + 1 if is_loss or is_pre_vote else event.epoch
 
 
 def _box(runs: Sequence[pb.LogRun], start: int, end: int) -> Box | None:

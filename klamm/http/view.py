@@ -1,16 +1,13 @@
-"""The state of the cluster for the console: nodes, failovers, topics, groups and decisions."""
+"""The state of the cluster for the console: nodes, topics, history and groups."""
 
 import asyncio
 import time
-from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import asdict, replace
-from functools import partial
 from pathlib import Path
 from typing import Any
 
-from klamm.admin_client import history
 from klamm.admin_client.controllers import ControllerApi, bootstrap_servers_of
 from klamm.admin_client.kafka_client import KafkaClient
 from klamm.admin_client.same_cluster import Brokers
@@ -19,7 +16,8 @@ from klamm.common.faults.fault import OBSERVER
 from klamm.common.identity import ANY_CLUSTER, Identity
 from klamm.common.quorum.status import LocalControllers, Process, QuorumStatus, combine
 from klamm.common.quorum.survey import SURVEY_TIMEOUT_MS, Survey
-from klamm.http import failovers, grid, group_lags, overview, strips
+from klamm.http import grid, group_lags, overview, strips
+from klamm.http.history_feed import HistoryFeed
 from klamm.local_cluster.processes import cluster_file
 
 TIMEOUT_MS = 2_000
@@ -41,10 +39,6 @@ GROUPS_TIMEOUT_S = 10.0
 """The timeout of all requests for such an update."""
 
 TOPICS_MAX = 200
-DECISIONS_MAX = 60
-
-MARKS_MAX = 2_000
-"""The time line is made from so many of the latest marks of the metadata log."""
 
 Json = dict[str, Any]
 
@@ -59,14 +53,11 @@ class View:
         directory: Path | None,
     ) -> None:
         """`controllers` returns the current client. `directory`: of a local cluster; else None."""
-        self.now: Json = {"problem": "connecting to the cluster", "decisions": []}
+        self.now: Json = {"problem": "connecting to the cluster"}
         self.controllers = controllers
         self.brokers = brokers
         self.directory = directory
-        self._decisions: deque[Json] = deque(maxlen=DECISIONS_MAX)
-        self._marks = deque[failovers.Mark]()
-        self._known_since_ms = round(1_000 * time.time())
-        """From then on, all decisions are known. The log may have been compacted before."""
+        self._history = HistoryFeed()
         self._groups: list[Json] = []
         self._groups_current_until_s = 0.0
         """The monotonic time from which `_groups` is shown as the last known state."""
@@ -91,7 +82,9 @@ class View:
     async def run(self) -> None:
         """Update the state until cancelled."""
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self._follow())
+            tasks.create_task(
+                self._history.run(self.controllers, self.directory, self._has_changes.set)
+            )
             tasks.create_task(self._update())
             tasks.create_task(self._update_controllers())
             tasks.create_task(self._update_groups())
@@ -157,7 +150,7 @@ class View:
         """Put together `now`, and tell the open pages if it has changed."""
         if self._survey is None:
             return
-        found = self._processes_and_failovers()
+        found: Json = {"processes": self._processes()}
         processes = found["processes"] or {}
         quorum = self._quorum()
         found |= overview.describe(self._report, quorum, processes, self._problem)
@@ -165,7 +158,7 @@ class View:
         found["groups"] = self._groups
         found["are_groups_current"] = time.monotonic() < self._groups_current_until_s
         found["can_cut"] = self._can_cut()
-        found["decisions"] = list(self._decisions)
+        found["history"] = self._history.to_json()
         if found != self.now:
             async with self._changed:
                 self.now = found
@@ -188,49 +181,13 @@ class View:
             self.brokers = replace(self.brokers, identity=identity)
         return overview.Report(cluster, grid.of_topics(topics.topics, cluster.brokers))
 
-    def _processes_and_failovers(self) -> Json:
-        """Needs no controller, so that the page also shows the failure that costs the majority.
-
-        `processes` has running, paused or down for each node of a local cluster; else it is None.
-        """
-        processes: dict[str, str] | None = None
-        marks = list[failovers.Mark]()
-        voters = list[str]()
-        if self.directory is not None:
-            processes = {}
-            with suppress(KlammError):
-                local = cluster_file.read(self.directory)
-                processes = {node.name: node.state for node in local.nodes}
-                voters = [node.name for node in local.controllers]
-                # An earlier failure would look as if the cluster had never reacted to it.
-                events = [event for event in local.events if event.at_ms >= self._known_since_ms]
-                marks += map(failovers.of_process, events)
-        found = failovers.group((*marks, *self._marks), voters)
-        return {"processes": processes, "failovers": [asdict(failover) for failover in found]}
-
-    async def _follow(self) -> None:
-        """Collect decisions and their marks. If the cluster was replaced, begin again."""
-        while True:
-            decisions = deque[Json](maxlen=DECISIONS_MAX)
-            marks = deque[failovers.Mark](maxlen=MARKS_MAX)
-            with suppress(KlammError):
-                past = history.History(
-                    cluster_file.controller_labels(self.directory),
-                    cluster_file.controller_names(self.directory),
-                )
-                of_nodes = partial(cluster_file.node_events, self.directory)
-                async for decision in history.read(
-                    self.controllers(), past, TIMEOUT_MS, node_events=of_nodes, follow=True
-                ):
-                    if decision.offset is not None or (decision.outage and not past.begins_at):
-                        self._known_since_ms = min(self._known_since_ms, decision.at_ms)
-                    marks += failovers.of_decision(decision)
-                    self._marks = marks
-                    if not decision.is_internal:
-                        decisions.appendleft(decision.to_json())
-                        self._decisions = decisions
-                        self._has_changes.set()
-            await asyncio.sleep(UPDATE_INTERVAL_S)
+    def _processes(self) -> dict[str, str] | None:
+        """Return running, paused or down for each node, or None if the cluster is not local."""
+        if self.directory is None:
+            return None
+        with suppress(KlammError):
+            return {node.name: node.state for node in cluster_file.read(self.directory).nodes}
+        return {}
 
     async def _update_groups(self) -> None:
         while True:

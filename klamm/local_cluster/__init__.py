@@ -18,6 +18,7 @@ written for users: they become docs/reference/testing.md.
     groups       consumer groups and share groups
     status       leaders and replicas; waiting for a condition
     majority     whether the controllers can have a leader, for operations that need one
+    history      adds the nodes' names and events to the history in the metadata log
     timeline     what was done to the cluster, and how the cluster reacted
     reset        returns the cluster to its initial state
     visit        what the pytest fixtures do before and after each test

@@ -3,13 +3,12 @@
 import asyncio
 import time
 from datetime import datetime
-from functools import partial
 
-from klamm.admin_client import history
-from klamm.admin_client.outages import Notice, Phase
+from klamm.admin_client.history.entries import Decision, is_internal
+from klamm.admin_client.history.outages import Notice, Phase
 from klamm.common.errors import KlammError, UnreachableError
 from klamm.local_cluster.harness import TIMEOUT_S, Harness
-from klamm.local_cluster.processes import cluster_file
+from klamm.local_cluster.history import open_history
 
 CONTROLLER_TIMEOUT_MS = 5_000
 """How long to wait for a controller's response. A failed test may have killed the controllers."""
@@ -60,20 +59,17 @@ async def _decisions(harness: Harness) -> list[tuple[float, str]]:
     """The time and text of each decision. If no controller responds, the last text says so: an
     error in a hook of pytest would end the whole session."""
     directory = harness.local.layout.directory
-    past = history.History(cluster_file.controller_labels(directory), harness.controllers)
-    of_nodes = partial(cluster_file.node_events, directory)
     events = []
     try:
         async with harness.client() as client, asyncio.timeout(TIMEOUT_S):
-            async for decision in history.read(
-                client, past, CONTROLLER_TIMEOUT_MS, node_events=of_nodes
-            ):
-                if decision.outage is not None:
-                    events.append((_after_cause(harness, decision.outage), decision.what))
-                # The harness has its own notes of what was done to nodes.
-                elif decision.offset is not None and not decision.is_internal:
-                    text = INDENT.join((decision.what, *decision.lines()))
-                    events.append((decision.at_ms / 1_000, text))
+            reader, wording = open_history(client, directory, CONTROLLER_TIMEOUT_MS)
+            async for entry in reader.read():
+                text = INDENT.join((wording.sentence(entry).text, *wording.changes(entry)))
+                if isinstance(entry, Notice):
+                    events.append((_after_cause(harness, entry), text))
+                # Skip node events, because the harness keeps its own notes about them.
+                elif isinstance(entry, Decision) and not is_internal(entry):
+                    events.append((entry.at_ms / 1_000, text))
     except (KlammError, TimeoutError) as error:
         is_silent = isinstance(error, UnreachableError | TimeoutError)
         why = "no controller is responding" if is_silent else str(error)

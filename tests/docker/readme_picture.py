@@ -29,7 +29,7 @@ EXPECTED = {
     "verdict": r"active controller is controller-[23]",
     "controllers": r"controller-1 1 unreachable",
     "brokers": r"broker-4 fenced",
-    "lanes": r"(?s)controller-1 replaced after.*takes over orders-0",
+    "timeline": r"(?s)controller-1 replaced after.*leader change",
 }
 """What the page shows after the failovers: a regular expression for each id of an element."""
 
@@ -72,10 +72,9 @@ def save_picture(page: webdriver.Chrome) -> None:
     page.execute_cdp_cmd("Emulation.setScrollbarsHidden", {"hidden": True})
     screen = {"width": WIDTH, "height": 0, "deviceScaleFactor": 1, "mobile": False}
     page.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", screen)
-    timeline = page.find_element(By.CSS_SELECTOR, "section:has(#lanes)").rect
+    timeline = page.find_element(By.ID, "history").rect
     screen["height"] = round(timeline["y"] + timeline["height"]) + 12
     page.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", screen)
-    page.execute_script("lanes.scrollLeft = lanes.scrollWidth")
     page.save_screenshot(str(PICTURE))
 
 

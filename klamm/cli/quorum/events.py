@@ -13,7 +13,7 @@ from klamm.cli.options import Output, OutputOption
 from klamm.cli.target import FOREVER_S
 from klamm.common.errors import CommandError
 from klamm.common.ids import NO_NODE
-from klamm.common.quorum.event_codec import entry_from_wire
+from klamm.common.quorum.event_codec import entries_from_wire
 from klamm.common.quorum.event_wording import describe_event
 from klamm.common.quorum.events import EventEntry, EventKind
 from klamm.common.quorum.status import ControllerStatus, QuorumStatus
@@ -25,7 +25,7 @@ def events(connection: Connection, format_: OutputOption = Output.TABLE) -> None
 
     The command also works without a majority. A controller keeps its last 100 events in memory, so
     a restart clears them. Its log has them too, except for repeated attempts. A repeated event is
-    shown once, when it last happened, with a count. Each controller's times are from its own clock.
+    shown once, when it first happened, with a count. Each controller uses its own clock.
 
     \b
     klamm quorum events
@@ -59,7 +59,7 @@ def _entries(controller: ControllerStatus) -> list[EventEntry] | None:
     """None if the controller has not described itself."""
     if controller.view is None or controller.view.description is None:
         return None
-    return [entry_from_wire(event) for event in controller.view.description.responder_events]
+    return entries_from_wire(controller.view.description.responder_events)
 
 
 def _controller_text(controller: ControllerStatus, names: Mapping[int, str], now: datetime) -> str:
@@ -68,9 +68,9 @@ def _controller_text(controller: ControllerStatus, names: Mapping[int, str], now
         return f"{controller.name} ({controller.standing}): its events are unknown"
     lines = [controller.name if entries else f"{controller.name}: no events since it started"]
     for entry in entries:
-        line = f"  {output.clock(entry.last_ms, now)}  {describe_event(entry.event, names)}"
+        line = f"  {output.clock(entry.first_ms, now)}  {describe_event(entry.event, names)}"
         if entry.count > 1:
-            line += f" ({entry.count} times since {output.clock(entry.first_ms, now)})"
+            line += f" ({entry.count} times, last at {output.clock(entry.last_ms, now)})"
         lines.append(line)
     return "\n".join(lines)
 

@@ -3,6 +3,7 @@
 A number that only a later version knows becomes UNSPECIFIED.
 """
 
+from collections.abc import Iterable
 from enum import IntEnum
 from typing import TYPE_CHECKING, TypeVar, cast
 
@@ -64,6 +65,15 @@ def entry_from_wire(message: "quorum_pb2.RaftEvent") -> EventEntry:
 
 def loss_to_wire(reason: LossReason) -> "records_pb2.LossReason.ValueType":
     return cast("records_pb2.LossReason.ValueType", reason.value)
+
+
+def entries_from_wire(messages: "Iterable[quorum_pb2.RaftEvent]") -> list[EventEntry]:
+    """Decode a controller's events, and sort them by when they first happened.
+
+    A controller sends repeated events in the order of their last repetition. In that order, "got
+    too few pre-votes" would come before "asked for pre-votes" whenever a new round is under way.
+    """
+    return sorted(map(entry_from_wire, messages), key=lambda entry: entry.first_ms)
 
 
 def cause_of(record: "records_pb2.LeaderChangeRecord") -> ElectionCause:

@@ -1,12 +1,11 @@
-// Nodes, failovers, topics, groups and decisions, as `/events` sends them.
+// Nodes, topics, history and groups, as `/events` sends them.
 
 import {networkButton, showNetwork} from "./cuts.js";
 import {ask, button, by, counted, element, fill, row, tell} from "./dom.js";
-import {showFailovers} from "./failovers.js";
 import {showGrid} from "./grid.js";
 import {showGroup} from "./group.js";
+import {showHistory, showHistoryDisconnected} from "./history.js";
 import {showStrips} from "./strips.js";
-import {described} from "./why.js";
 
 function buttons(name, process, canCut) {
   const box = element("td", undefined, "acts");
@@ -58,7 +57,7 @@ function show(view) {
   by("summary").textContent = [view.cluster_id && `Cluster ${view.cluster_id}`, view.leader && counted(view.topic_count, "topic")].filter(Boolean).join(" · ");
   by("docker-hint").hidden = Boolean(processes);
   by("send").hidden = view.is_read_only;
-  for (const id of ["controllers", "brokers", "strips", "raft-events"]) markLastKnown(id, false);
+  for (const id of ["controllers", "brokers", "strips"]) markLastKnown(id, false);
   markLastKnown("topics", !view.leader && view.topics !== null);
   markLastKnown("groups", !view.are_groups_current && view.groups.length > 0);
   fill(by("controllers"), view.controllers.map(controller => {
@@ -76,14 +75,13 @@ function show(view) {
   showStrips(view.raft);
   showNetwork(view.can_cut ? Object.keys(processes) : null);
   const nodes = [...view.controllers.map(({name}) => name), ...view.brokers.map(({id}) => `broker-${id}`)];
-  showFailovers(view.failovers, nodes, Boolean(processes));
+  showHistory(view.history, view.raft.strips, nodes);
   showGrid(view.topics, view.brokers, view.topic_count);
   tell(view.groups.length ? "" : view.are_groups_current ? "none yet" : "unavailable", "no-group");
   by("group-table").hidden = !view.groups.length;
   fill(by("groups"), view.groups.map(({group, kind, state, members, lag}) =>
     row(button(group, `members and lag of ${kind === "share-groups" ? "share group " : ""}${group}`, () => { showGroup(group, kind) }, "link"), state, members ?? "unknown",
       element("span", lag ?? "unknown", lag ? "warn" : ""))));
-  fill(by("decisions"), view.decisions.map(decision => described("li", decision)));
 }
 
 const events = new EventSource("/events");
@@ -93,10 +91,11 @@ document.addEventListener("redraw", () => latest && show(latest));
 events.onerror = () => {
   if (latest?.verdict) showVerdict(Object.values(latest.verdict).map(({question}) => ({question, headline: "Unknown", detail: "", severity: "unknown"})));
   latest = null;
+  showHistoryDisconnected();
   tell("The connection to the web console was lost. Reconnecting…");
   by("summary").textContent = "";
   by("send").hidden = true;
   showNetwork(null);
   for (const control of document.querySelectorAll(":is(#nodes, #topics, #groups) button")) control.disabled = true;
-  for (const id of ["controllers", "brokers", "strips", "raft-events", "topics", "groups"]) markLastKnown(id, true);
+  for (const id of ["controllers", "brokers", "strips", "topics", "groups"]) markLastKnown(id, true);
 };

@@ -1,12 +1,15 @@
 // The controllers' logs, as a table: a row for each controller, a column for each range of offsets. `strips.py` decides them.
 
-import {by, clock, element, fill, heading, symbol, unseen} from "./dom.js";
+import {by, element, fill, heading, symbol, unseen} from "./dom.js";
+import {followEnd} from "./follow.js";
 
 const EPOCH_COLOURS = 5;   // As many as style.css has.
 const RECORDS = {"leader-change": "leader change", voters: "voters", metadata: "metadata changes", idle: "idle records", omitted: "not shown"};
 
+followEnd(by("strips"), "x");
+
 export function showStrips({columns, strips}) {
-  const box = by("strips"), wasAtEnd = box.scrollLeft + box.clientWidth >= box.scrollWidth - 2;
+  const box = by("strips");
   const offsets = element("tr");
   offsets.append(heading("col", "Offset", "node"), ...columns.map(([start]) => heading("col", start, "offset")),
     heading("col", columns.at(-1)?.[1] ?? "", "offset rest"),
@@ -14,29 +17,6 @@ export function showStrips({columns, strips}) {
   fill(box.querySelector("thead"), [offsets]);
   fill(box.querySelector("tbody"), strips.flatMap(strip =>
     strip.truncated.length ? [logRow(strip, columns, strips), truncatedRow(strip, columns)] : [logRow(strip, columns, strips)]));
-  if (wasAtEnd) box.scrollLeft = box.scrollWidth;
-  showEvents(strips);
-}
-
-// A list is kept while its events change, so that a reader keeps the place in it.
-function showEvents(strips) {
-  const lists = by("raft-events");
-  if (strips.map(({name}) => name).join() !== [...lists.querySelectorAll("h3")].map(title => title.textContent).join())
-    lists.replaceChildren(...strips.map(({name}) => {
-      const made = element("div"), list = element("ol");
-      list.tabIndex = 0;
-      list.setAttribute("aria-label", `Raft events of ${name}`);
-      made.append(element("h3", name), list);
-      return made;
-    }));
-  strips.forEach(({events, caption}, at) => fill(lists.children[at].lastChild,
-    events?.length ? events.map(eventItem) : [element("li", events ? "none since it started" : `unknown: ${caption}`, "quiet")]));
-}
-
-function eventItem({at_ms, text, count}) {
-  const made = element("li");
-  made.append(element("span", `${clock(at_ms)} `), text, element("span", count > 1 ? ` (${count} times)` : ""));
-  return made;
 }
 
 function logRow({name, caption, high_watermark, boxes, hears}, columns, strips) {

@@ -1,18 +1,20 @@
-// Decisions in words, and the dialog that says why a partition is as it is.
+// The dialog that explains how a partition got its leader, ISR and replicas.
 
 import {ask, by, clock, element, open} from "./dom.js";
 
-// A decision as an element `name`: when, what, who, and what followed from it.
-export function described(name, {at_ms, what, changes, who, request, link}) {
-  const made = element(name);
+// A link to the documentation page at `path`, which explains the event `what`.
+export function explanationLink(path, what) {
+  const link = Object.assign(element("a", "Why?"), {href: `/${path}`, target: "_blank"});
+  link.setAttribute("aria-label", `Explain: ${what}`);
+  return link;
+}
+
+// Describe a decision: when it was made, why, who requested it, and what it changed.
+function described({at_ms, what, changes, who, request, link}) {
+  const made = element("dd");
   made.append(element("span", `${clock(at_ms)} `));
   made.append(what, " ", element("span", [who, request].filter(Boolean).join(", ")));
-  if (link) {
-    const more = element("a", "Why?");
-    Object.assign(more, {href: `/${link}`, target: "_blank"});
-    more.setAttribute("aria-label", `Explain: ${what}`);
-    made.append(" ", more);
-  }
+  if (link) made.append(" ", explanationLink(link, what));
   for (const change of changes) made.append(element("div", change, "quiet"));
   return made;
 }
@@ -21,7 +23,7 @@ export async function showWhy(topic, index) {
   const reasons = await ask(`/api/why/${encodeURIComponent(topic)}/${index}`);
   if (!reasons) return;
   by("reasons").replaceChildren(...reasons.flatMap(({field, value, decision}) => {
-    const why = decision ? described("dd", decision) : element("dd", "Set before the oldest record in the log.");
+    const why = decision ? described(decision) : element("dd", "Set before the oldest record in the log.");
     if (decision?.after) why.append(element("div", `after: ${decision.after.what}`, "quiet"));
     return [element("dt", `${field}: ${value}`), why];
   }));

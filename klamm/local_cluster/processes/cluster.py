@@ -22,7 +22,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Self
 
-from klamm.admin_client.changes import NodeEvent, NodeEventKind
+from klamm.admin_client.history.node_events import NodeEvent, NodeEventKind
 from klamm.common.config import initial_topics
 from klamm.common.config.broker import BrokerConfig
 from klamm.common.config.controller import ControllerConfig

@@ -9,7 +9,7 @@ from functools import lru_cache, partial
 from pathlib import Path
 from typing import Any
 
-from klamm.admin_client.changes import NodeEvent, NodeEventKind
+from klamm.admin_client.history.node_events import NodeEvent, NodeEventKind
 from klamm.common.errors import CommandError
 from klamm.common.quorum.status import LocalController, LocalControllers, Process, name_of
 from klamm.local_cluster.processes.layout import (

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from itertools import count, product
 from typing import NamedTuple
 
-from klamm.admin_client.changes import NodeEvent, NodeEventKind
+from klamm.admin_client.history.node_events import NodeEvent, NodeEventKind
 from klamm.common.errors import CommandError
 from klamm.local_cluster.processes.fault_service import FaultService
 from klamm.local_cluster.processes.relay import Relay

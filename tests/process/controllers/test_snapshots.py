@@ -8,8 +8,9 @@ import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, ConfigResource
 
-from klamm.admin_client import history
-from klamm.admin_client.history import History
+from klamm.admin_client.history.entries import Attribute
+from klamm.admin_client.history.reader import Reader
+from klamm.admin_client.history.state import History
 from tests.deadline import PROCESSES_S
 from tests.process.controllers.config_writer import (
     KEY,
@@ -89,15 +90,15 @@ def test_what_was_before_the_log_begins_has_no_reason(small: Running) -> None:
     async def read() -> None:
         client = small.controller_client()
         try:
-            async for _ in history.read(client, past, timeout_ms=10_000):
+            async for _ in Reader(client, past, timeout_ms=10_000).read():
                 pass
         finally:
             await client.close()
 
     small.do(read())
-    assert past.begins_at > 0
+    assert past.log_start_offset > 0
     facts = {fact.field: fact for fact in past.explain("topic-0", 0)}
-    assert facts["replicas"].decision is None
+    assert facts[Attribute.REPLICAS].decision is None
     assert (facts[KEY].value, facts[KEY].decision is None) == (value, False)
 
 

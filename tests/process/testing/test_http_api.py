@@ -84,7 +84,7 @@ def test_a_killed_leader_is_replaced(api: httpx.Client) -> None:
     assert api.get("/why/orders/1").status_code == 404
     events = api.get("/events", params={"since": why["replicas"]["at_ms"] / 1_000}).json()
     steps = [event["what"] for event in events]
-    assert steps.index(f"the process of {leader} was killed") < steps.index(lost)
+    assert steps.index(f"{leader} was killed") < steps.index(lost)
     assert api.post(f"/nodes/{leader}/start").json()["state"] == "running"
 
 

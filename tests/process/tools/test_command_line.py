@@ -215,7 +215,7 @@ def test_a_failover_is_explained(terminal: Terminal) -> None:
     assert why["replicas"]["what"] == "a client created explained"
     assert "retention.ms" in why
     told = terminal.type("events", "--since", "1m").stdout
-    steps = [f"the process of broker-{leader} was killed", f"broker {leader} disconnected"]
+    steps = [f"broker-{leader} was killed", f"broker {leader} disconnected"]
     assert told.index(steps[0]) < told.index(steps[1])
     assert f"explained-0: leader {leader} -> " in told
     offset = why["leader"]["offset"]

@@ -19,6 +19,7 @@ from selenium.common.exceptions import (
 )
 from selenium.webdriver.common.by import By
 from selenium.webdriver.common.keys import Keys
+from selenium.webdriver.remote.webelement import WebElement
 from selenium.webdriver.support.select import Select
 
 from klamm.local_cluster.processes import cluster_file
@@ -96,9 +97,13 @@ def cells(page: webdriver.Chrome, table: str, node: str) -> list[str]:
     return list(page.execute_script(script, table, node))
 
 
-def lane(page: webdriver.Chrome, node: str) -> dict[int, str]:
-    """The marks of a node in the time line, by the numbers of their columns."""
-    return {column: mark for column, mark in enumerate(cells(page, "#lanes", node)) if mark}
+def open_event(page: webdriver.Chrome, node: str, mark: str) -> WebElement:
+    """Expand the latest event that has this mark in a node's lane, and return its row."""
+    selector = f"#events li:has([title={node}] .{mark})"
+    until(lambda: page.find_elements(By.CSS_SELECTOR, selector), f"the {mark} of {node}")
+    row = page.find_elements(By.CSS_SELECTOR, selector)[-1]
+    row.find_element(By.TAG_NAME, "summary").send_keys(Keys.ENTER)
+    return row
 
 
 def strip(page: webdriver.Chrome, controller: str) -> str:
@@ -148,29 +153,24 @@ def test_failovers_are_shown(page: webdriver.Chrome) -> None:
     until(lambda: replicas(page, "broker-1") == {"leader", "in sync"}, "the topic")
     active = leader(page)
     press(page, f"kill {active}")
-    until(lambda: f"{active} replaced after" in text(page, "lanes"), "the election")
+    shows(page, "timeline", rf"{active} replaced after .*\n.*\n{active} was killed")
     elected = leader(page, other_than=active)
-    assert max(lane(page, active)) < max(lane(page, elected))
-    assert [*lane(page, active).values()][-1] == "killed"
-    assert [*lane(page, elected).values()][
-        -1
-    ] == f"elected in place of {active}: the connection to it closed"
+    election = open_event(page, elected, "election")
+    assert f"the connection to {active} closed" in election.text
+    until(lambda: f"voted for {elected}" in election.text, "the votes")
 
     press(page, "pause broker-1")
-    until(lambda: "broker-1 fenced after" in text(page, "lanes"), "the fencing")
+    shows(page, "timeline", "broker-1 fenced after")
     until(lambda: replicas(page, "broker-1") == {"offline"}, "the replicas to be offline")
-    *_, (_, failure), (column, fencing) = lane(page, "broker-1").items()
-    assert failure == "paused"
-    assert fencing.startswith("fenced")
-    assert any("takes over" in lane(page, f"broker-{n}").get(column, "") for n in (2, 3))
-    delay = re.findall(r"broker-1 fenced after ([\d.]+ m?s)", text(page, "lanes"))[-1]
-    assert f"+{delay}" in text(page, "lanes")
-    assert "leader 1 -> " in text(page, "decisions")
-    assert not page.find_element(By.ID, "only-log").is_displayed()
+    fencing = open_event(page, "broker-1", "fencing")
+    assert "leader 1 -> " in fencing.text
+    assert fencing.find_elements(By.CSS_SELECTOR, ".symbol.leaders")
+    assert election.find_element(By.TAG_NAME, "details").get_property("open")
+    assert text(page, "h-history") == "History"
 
     press(page, f"start {active}")
     press(page, "resume broker-1")
-    until(lambda: "unfenced" in lane(page, "broker-1").values(), "the broker to serve again")
+    shows(page, "timeline", "(?s)broker-1 was resumed.*broker 1 became ready")
     until(lambda: replicas(page, "broker-1") <= {"leader", "in sync"}, "the replicas to catch up")
     assert not page.find_element(By.ID, "problem").is_displayed()
 
@@ -184,9 +184,8 @@ def test_of_another_cluster_only_the_metadata_log_is_shown(
             page.get(other)
             httpx.post(f"{console}api/nodes/broker-2/kill", timeout=30).raise_for_status()
             until(lambda: replicas(page, "broker-2") == {"offline"}, "the replicas to be offline")
-            until(lambda: "fenced: connection lost" in lane(page, "broker-2").values(), "fencing")
-            assert not re.search("killed|fenced after", text(page, "lanes"))
-            assert "does not say when a node failed" in text(page, "only-log")
+            assert "broker 2 disconnected" in open_event(page, "broker-2", "fencing").text
+            assert not re.search("killed|fenced after", text(page, "timeline"))
         finally:
             httpx.post(f"{console}api/nodes/broker-2/start", timeout=PROCESSES_S)
 
@@ -205,6 +204,29 @@ def test_a_read_only_console_offers_no_controls(page: webdriver.Chrome, director
         shows(page, "h-topic", "shown")
         assert not page.find_element(By.ID, "send").is_displayed()
         assert not page.find_elements(By.CSS_SELECTOR, "#nodes button")
+
+
+def test_the_timeline_follows_new_events_unless_the_user_has_scrolled(
+    page: webdriver.Chrome, directory: str
+) -> None:
+    def is_at_end() -> bool:
+        script = "return timeline.scrollHeight - timeline.scrollTop - timeline.clientHeight < 2"
+        return bool(page.execute_script(script))
+
+    def create(topic: str) -> None:
+        assert klamm("topics", "create", topic, "--dir", directory)[0] == 0
+        shows(page, "timeline", f"created {topic}")
+
+    shows(page, "timeline", "created shown")
+    page.set_window_size(500, 600)
+    create("while-following")
+    until(is_at_end, "the timeline to follow after a resize")
+    page.find_element(By.ID, "timeline").send_keys(Keys.HOME)
+    shows(page, "to-latest", "Jump to latest")
+    create("while-reading")
+    assert not is_at_end()
+    page.find_element(By.ID, "to-latest").send_keys(Keys.ENTER)
+    until(is_at_end, "the timeline to follow again")
 
 
 def test_the_page_fits_a_phone(page: webdriver.Chrome) -> None:
@@ -327,7 +349,7 @@ def test_the_network_is_cut_and_healed(page: webdriver.Chrome, directory: str) -
     # It has written idle records until it noticed the cut.
     until(lambda: "not known to be committed" in strip(page, former), "an uncommitted tail")
     until(lambda: f"does not hear {one}" in strip(page, former), "the end of the pings")
-    shows(page, "lanes", f"{former} replaced after")
+    shows(page, "timeline", f"{former} replaced after")
 
     # A command that is given only the isolated controller finds the other side, too.
     address = cluster_file.read(Path(directory)).node(former).address
@@ -337,6 +359,7 @@ def test_the_network_is_cut_and_healed(page: webdriver.Chrome, directory: str) -
     press(page, f"heal {former}")
     shows(page, "controllers", rf"{former} 10\d (standby follower|active leader)")
     until(lambda: ", truncated" in strip(page, former), "the truncation")
+    page.find_element(By.CSS_SELECTOR, "#raft-events summary").send_keys(Keys.ENTER)
     shows(page, "raft-events", r"truncated its log to offset \d+")
 
     separate = page.find_element(By.CSS_SELECTOR, "#new-cut button")
@@ -374,6 +397,8 @@ def test_the_loss_of_the_majority_is_shown(page: webdriver.Chrome, directory: st
             shows(page, "verdict", r"(?s)change\?\sNo\s.*written\?\sUnknown")
             assert "active" not in text(page, "controllers") + text(page, "brokers")
             assert "last known state" in text(page, "h-topics")
+            shows(page, "h-history", "last known")
+            shows(page, "timeline", "(?s)created orders.*no active controller can be reached")
 
             with other_console("--dir", directory) as late:
                 page.get(late)
@@ -385,6 +410,7 @@ def test_the_loss_of_the_majority_is_shown(page: webdriver.Chrome, directory: st
                 shows(page, "topics", "orders")
             shows(page, "verdict", r"change\?\sUnknown")
             assert not page.find_elements(By.CSS_SELECTOR, "#nodes button:enabled")
+            shows(page, "h-history", "last known")
         finally:
             klamm("resume", paused.name, "--dir", directory)
             klamm("start", killed.name, "--dir", directory)

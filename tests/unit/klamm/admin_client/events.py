@@ -3,7 +3,8 @@
 from collections.abc import Iterator
 from itertools import count
 
-from klamm.admin_client.history import History, HistoryEntry
+from klamm.admin_client.history.entries import Decision
+from klamm.admin_client.history.state import History
 from klamm.v1 import metadata_pb2 as pb
 from klamm.v1 import records_pb2 as records
 
@@ -56,8 +57,6 @@ def log(
             yield event
 
 
-def told(
-    history: History, *decisions: tuple[str, str, list[records.MetadataRecord]]
-) -> HistoryEntry:
+def told(history: History, *decisions: tuple[str, str, list[records.MetadataRecord]]) -> Decision:
     """The last of these decisions."""
     return list(history.decisions(log(*decisions)))[-1]

@@ -4,8 +4,10 @@ import random
 
 import pytest
 
-from klamm.admin_client import changes
-from klamm.admin_client.reasons import reason
+from klamm.admin_client.history import changes
+from klamm.admin_client.history.entries import ReasonKind
+from klamm.admin_client.history.reasons import reason_for
+from klamm.admin_client.history.wording import SENTENCES
 from klamm.common.metadata.codec import to_proto
 from klamm.common.metadata.records import ConfigRecord, ResourceType
 from klamm.v1 import records_pb2
@@ -35,18 +37,18 @@ def test_every_kind_of_record_is_shown(
     of_kind = [record for record in records if record.WhichOneof("record") == kind]
     assert of_kind, f"add {kind} to tests/unit/klamm/common/metadata/histories.py"
 
-    values = [value for record in of_kind for value in changes.values(record, topics={})]
+    values = [value for record in of_kind for value in changes.updates(record, topics={})]
 
     if kind in WITHOUT_VALUES:
         assert values == []
     else:
-        assert values, f"add {kind} to `values` in klamm/admin_client/changes.py"
+        assert values, f"add {kind} to `updates` in klamm/admin_client/history/changes.py"
 
 
 @pytest.mark.parametrize(("key", "shown"), [("log.roll.ms", "5"), ("plugin.password", "[hidden]")])
 def test_events_hide_what_describe_configs_hides(key: str, shown: str) -> None:
     record = to_proto(ConfigRecord(ResourceType.BROKER, "", key, "5"))
-    assert [value for _, _, value in changes.values(record, topics={})] == [shown]
+    assert [value for _, _, value in changes.updates(record, topics={})] == [shown]
 
 
 def test_each_call_that_is_named_as_the_cause_of_records_has_a_sentence() -> None:
@@ -55,5 +57,7 @@ def test_each_call_that_is_named_as_the_cause_of_records_has_a_sentence() -> Non
         call for call in calls_of("AdminService") if "principal" in call.input_type.fields_by_name
     ]
     calls += [call for call in calls_of("ControllerService") if not call.client_streaming]
-    sentences = {call.name: reason("User:alice", call.name, (), str)[1].what for call in calls}
-    assert [name for name, sentence in sentences.items() if f"sent {name}" in sentence] == []
+    names = {
+        call.name for call in calls if reason_for(None, call.name, ()).kind is ReasonKind.REQUESTED
+    }
+    assert names - SENTENCES.keys() == set()

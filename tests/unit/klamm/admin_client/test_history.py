@@ -2,7 +2,9 @@
 
 import pytest
 
-from klamm.admin_client.history import LINES_MAX, History
+from klamm.admin_client.history.entries import Broker, Decision, LogEndOf, is_internal
+from klamm.admin_client.history.state import History
+from klamm.admin_client.history.wording import LINES_MAX, Wording
 from klamm.common.errors import ApiError
 from klamm.common.ids import Offset
 from klamm.v1 import metadata_pb2 as pb
@@ -19,6 +21,11 @@ from tests.unit.klamm.admin_client.events import (
 )
 
 AUDIT = bytes(reversed(range(16)))
+WORDING = Wording()
+
+
+def sentence(decision: Decision | None) -> str | None:
+    return None if decision is None else WORDING.sentence(decision).text
 
 
 def nodes(*ids: int) -> records.BrokerList:
@@ -126,7 +133,7 @@ DECISIONS = [
     (
         ("User:alice", "DeleteTopics", [record(remove_topic={"topic_id": ID})]),
         "alice deleted orders",
-        ["orders: partitions 2 -> 0"],
+        ["orders: deleted"],
     ),
     (
         (
@@ -140,6 +147,7 @@ DECISIONS = [
                         resource_type=2,
                         resource_name="*",
                         permission=3,
+                        pattern_type=3,
                     )
                 )
             ],
@@ -191,9 +199,9 @@ def test_the_sentence_for_each_decision(
     if decision is not ORDERS:
         told(history, ORDERS)
     made = told(history, decision)
-    assert made.what == what
+    assert sentence(made) == what
     if lines is not None:
-        assert made.lines() == lines
+        assert WORDING.changes(made) == lines
 
 
 def test_the_controllers_records_are_decisions_too() -> None:
@@ -207,7 +215,10 @@ def test_the_controllers_records_are_decisions_too() -> None:
         pb.WatchEvent(),  # An unknown control record.
     ]
     found = list(History("controller-{}".format).decisions(events))
-    assert [(decision.what, decision.who, decision.lines()) for decision in found] == [
+    assert [
+        (sentence(decision), WORDING.requester(decision), WORDING.changes(decision))
+        for decision in found
+    ] == [
         (
             "controller-2 became the active controller",
             "",
@@ -231,7 +242,7 @@ def test_each_decision_names_the_one_that_led_to_it() -> None:
             )
         )
     )
-    chain = [(decision.what, decision.after and decision.after.what) for decision in found]
+    chain = [(sentence(decision), sentence(decision.after)) for decision in found]
     assert chain == [
         ("alice created orders", None),
         ("broker 2 disconnected", None),
@@ -247,11 +258,14 @@ def test_each_value_has_the_decision_that_set_it() -> None:
     told(history, ORDERS, ("User:bob", "IncrementalAlterConfigs", [config("retention.ms", "1")]))
     told(history, FENCED)
 
-    def reasons(partition: int | None) -> dict[str, tuple[str, str]]:
+    def reasons(partition: int | None) -> dict[str, tuple[str, str | None]]:
         facts = history.explain("orders", partition)
         return {
-            f"{fact.key} {fact.field}": (fact.value, fact.decision.what if fact.decision else "")
-            for fact in facts
+            f"{WORDING.subject(subject)} {WORDING.field(field)}": (
+                WORDING.value(field, value),
+                sentence(decision),
+            )
+            for subject, field, value, decision in facts
         }
 
     assert reasons(0) == {
@@ -278,21 +292,21 @@ def test_a_log_that_begins_later_has_values_without_a_decision() -> None:
         configs={"retention.ms": "1"},
         partitions=[pb.Partition(partition=0, leader_id=2, isr=[2, 1], replicas=[2, 1])],
     )
-    history.begin(Offset(500), [topic])
+    history.start_at(Offset(500), [topic])
     assert [fact.decision for fact in history.explain("orders")] == [None] * 5
-    assert told(history, FENCED).lines()[1] == "orders-0: leader 2 -> 1, ISR 2,1 -> 1,3"
+    assert WORDING.changes(told(history, FENCED))[1] == "orders-0: leader 2 -> 1, ISR 2,1 -> 1,3"
 
 
 def test_internal_topics_are_omitted() -> None:
     history = History()
     internal = told(history, ("Broker:1", "CreateTopics", created("__offsets", AUDIT, 1)))
-    assert internal.is_internal
-    assert internal.lines() == []
-    assert internal.lines(internal=True) == ["__offsets: partitions 1"]
+    assert is_internal(internal)
+    assert WORDING.changes(internal) == []
+    assert WORDING.changes(internal, internal=True) == ["__offsets: partitions 1"]
     change = changed(records.PartitionChange(partition=0, leader=3), topic=AUDIT)
     both = told(history, ("Controller:1", "FenceBroker", [change, broker(1, fenced=True)]))
-    assert not both.is_internal
-    assert both.lines() == ["broker 1: state fenced"]
+    assert not is_internal(both)
+    assert WORDING.changes(both) == ["broker 1: state fenced"]
 
 
 def test_a_decision_in_two_responses_keeps_its_cause() -> None:
@@ -302,12 +316,14 @@ def test_a_decision_in_two_responses_keeps_its_cause() -> None:
     assert [part.request for part in parts] == ["CreateTopics", "FenceBroker", "FenceBroker"]
 
 
-def test_long_lists_are_shortened() -> None:
+def test_long_lists_are_shortened_but_keep_leader_changes() -> None:
     history = History()
     told(history, ("User:alice", "CreateTopics", created("orders", ID, *[1] * 30)))
-    moves = [records.PartitionChange(partition=number, leader=2) for number in range(30)]
-    lines = told(history, ("User:alice", "ElectLeaders", [changed(*moves)])).lines()
+    moves = [records.PartitionChange(partition=number, isr=nodes(1, 2)) for number in range(30)]
+    moves[-1].leader = 2
+    lines = WORDING.changes(told(history, ("User:alice", "ElectLeaders", [changed(*moves)])))
     assert len(lines) == LINES_MAX + 1
+    assert lines[0] == "orders-29: leader 1 -> 2, ISR 1,2,3 -> 1,2"
     assert lines[-1] == "… and 10 more"
 
 
@@ -326,12 +342,16 @@ def test_a_recovery_shows_the_end_of_each_replica_until_the_next_outage() -> Non
         ("Broker:2", "ReportLostReplicas", [changed(elected)]),
     )
     *_, last = history.decisions(events)
-    assert last.what == (
-        "broker 2 reported where its logs end; the longest log leads after a power failure; "
-        "records may be lost"
+    assert sentence(last) == (
+        "broker 2 reported its log end offsets; the replica with the longest log was elected "
+        "after a power failure; records may be lost"
     )
-    assert last.lines() == ["orders-0: leader none -> 2, log end of broker 2 offset 9 in epoch 3"]
-    values = {fact.field: fact.value for fact in history.explain("orders", 0)}
-    assert values["log end of broker 1"] == "offset 0 (12 were committed)"
+    assert WORDING.changes(last) == [
+        "orders-0: leader none -> 2, log end of broker 2 offset 9 in epoch 3"
+    ]
+    values = {
+        fact.field: WORDING.value(fact.field, fact.value) for fact in history.explain("orders", 0)
+    }
+    assert values[LogEndOf(Broker(1))] == "offset 0 (high watermark 12)"
     list(history.decisions(log(outage, begin=10)))
-    assert not any("end" in fact.field for fact in history.explain("orders", 0))
+    assert not any(isinstance(fact.field, LogEndOf) for fact in history.explain("orders", 0))

@@ -2,8 +2,9 @@
 
 import pytest
 
-from klamm.admin_client.changes import NodeEvent, NodeEventKind
-from klamm.admin_client.outages import Notice, Outages
+from klamm.admin_client.history.node_events import NodeEvent, NodeEventKind
+from klamm.admin_client.history.outages import Notice, Outages, Phase
+from klamm.admin_client.history.wording import duration_text
 
 VERBS = {
     "kill": NodeEventKind.KILLED,
@@ -66,4 +67,8 @@ def test_notices(story: str, expected: str) -> None:
             notices += outages.on_record(
                 int(at), is_election=what == "election", is_no_op=what == "no-op"
             )
-    assert ", ".join(notice.length or notice.phase.name for notice in notices) == expected
+    words = [
+        duration_text(duration) if duration and phase is Phase.ENDED else phase.name
+        for _, phase, duration in notices
+    ]
+    assert ", ".join(words) == expected

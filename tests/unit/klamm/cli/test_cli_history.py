@@ -8,7 +8,7 @@ import typer
 
 from klamm.cli.app import run
 from klamm.cli.history import begin_of
-from klamm.common.errors import NoMetadataError
+from klamm.common.errors import NoMetadataError, UnreachableError
 from klamm.common.ids import Offset
 from klamm.common.quorum.survey import Survey
 from klamm.v1 import metadata_pb2 as pb
@@ -140,6 +140,25 @@ def test_why_without_a_topic_explains_the_active_controller(
     assert "quorum does not exist" in capsys.readouterr().err
 
 
+@pytest.mark.parametrize("command", ["events", "why"])
+def test_a_stale_log_is_marked_as_last_known(
+    command: str,
+    controllers: FakeControllers,
+    capsys: pytest.CaptureFixture[str],
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async def describe_locally(
+        request: pb.DescribeClusterRequest, _: int
+    ) -> pb.DescribeClusterResponse:
+        if not request.HasField("consistency"):
+            raise UnreachableError("no leader")
+        return pb.DescribeClusterResponse(header=HEADER)
+
+    monkeypatch.setattr(controllers, "describe_cluster", describe_locally)
+    assert run([command, "--controller", "c:1"], controllers.network()) == 0
+    assert "last known" in capsys.readouterr().err
+
+
 def test_a_log_that_no_controller_has_applied_does_not_pass_for_empty(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -149,7 +168,7 @@ def test_a_log_that_no_controller_has_applied_does_not_pass_for_empty(
     monkeypatch.setattr(FakeControllers, "describe_cluster", refuse)
     network = FakeControllers(survey=Survey((leaderless(1, 2, 3),))).network()
     assert run(["events", "--controller", "c:1"], network) == 0
-    assert "The metadata log is not shown" in capsys.readouterr().err
+    assert "The metadata log is unavailable" in capsys.readouterr().err
     assert run(["why", "--controller", "c:1"], network) == 3
     out, error = capsys.readouterr()
     assert not out

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from klamm.admin_client.changes import NodeEvent, NodeEventKind
+from klamm.admin_client.history.node_events import NodeEvent, NodeEventKind
 from klamm.cli.app import run
 from klamm.local_cluster.processes import cluster_file
 from klamm.v1 import metadata_pb2 as pb

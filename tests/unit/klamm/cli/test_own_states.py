@@ -54,20 +54,26 @@ def test_raft_events_are_shown_by_controller_without_a_majority(
     assert survivor.description is not None
     events = survivor.description.responder_events
     events.add(kind=quorum.RAFT_EVENT_KIND_GRANTED_VOTE, epoch=2, peer_id=3, count=1)
-    events.add(kind=quorum.RAFT_EVENT_KIND_ASKED_FOR_VOTES, epoch=2, pre_vote=True, count=40)
+    # The 40th round is under way, so the controller sends the failed rounds first.
+    for kind, count, first_ms in (
+        (quorum.RAFT_EVENT_KIND_TOO_FEW_VOTES, 39, 2),
+        (quorum.RAFT_EVENT_KIND_ASKED_FOR_VOTES, 40, 1),
+    ):
+        events.add(kind=kind, epoch=2, pre_vote=True, count=count, first_timestamp_ms=first_ms)
     network = responding(survivor).network()
     assert run(["quorum", "events", *HERE], network) == 0
-    assert re.sub(r"\S+ \d\d:\d\d:[\d.]+", "TIME", capsys.readouterr().out).splitlines()[:5] == [
+    assert re.sub(r"\S+ \d\d:\d\d:[\d.]+", "TIME", capsys.readouterr().out).splitlines()[:6] == [
         "controller-1",
         "  TIME  voted for controller-3 in epoch 2",
-        "  TIME  asked for pre-votes in epoch 2 (40 times since TIME)",
+        "  TIME  asked for pre-votes in epoch 2 (40 times, last at TIME)",
+        "  TIME  got too few pre-votes in epoch 2: granted by nobody (39 times, last at TIME)",
         "",
         "controller-2 (unreachable): its events are unknown",
     ]
     assert run(["quorum", "events", *HERE, "-o", "json"], network) == 0
     first, *others = json.loads(capsys.readouterr().out)
     counts = [(event["kind"], event["count"]) for event in first["events"]]
-    assert counts == [("granted_vote", 1), ("asked_for_votes", 40)]
+    assert counts == [("granted_vote", 1), ("asked_for_votes", 40), ("too_few_votes", 39)]
     assert [other["events"] for other in others] == [None, None]
     assert run(["quorum", "events", *HERE], responding().network()) == 3
 

@@ -70,17 +70,18 @@ def test_a_truncation_is_shown_until_the_strip_has_moved_past_it() -> None:
     assert drawn(view).strips[1].truncated == []
 
 
-def test_the_latest_events_come_first_with_names() -> None:
+def test_a_pre_vote_belongs_to_the_election_of_the_next_epoch() -> None:
     view = leader(1)
     assert view.description is not None
-    for epoch in range(1, 101):
+    for epoch, pre_vote in ((4, True), (5, False)):
         view.description.responder_events.add(
-            kind=pb.RAFT_EVENT_KIND_GRANTED_VOTE, epoch=epoch, peer_id=2, count=3
+            kind=pb.RAFT_EVENT_KIND_GRANTED_VOTE, epoch=epoch, peer_id=2, pre_vote=pre_vote
         )
     own, silent, _ = drawn(view).strips
-    assert own.events is not None
-    assert len(own.events) == strips.EVENTS_SHOWN
-    assert (own.events[0].text, own.events[0].count) == ("voted for controller-2 in epoch 100", 3)
+    assert [(event.text, event.election_epoch) for event in own.events or ()] == [
+        ("granted a pre-vote to controller-2 in epoch 4", 5),
+        ("voted for controller-2 in epoch 5", 5),
+    ]
     assert silent.events is None
 
 
