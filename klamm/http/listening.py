@@ -4,6 +4,7 @@ import contextlib
 import os
 import socket
 from dataclasses import dataclass
+from ipaddress import ip_address
 
 from klamm.common.errors import StartError
 
@@ -28,6 +29,8 @@ class HttpListener:
     @property
     def url(self) -> str:
         host, port, *_ = self.socket.getsockname()
+        if ip_address(host).is_unspecified:  # Without a token, that host name would be rejected.
+            host = "::1" if ":" in host else "127.0.0.1"
         return f"http://{f'[{host}]' if ':' in host else host}:{port}/"
 
 

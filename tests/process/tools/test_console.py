@@ -199,7 +199,7 @@ def test_the_first_screen_reaches_the_partitions(page: webdriver.Chrome) -> None
 def test_a_read_only_console_offers_no_controls(page: webdriver.Chrome, directory: str) -> None:
     address = cluster_file.read(Path(directory)).controllers[0].address
     with other_console("--controller", address, "--host", "0.0.0.0") as other:
-        page.get(f"http://localhost:{httpx.URL(other).port}/")
+        page.get(other)
         press(page, "records of shown")
         shows(page, "h-topic", "shown")
         assert not page.find_element(By.ID, "send").is_displayed()

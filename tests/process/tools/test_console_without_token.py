@@ -40,7 +40,7 @@ def test_no_route_changes_anything(kafka: Cluster, tmp_path: Path) -> None:
     ) as console:
         try:
             assert console.stdout is not None
-            url = console.stdout.readline().split()[-1].replace("0.0.0.0", "127.0.0.1")
+            url = console.stdout.readline().split()[-1]
             with httpx.Client(base_url=url, timeout=PROCESSES_S) as client:
                 for name in ("orders", "missing"):
                     call_every_route(client, name)
