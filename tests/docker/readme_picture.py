@@ -22,7 +22,7 @@ PICTURE = ROOT / "docs" / "console.png"
 CONSOLE = "http://localhost:19099"
 HEADING = "## Run a quorum with Docker Compose"
 STEP_TIMEOUT_S = 1_800
-WIDTH = 1_180
+WIDTH = 1_280
 """In pixels."""
 
 EXPECTED = {

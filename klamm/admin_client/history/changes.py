@@ -44,7 +44,7 @@ def updates(record: "pb.MetadataRecord", topics: Mapping[bytes, str]) -> Iterato
         case "broker_registration_change":
             change = record.broker_registration_change
             if change.in_controlled_shutdown:
-                yield Broker(change.broker_id), Attribute.STATE, BrokerState.STOPPING
+                yield Broker(change.broker_id), Attribute.STATE, BrokerState.CONTROLLED_SHUTDOWN
             if change.HasField("fenced"):
                 state = BrokerState.FENCED if change.fenced else BrokerState.ACTIVE
                 yield Broker(change.broker_id), Attribute.STATE, state

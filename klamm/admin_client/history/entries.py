@@ -98,7 +98,7 @@ class LogEndOf:
 class BrokerState(Enum):
     REGISTERED = auto()
     ACTIVE = auto()
-    STOPPING = auto()
+    CONTROLLED_SHUTDOWN = auto()
     FENCED = auto()
     UNREGISTERED = auto()
 
@@ -141,6 +141,7 @@ class ReasonKind(Enum):
     """The name of the request explains the decision, as with CreateTopics."""
     VOTERS_CHANGED = auto()
     NOT_READY = auto()
+    SHUT_DOWN = auto()
     LOG_ENDS_REPORTED = auto()
     PREFERRED_REPLICA_IN_SYNC = auto()
     REASSIGNMENT_COMPLETED = auto()

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 from klamm.admin_client.history.entries import (
     Attribute,
     Broker,
+    BrokerState,
     Caveat,
     Change,
     Controller,
@@ -44,6 +45,10 @@ def reason_for(requester: Requester | None, request: str, changes: Sequence[Chan
             return Reason(ReasonKind.PREFERRED_REPLICA_IN_SYNC, sources=isrs)
         case Broker(), "FenceBroker":
             return Reason(ReasonKind.NOT_READY)
+        case Controller(), "FenceBroker":
+            states = {change.before for change in changes if change.field is Attribute.STATE}
+            if states == {BrokerState.CONTROLLED_SHUTDOWN}:
+                return _after_state_change(ReasonKind.SHUT_DOWN, brokers)
         case _, "ReportLostReplicas":
             if any(isinstance(change.field, LogEndOf) for change in changes):
                 return Reason(ReasonKind.LOG_ENDS_REPORTED)

@@ -69,7 +69,7 @@ DECISIONS = [
     (
         ("Broker:2", "ControlledShutdown", [broker(2, in_controlled_shutdown=True)]),
         "broker 2 was asked to shut down",
-        ["broker 2: state stopping"],
+        ["broker 2: state controlled_shutdown"],
     ),
     (
         (
@@ -355,3 +355,8 @@ def test_a_recovery_shows_the_end_of_each_replica_until_the_next_outage() -> Non
     assert values[LogEndOf(Broker(1))] == "offset 0 (high watermark 12)"
     list(history.decisions(log(outage, begin=10)))
     assert not any(isinstance(fact.field, LogEndOf) for fact in history.explain("orders", 0))
+
+
+def test_a_graceful_stop_is_not_called_a_disconnection() -> None:
+    shutdown = ("Broker:2", "ControlledShutdown", [broker(2, in_controlled_shutdown=True)])
+    assert sentence(told(History(), ORDERS, shutdown, FENCED)) == "broker 2 shut down"
