@@ -1,4 +1,4 @@
 """A Kafka broker: partitions, replication, coordinators and the Kafka protocol.
 
-README.md says where to begin, and has the map. `kafka-server-start` starts brokers and controllers.
+See README.md for a map of the package. Use `kafka-server-start` to start a broker.
 """

@@ -1,22 +1,22 @@
-"""The clock of the coordinators, which a test can advance: see `klamm.common.faults.added_time`."""
+"""The coordinators' clock, which a test can advance (see `klamm.common.faults.added_time`)."""
 
 from klamm.common.clock import Clock
 from klamm.common.faults.added_time import AddedTime
 
 
 class AdvancedClock:
-    """A clock for timeouts of clients, and the ages of what is stored.
+    """A clock that includes the time that a test has added.
 
-    Sessions of members and rebalances have deadlines by `monotonic_ms`, so they are over earlier
-    when a test adds time for clients.
+    Session and rebalance deadlines are based on `monotonic_ms`, so they expire sooner when a test
+    adds time for clients. `wall_ms` is not affected.
     """
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self.stored = AddedTime()
-        """Added to the age of committed offsets and transactional ids."""
+        """The time added to the age of committed offsets and transactional ids."""
         self.clients = AddedTime()
-        """Added to the time that clients have taken."""
+        """The time added to clients' timers, such as the time since a member's last heartbeat."""
 
     def monotonic_ms(self) -> int:
         return self._clock.monotonic_ms() + self.clients.total_ms

@@ -1,4 +1,4 @@
-"""Detects a restart of the machine, after which data that was not synced may be lost."""
+"""Detects a machine reboot, which may have lost data that was not yet flushed to disk."""
 
 import subprocess
 from pathlib import Path
@@ -9,10 +9,10 @@ MACOS = ("/usr/sbin/sysctl", "-n", "kern.bootsessionuuid")
 
 
 def boot_id() -> str:
-    """The kernel's random id for this boot of the machine.
+    """Return the kernel's random id for the current boot.
 
-    On systems without it, a new id for each call: each start of a broker then counts as one after a
-    restart of the machine, which costs time but no records.
+    If the system has no such id, every call returns a new one. The broker then treats every start
+    as a reboot, which is slower but safe.
     """
     try:
         return LINUX.read_text().strip()

@@ -1,8 +1,8 @@
 """Keeps clients from choosing keys that collide in a dict or a set.
 
-Python salts the hashes of strings and bytes, but not those of numbers and UUIDs. With keys that
-collide, the work for a request grows with the square of their count: a megabyte of topic ids took a
-broker minutes. Source: Crosby and Wallach, "Denial of Service via Algorithmic Complexity Attacks".
+Python salts the hashes of strings and bytes, but not the hashes of numbers and UUIDs. Colliding
+keys make a request take quadratic time: one megabyte of crafted topic ids once blocked a broker for
+minutes. Source: Crosby and Wallach, "Denial of Service via Algorithmic Complexity Attacks".
 """
 
 from collections.abc import Iterable
@@ -10,17 +10,20 @@ from typing import TypeVar
 from uuid import UUID
 
 UNSALTED_END = 1_024
-"""UUIDs below this number keep their hash. They are constants, such as the zero id, which may be in
-a set before `salt_uuids` is called."""
+"""UUIDs below this value keep their normal hash.
+
+They are constants, such as the zero id, that may already be in a set when `salt_uuids` is called.
+"""
 
 Key = TypeVar("Key", int, str)
 
 
 def salt_uuids() -> None:
-    """Give all UUIDs of this process hashes that clients cannot know. Call it at the start.
+    """Make UUID hashes unpredictable throughout this process. Call this once at startup.
 
-    The class itself is changed, because ids from requests and from the metadata are keys of the
-    same tables, in nearly all handlers. See docs/decisions/069-brokers-salt-uuid-hashes.md."""
+    This patches the UUID class itself, because nearly every handler uses ids from requests and ids
+    from the metadata as keys of the same dicts. See docs/decisions/069-brokers-salt-uuid-hashes.md.
+    """
     UUID.__hash__ = _salted_hash  # type: ignore[method-assign, assignment]
 
 
@@ -30,5 +33,5 @@ def _salted_hash(value: UUID) -> int:
 
 
 def distinct(keys: Iterable[Key]) -> list[Key]:
-    """The numbers or strings of a request without repetitions, in their order."""
+    """Remove duplicates from client-supplied keys, keeping their order and avoiding collisions."""
     return list({str(key): key for key in keys}.values())

@@ -1,7 +1,7 @@
-"""Limits what long requests take from a broker, whatever their number.
+"""Limits the CPU time and memory that expensive requests can take from a broker.
 
-They share one `Turns`, so a hundred of them delay other clients no more than one does. And only
-some are in memory, since a request of a megabyte can take fifty times as much when it is decoded.
+All expensive requests share one `Turns`, so a hundred of them delay other clients no more than one
+does. Only a few are decoded at a time, because a 1 MB request can occupy 50 MB once decoded.
 """
 
 import asyncio
@@ -9,16 +9,16 @@ import asyncio
 from klamm.common.turns import Turns
 
 REQUESTS_MAX = 8
-"""Long requests that are decoded at a time."""
+"""How many long fetches, and how many other long requests, may be decoded at the same time."""
 
 
 class LongWork:
-    """The long requests of one broker."""
+    """The limits shared by all of a broker's expensive requests."""
 
     def __init__(self) -> None:
         self.turns = Turns()
         self.fetches = asyncio.Semaphore(REQUESTS_MAX)
-        """Apart from the others, which may have to wait for the fetches of followers."""
+        """A separate limit for fetches, because other requests may be waiting for followers."""
         self.others = asyncio.Semaphore(REQUESTS_MAX)
         self.large_batches = asyncio.Semaphore()
-        """For a search in a batch with many records, which are in memory until it ends."""
+        """Allows one search of a large batch at a time, since it holds all records in memory."""

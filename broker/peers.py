@@ -1,8 +1,8 @@
-"""Requests from this broker to others, over one connection to each, one request at a time.
+"""Sends requests to other brokers, using one connection per broker and one request at a time.
 
-Every connection between brokers has a client id from `broker_client_id`. That is how faults tell
-the requests of brokers from those of clients. An import contract keeps other modules from opening
-connections of their own.
+Every inter-broker connection takes its client id from `broker_client_id`, which lets fault
+injection distinguish brokers from clients. An import contract prevents other modules from opening
+their own connections.
 """
 
 import asyncio
@@ -21,7 +21,7 @@ from klamm.common.telemetry.logs import RetryLog, logger
 _log = logger(__name__)
 
 FENCED_CHECK_S = 0.25
-"""How often a request that waits for its response checks whether the broker is fenced."""
+"""How often a pending request checks whether the destination broker has been fenced."""
 
 
 class Link(Protocol):
@@ -37,18 +37,18 @@ Connect = Callable[[str, int], Awaitable[Link]]
 
 
 def broker_client_id(config: BrokerConfig, purpose: str) -> str:
-    """The client id of this broker's requests. `purpose` is any word, for logs and quotas."""
+    """Return the client id for this broker's requests. `purpose` labels it in logs and quotas."""
     return f"klamm-broker-{config.node_id}-{purpose}"
 
 
 def sending_broker(client_id: str | None) -> str | None:
-    """The name of the broker that has this client id, such as "broker-1". None for a client."""
+    """Return the broker that uses this client id, such as "broker-1", or None for a client."""
     found = re.match(r"klamm-(broker-\d+)-", client_id or "")
     return None if found is None else found[1]
 
 
 def tcp_connector(config: BrokerConfig, purpose: str) -> Connect:
-    """Opens connections over TCP. `purpose` is part of the client id that other brokers see."""
+    """Return a function that connects to other brokers. `purpose` goes into the client id."""
     client_id = broker_client_id(config, purpose)
 
     async def connect(host: str, port: int) -> Link:
@@ -69,8 +69,11 @@ class Peer:
         self._link: Link | None = None
 
     async def ask(self, key: ApiKey, version: int, request: object, timeout_ms: int) -> Any:
-        """See `Peers.ask`. The timeout includes the wait for earlier requests: otherwise, the last
-        of many would learn very late that the broker hangs."""
+        """Send a request and return the response (see `Peers.ask`).
+
+        The timeout includes time spent queued behind earlier requests. Otherwise the last request
+        in a long queue would take many timeouts to find out that the broker is hanging.
+        """
         try:
             async with asyncio.timeout(timeout_ms / 1_000), self._turn:
                 return await self._ask(key, version, request, timeout_ms)
@@ -105,7 +108,7 @@ class Peers:
         self._peers: dict[NodeId, Peer] = {}
         self._retries: dict[NodeId, RetryLog] = {}
 
-    # Any: the message's class depends on the key, see the codec.
+    # The return type is Any because the response class depends on `key`.
     async def ask(self, broker_id: NodeId, key: ApiKey, version: int, request: object) -> Any:
         """Send a request and return the response.
 
@@ -158,8 +161,11 @@ class Peers:
             raise ConnectionError(f"no response to {key.name}: the broker is fenced") from error
 
     async def _expire_when_fenced(self, broker_id: NodeId, limit: asyncio.Timeout) -> None:
-        """A fenced broker may hang for long, and other brokers have its roles by then. It gets one
-        interval to respond, because this broker's image may be out of date."""
+        """Time out a pending request as soon as the destination broker is fenced.
+
+        A fenced broker may hang for a long time, and other brokers have taken over its roles. It
+        still gets FENCED_CHECK_S to respond, because this broker's image may be out of date.
+        """
         while True:
             await asyncio.sleep(FENCED_CHECK_S)
             broker = self._image().brokers.get(broker_id)

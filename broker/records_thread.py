@@ -1,7 +1,7 @@
-"""A thread that decodes records, whose number clients can choose.
+"""A background thread for decoding batches, which may contain very many records.
 
-A broker has one such thread, so that large batches take a limited share of the processor, and the
-event loop goes on meanwhile.
+Decoding in a thread keeps the event loop responsive. Each broker has only one such thread, which
+limits the share of the CPU that large batches can take.
 """
 
 import asyncio
@@ -19,7 +19,6 @@ _thread = ThreadPoolExecutor(1, thread_name_prefix="records")
 async def run(
     work: Callable[Parameters, Answer], *args: Parameters.args, **more: Parameters.kwargs
 ) -> Answer:
-    """Call `work` in the thread, after what was passed before. Returns or raises what it does. It
-    must not use shared state."""
+    """Queue `work` for the thread and return its result. `work` must not use shared state."""
     loop = asyncio.get_running_loop()
     return await loop.run_in_executor(_thread, partial(work, *args, **more))

@@ -1,7 +1,8 @@
 """DescribeAcls (key 29), CreateAcls (30) and DeleteAcls (31). Source: KIP-140, KIP-290.
 
-ACLs are read from this broker's image. Changes are sent to the active controller, and answered when
-this broker enforces them. Without an authorizer, the error is SECURITY_DISABLED, as in Kafka.
+ACLs are read from this broker's metadata image. Changes are forwarded to the active controller, and
+the broker responds once it has applied them. As in Kafka, these APIs return SECURITY_DISABLED if no
+authorizer is configured.
 """
 
 from collections.abc import Sequence

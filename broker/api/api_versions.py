@@ -1,11 +1,11 @@
 """ApiVersions (key 18): the APIs and features that this broker supports.
 
-Brokers serve all APIs that the codec knows. From version 3 on, the response has the supported and
-the finalized feature levels. Before version 4, it must not have features with a minimum level of 0;
-there are none.
+A broker serves every API that the codec defines. From version 3, the response also lists the
+supported and finalized feature levels. Versions before 4 must omit features whose minimum level is
+0, but Klamm has no such features.
 
-From version 5 on, a client can say which broker it expects. If that is not this one, because the
-cluster was replaced, the client is told to use its bootstrap servers again.
+From version 5, a client can state which broker it expects to reach. If it has reached a different
+one, for example because the cluster was replaced, it is told to bootstrap again.
 """
 
 import re

@@ -1,13 +1,12 @@
-"""Checks the ACLs that the declaration of an API requires, and answers what is not allowed with
-errors.
+"""Enforces the ACLs that each API declares, and returns errors for whatever is denied.
 
     request ──▶ rule.whole ──denied──▶ an error for the whole request
             ──▶ rule.each: allowed elements are handled; the others get an error
     response ─▶ rule.hide
 
-Metadata, Fetch, DescribeTopicPartitions and ListTransactions check ACLs in their handlers, by
-`may`, because they can return more than the request names. Without an authorizer, no rule is
-applied.
+Metadata, Fetch, DescribeTopicPartitions and ListTransactions can return resources that the request
+does not name, so their handlers check ACLs themselves. If no authorizer is configured, nothing is
+checked.
 """
 
 from collections.abc import Awaitable, Callable

@@ -1,10 +1,12 @@
-"""Creates topics when clients request their metadata (auto.create.topics.enable), and the internal
-topics when clients need a coordinator.
+"""Creates topics on demand.
+
+A regular topic is created when a client requests its metadata and `auto.create.topics.enable` is
+set. An internal topic is created when a client first needs a coordinator.
 
     Metadata(orders) ─▶ not in the image ─▶ UNKNOWN_TOPIC_OR_PARTITION at once; the client retries
                                 └─▶ CreateTopics at the controller
 
-As in Kafka, only the broker's log says why a topic was not created.
+As in Kafka, if the creation fails, the reason appears only in the broker's log.
 """
 
 import asyncio

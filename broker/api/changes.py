@@ -1,4 +1,4 @@
-"""Sends changes of metadata to the active controller, and waits until this broker has applied them.
+"""Forwards metadata changes to the active controller, and waits until this broker applies them.
 
 client ─▶ any broker ─▶ active controller ─▶ committed at offset N
              │ waits until it has applied N

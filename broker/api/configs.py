@@ -1,9 +1,11 @@
-"""DescribeConfigs (key 32), AlterConfigs (33), IncrementalAlterConfigs (44), and
+"""The APIs for reading and changing configs.
+
+These are DescribeConfigs (key 32), AlterConfigs (33), IncrementalAlterConfigs (44) and
 ListConfigResources (74).
 
-`config_entries` describes topics, brokers, groups and subscriptions to clients' metrics. Their
-configs are in the metadata, which the active controller changes. The levels of loggers are those of
-this process: they are not saved.
+The configs of topics, brokers, groups and client metrics subscriptions are stored in the metadata,
+so changes go to the active controller. `config_entries` describes them. Logger levels apply only to
+this process, and are not persisted.
 """
 
 from collections.abc import Iterable

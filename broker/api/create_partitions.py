@@ -1,4 +1,4 @@
-"""CreatePartitions (key 37): sent to the active controller. Source: KIP-195."""
+"""CreatePartitions (key 37), which is forwarded to the active controller. Source: KIP-195."""
 
 from broker.api.changes import change, charge, check_assignments, request_id
 from broker.api.context import BrokerServices, RequestContext

@@ -1,8 +1,8 @@
-"""How an API is served. Each file with handlers ends with the declarations of its APIs:
+"""Declares an API's handler and required ACLs. Each handler module ends with a line such as:
 
     APIS = (Api(ApiKey.UPDATE_FEATURES, update, Rule(on_cluster(ALTER)), is_change=True),)
 
-Source of the rights that clients need: Kafka's KafkaApis and AuthHelper.
+The required permissions follow Kafka's KafkaApis and AuthHelper.
 """
 
 from collections.abc import Callable, Mapping

@@ -1,8 +1,8 @@
-"""The APIs for delegation tokens (keys 38 to 41), which all fail: Klamm has no such tokens.
+"""The delegation token APIs (keys 38 to 41), which Klamm does not support and always rejects.
 
-They are advertised nevertheless, as by a Kafka broker without `delegation.token.secret.key`.
-Clients such as franz-go guess a broker's release from its APIs, and would take one without these
-for Kafka 1.0. Source: KIP-48.
+The broker still advertises them, just like a Kafka broker without `delegation.token.secret.key`.
+Clients such as franz-go infer the Kafka version from the advertised APIs, and would otherwise
+assume Kafka 1.0. Source: KIP-48.
 """
 
 from broker.api.context import BrokerServices, RequestContext

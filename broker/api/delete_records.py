@@ -1,9 +1,9 @@
 """DeleteRecords (key 21): deletes the records of a partition before an offset. Source: KIP-107.
 
-Answered when the replicas on all active brokers have moved their log start offset, or at the
-timeout, and this broker has written its own to the disk. If that write fails, the request still
-succeeds, so that it can free a full disk, and the write is repeated. The files are deleted later,
-by the next run of retention.
+The broker waits until the replicas on all active brokers have advanced their log start offsets, or
+until the timeout. It also saves its own log start offset to disk before responding. If that write
+fails, it is retried later and the request still succeeds, so that DeleteRecords can be used to free
+a full disk. The next retention run deletes the files.
 """
 
 import asyncio

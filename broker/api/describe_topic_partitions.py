@@ -1,6 +1,6 @@
-"""DescribeTopicPartitions (key 75): topics by name, in pages of partitions. Source: KIP-966.
+"""DescribeTopicPartitions (key 75): describes topics, with pagination. Source: KIP-966.
 
-The response always has the authorized operations, since the request has no field for them.
+The response always includes the authorized operations, because the request cannot opt out.
 """
 
 from collections.abc import Iterator

@@ -1,4 +1,4 @@
-"""ElectLeaders (key 43): sent to the active controller. Source: KIP-183, KIP-460."""
+"""ElectLeaders (key 43), which is forwarded to the active controller. Source: KIP-183, KIP-460."""
 
 from itertools import groupby
 from operator import itemgetter

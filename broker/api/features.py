@@ -1,6 +1,7 @@
-"""UpdateFeatures (key 57): sent to the active controller. Source: KIP-584, KIP-778.
+"""UpdateFeatures (key 57), which is forwarded to the active controller.
 
-Either all features are changed or none. Until version 1, each feature has a result; all are equal.
+The update is atomic. Versions 0 and 1 return a result per feature, so all of those results are the
+same. Source: KIP-584, KIP-778.
 """
 
 from broker.api.changes import change, request_id

@@ -1,8 +1,8 @@
-"""The APIs for administration of groups: ListGroups, DescribeGroups, ConsumerGroupDescribe,
-ShareGroupDescribe and DeleteGroups.
+"""The APIs for listing, describing and deleting groups.
 
-A group that is named several times gets one result: groups can be large, and a request can name one
-a hundred thousand times.
+These are ListGroups, DescribeGroups, ConsumerGroupDescribe, ShareGroupDescribe and DeleteGroups. A
+group that appears several times in a request gets only one result. Otherwise a small request that
+repeats a large group could produce an enormous response.
 """
 
 from collections.abc import Iterable

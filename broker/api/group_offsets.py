@@ -1,6 +1,7 @@
 """The APIs for committed offsets of consumer groups: OffsetCommit, OffsetFetch and OffsetDelete.
 
-Changes are answered when all in-sync replicas of the group's partition have them.
+The broker acknowledges a change once it has reached all in-sync replicas of the group's
+`__consumer_offsets` partition.
 """
 
 import asyncio

@@ -1,8 +1,9 @@
-"""InitProducerId (key 22): an id and an epoch for an idempotent or transactional producer.
+"""InitProducerId (key 22): assigns an id and epoch to an idempotent or transactional producer.
 
-Without a transactional id, any broker can respond, since it has allocated a block of ids before. So
-this also works for a while if no controller can be reached. With a transactional id, its
-coordinator responds, and fences earlier producers with the same one.
+Any broker can serve a request without a transactional id. It uses a block of ids that it allocated
+in advance, so this keeps working for a while when the controllers are unreachable. A request with a
+transactional id goes to the transaction coordinator, which fences earlier producers that used the
+same id.
 
 Source: KIP-98, KIP-360.
 """

@@ -1,5 +1,6 @@
-"""The current leader in NOT_LEADER_OR_FOLLOWER responses, which saves clients a metadata request.
-Source: KIP-951.
+"""Adds the current leader to NOT_LEADER_OR_FOLLOWER responses (KIP-951).
+
+This saves the client a Metadata request.
 """
 
 from dataclasses import dataclass

@@ -1,5 +1,7 @@
-"""AlterReplicaLogDirs (key 34), DescribeLogDirs (key 35) and DescribeProducers (key 61): the
-replicas of this broker."""
+"""The APIs that expose this broker's replicas and log directory.
+
+These are AlterReplicaLogDirs (key 34), DescribeLogDirs (35) and DescribeProducers (61).
+"""
 
 from pathlib import Path
 

@@ -1,7 +1,6 @@
-"""The levels of this broker's loggers as configs of the type BROKER_LOGGER (KIP-412).
+"""Exposes this broker's logger levels as BROKER_LOGGER configs (KIP-412).
 
-They are those of the process: they are not saved, and a restarted broker begins with
-klamm.log.level.
+Changes are not persisted. After a restart, the broker uses `klamm.log.level` again.
 """
 
 from collections.abc import Iterable

@@ -1,4 +1,4 @@
-"""Makes the parts of Metadata responses from an image, for clients of one listener."""
+"""Builds the entries of a Metadata response from an image, using one listener's addresses."""
 
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import NO_NODE, NodeId

@@ -1,5 +1,4 @@
-"""OffsetForLeaderEpoch (key 23): the end offset of a leader epoch, by which consumers detect
-truncation.
+"""OffsetForLeaderEpoch (key 23): tells consumers where an epoch ends, to detect truncation.
 
 Source: KIP-101, KIP-320.
 """

@@ -1,7 +1,8 @@
-"""Opens the batches of a produce request whose records have to be read before they are appended.
+"""Decodes ("opens") the produced batches whose records must be checked before the append.
 
-Most are appended unread; see `admission.must_be_opened`. Of the others, small ones are opened at
-once, because a change of threads takes longer, and large ones in the thread for records.
+Most batches are appended without being decoded (see `admission.must_be_opened`). Of the rest, large
+batches are decoded in the records thread. Small ones are decoded inline, which is faster than
+switching threads.
 """
 
 import time

@@ -1,5 +1,8 @@
-"""DescribeQuorum (key 55), UnregisterBroker (key 64), AddRaftVoter (key 80) and RemoveRaftVoter
-(key 81): forwarded to the active controller."""
+"""The quorum and membership APIs, which are forwarded to the active controller.
+
+These are DescribeQuorum (key 55), UnregisterBroker (64), AddRaftVoter (80) and RemoveRaftVoter
+(81).
+"""
 
 from broker.api.changes import change, request_id
 from broker.api.context import BrokerServices, RequestContext

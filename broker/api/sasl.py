@@ -1,11 +1,11 @@
 """SaslHandshake (key 17) and SaslAuthenticate (key 36): authentication with SASL.
 
-If authentication fails, the error is delayed by `connection.failed.authentication.delay.ms`, does
-not reveal whether the user exists, and the connection is closed. Until then, no other request is
-handled.
+If authentication fails, the broker waits for `connection.failed.authentication.delay.ms`, sends an
+error that does not reveal whether the user exists, and closes the connection. It handles no other
+request from that connection in the meantime.
 
-After SaslHandshake 0, which clients of 2024 still choose, the messages are raw: each is a frame by
-itself, without a header, and a failure has no response (KIP-43).
+Some clients still use SaslHandshake v0. After that handshake, each SASL message is sent as a raw
+frame without a Kafka header, and a failure gets no response (KIP-43).
 """
 
 import asyncio

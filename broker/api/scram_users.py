@@ -1,7 +1,7 @@
 """DescribeUserScramCredentials (key 50) and AlterUserScramCredentials (key 51). Source: KIP-554.
 
-Clients send the salted password. This broker derives the keys that are stored from it, so that the
-salted password itself, which is as sensitive as the password, is stored nowhere.
+The client sends a salted password, which is as sensitive as the password itself. The broker derives
+the SCRAM keys from it, and only those keys are stored.
 """
 
 from collections import Counter

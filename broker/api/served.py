@@ -1,4 +1,4 @@
-"""The APIs that brokers serve: those that the files of this package declare."""
+"""Collects the API declarations from all handler modules in this package."""
 
 from collections.abc import Mapping
 from importlib import import_module

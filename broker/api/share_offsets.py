@@ -1,4 +1,4 @@
-"""Describe-, Alter- and DeleteShareGroupOffsets (keys 90 to 92): how far share groups have come.
+"""The APIs that describe, alter and delete a share group's offsets (keys 90 to 92).
 
 Source: KIP-932, KIP-1226 (lag).
 """

@@ -1,7 +1,8 @@
-"""ReadShareGroupState and WriteShareGroupState (keys 84 and 85): the leaders of partitions keep the
-state of deliveries with the group's coordinator. See `broker/shares`.
+"""ReadShareGroupState (key 84) and WriteShareGroupState (key 85).
 
-In Kafka, a write has only what has changed; here, it has everything.
+Partition leaders use these APIs to store a share group's delivery state on the group's coordinator
+(see `broker/shares`). Each write contains the partition's complete state, whereas Kafka sends only
+the changes.
 """
 
 import asyncio

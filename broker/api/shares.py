@@ -1,5 +1,7 @@
-"""ShareFetch and ShareAcknowledge (keys 78 and 79): members of share groups take records from the
-leaders of partitions, and say what became of them.
+"""ShareFetch (key 78) and ShareAcknowledge (key 79).
+
+Members of a share group use these APIs to acquire records from a partition's leader, and then to
+accept, release or reject them.
 
     acknowledge ─▶ read ─▶ enough bytes, or no time left? ─▶ acquire ─▶ respond
                     ▲             │ no

@@ -1,6 +1,7 @@
-"""CreateTopics (key 19) and DeleteTopics (key 20): sent to the active controller.
+"""CreateTopics (key 19) and DeleteTopics (key 20), which are forwarded to the active controller.
 
-This broker refuses only what a request to the controllers cannot say.
+The controller does the validation. The broker rejects only input that the gRPC request cannot
+express.
 """
 
 from uuid import UUID

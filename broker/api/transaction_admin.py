@@ -1,5 +1,7 @@
-"""DescribeTransactions (key 65) and ListTransactions (key 66). Source: KIP-664, KIP-994,
-KIP-1152."""
+"""DescribeTransactions (key 65) and ListTransactions (key 66).
+
+Source: KIP-664, KIP-994, KIP-1152.
+"""
 
 from broker import records_thread
 from broker.api.authorization import may

@@ -1,13 +1,14 @@
-"""Refuses the Produce requests that were under way when a fault refused an earlier one.
+"""Rejects Produce requests that were already in flight when a fault rejected an earlier one.
 
-A broker that does not lead a partition refuses all requests for it. A fault that injects
-NOT_LEADER_OR_FOLLOWER must do the same until the client has noticed the error. Otherwise the next
-batch overtakes the refused one.
+A broker that really has lost a partition's leadership rejects every request for it. A fault that
+injects NOT_LEADER_OR_FOLLOWER must do the same until the client sees the error. Otherwise the next
+batch would overtake the rejected one.
 
-A batch for the same partition, on the same connection, counts as under way if its request had begun
-to arrive when the fault's error was sent. Other injected errors have no such effect: their causes
-can end between two requests, so tests can use them to let batches overtake each other. Those of an
-idempotent producer never do; see `broker/replica/refused_batches.py`.
+A batch counts as in flight if it is for the same partition, on the same connection, and had started
+to arrive when the injected error was sent. Other injected errors do not affect later requests,
+because their real causes can clear up at any moment. Tests can use those errors to reorder batches,
+although an idempotent producer's batches are never reordered (see
+`broker/replica/refused_batches.py`).
 """
 
 import fcntl

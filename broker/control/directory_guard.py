@@ -1,13 +1,17 @@
-"""Stops the broker if the controllers know neither its log directory nor any of its topics.
-`klamm/common/metadata/strays.py` has the rule. It is applied in three places:
+"""Stops the broker if the controllers recognize neither its log directory nor any of its topics.
 
-    register  The request lists the partitions on the disk. If it is refused, the controllers store
-              nothing, so the next start is refused, too.
-    publish   A running broker may get the snapshot of such controllers before it registers again.
-    check     A running broker may never register with them: it looks for a leader with a later
-              epoch than the one that it has lost, and they have begun with epoch 1.
+This happens when the controllers have lost their data and started over. The rule is defined in
+`klamm/common/metadata/strays.py`, and applied in three places:
 
-It also stops a running broker that was replaced, with another directory, while it was cut off.
+- `register` lists the partitions on disk in the registration request. The controllers store nothing
+  when they reject it, so the next start is rejected too.
+- `publish` checks new metadata, because a running broker may load a snapshot from the new
+  controllers before it registers again.
+- `check` asks the controllers directly. A running broker might otherwise never contact them,
+  because it waits for a leader with a higher epoch and they have restarted from epoch 1.
+
+The guard also stops a broker if, while it was disconnected, another broker with the same id and a
+different directory replaced it.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""Applies the configs of running brokers (KIP-226) that are in the metadata to this broker."""
+"""Applies dynamic broker configs (KIP-226) from the metadata to this running broker."""
 
 from klamm.common.config.broker import BrokerConfig
 from klamm.common.config.dynamic_keys import has_effect

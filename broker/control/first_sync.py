@@ -1,7 +1,8 @@
-"""Whether a broker has been in sync since its start, which its readiness depends on. Pure.
+"""Keeps a newly started broker unready until it has rejoined its ISRs.
 
-A rolling restart stops the next broker once this one is ready. If that were before this one is back
-in the ISRs, partitions would have too few replicas in sync, or lose their last complete one.
+A rolling restart stops the next broker as soon as this one reports ready. If this broker were not
+back in sync by then, partitions could drop below `min.insync.replicas` or lose their last complete
+replica.
 """
 
 from klamm.common.ids import NO_NODE, NodeId

@@ -1,11 +1,12 @@
-"""Creates the topics of `klamm.create.topics` before the broker serves clients.
+"""Creates the topics listed in `klamm.create.topics` before the broker serves clients.
 
     missing in the image ─▶ CreateTopics at the controller ─▶ in the image: serve
              ▲                       └─ too few brokers yet, or no controller ─┐
              └───────────────────────────── RETRY_S ───────────────────────────┘
 
-So no client can find a topic missing, and create it with other partitions. Several brokers may have
-the same topics: the first one creates them, and they exist for the others.
+This way, no client can auto-create one of these topics with the wrong partition count. Several
+brokers may list the same topics. The first broker creates them, and the others find that they
+already exist.
 """
 
 import asyncio

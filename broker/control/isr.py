@@ -3,8 +3,8 @@
     leaders call submit ──▶ waiting {partition: proposal} ──▶ one request ──▶ a result for each
                                  those submitted meanwhile ────┘ are sent with the next one
 
-Requests are repeated without a limit, since a leader cannot do anything else without an answer. The
-partition epoch ensures that a repeated proposal takes effect only once. Source: KIP-497.
+Requests are retried indefinitely, because the leader cannot make another ISR change until it has an
+answer. The partition epoch ensures that a retried proposal takes effect only once. Source: KIP-497.
 """
 
 import asyncio

@@ -1,14 +1,16 @@
-"""Decides what a partition's leader may acknowledge. Pure: time is an argument.
+"""Decides when a partition leader may acknowledge `acks=1` writes. This module does no I/O.
 
-    the broker                                       `acks=1` is acknowledged
-    has a lease                                      at once: no other broker can be elected
-    is in session, without a lease                   when all in-sync replicas have the record
-    is not in session                                the same, and only while all of them fetch
+A *lease* is the controller's promise not to replace this broker's leaders for a short time.
 
-A broker asks for a lease with its heartbeats, and only while producers use `acks=1`. The lease
-counts from when the heartbeat was sent, so it ends before the controller thinks that it does
-(`controller/active/failure_detector.py`). Times are those of the machine's clock, so a lease also
-runs out while the process is paused.
+- With a lease, the broker acknowledges a write immediately.
+- With a controller session but no lease, it waits until all in-sync replicas have the record.
+- Without a session, it also waits, and accepts writes only while all in-sync replicas are still
+  fetching from it.
+
+The broker requests a lease in its heartbeats, but only while producers use `acks=1`. It measures
+the lease from the moment it sent the heartbeat, so the lease expires on the broker before it does
+on the controller (`controller/active/failure_detector.py`). The times come from the system clock,
+so a lease expires even while the process is paused.
 """
 
 from klamm.common.ids import Offset

@@ -1,8 +1,7 @@
-"""Reports lost records, and the ends of logs without a leader, to the active controller, in batches
-with one request in flight.
+"""Reports lost records, and the log ends of leaderless partitions, to the active controller.
 
-A report is repeated until a controller has committed its consequences. See
-`controller/plan/losses.py`.
+Reports are batched, with one request in flight at a time. Each report is retried until a controller
+has committed the resulting changes (see `controller/plan/losses.py`).
 """
 
 import asyncio

@@ -4,18 +4,20 @@
           ▲                            │
           └────────────────────────────┘ broken, silent, refused, or another one was elected
 
-A standby is never followed: it responds in time even if it is cut off or its disk is full, so a
-broker could not tell that it gets no news. A leader that is cut off responds, too, until it
-resigns. So while the log does not advance, the broker asks the other controllers for a later
-leader. Without an active controller, the broker keeps its image.
+The broker never fetches from a standby. A standby keeps responding even when it is partitioned from
+the leader or its disk is full, so the broker could not tell that its metadata was going stale. A
+partitioned leader also keeps responding until it resigns. Therefore, whenever the log stops
+advancing, the broker asks the other controllers whether there is a newer leader. While there is no
+active controller, the broker keeps using its current image.
 
-If the controller's log begins later than this broker's image ends, its response names a snapshot.
-That is downloaded, published as one delta, and the log is followed from its end (see `snapshots`).
+If the controller has already deleted records that the broker needs, it responds with a snapshot id.
+The broker downloads the snapshot, publishes it as a single delta, and resumes fetching from the
+snapshot's end offset (see `snapshots`).
 
-The metadata is kept in memory only: it is small, and every controller has it. Observers receive
-only committed records, so nothing has to be truncated. If the controllers' log diverges from this
-image nevertheless, the quorum was recovered or restored from a backup
-(docs/how-to/back-up-and-recover.md), and the broker has to be restarted.
+The broker keeps the metadata only in memory, since it is small and every controller has a copy.
+Observers receive only committed records, so they never need to truncate. If the controllers' log
+does diverge from the broker's image, the quorum was recovered or restored from a backup
+(docs/how-to/back-up-and-recover.md), and the broker must be restarted.
 """
 
 import asyncio
@@ -49,30 +51,33 @@ from klamm.v1 import quorum_pb2 as pb
 _log = logger(__name__)
 
 FETCH_BYTES_MAX = 64 * 1024
-"""Maximum size of a response: some thousand records, which are replayed in one iteration of the
-event loop."""
+"""The maximum response size, small enough to replay in one iteration of the event loop."""
 FETCH_WAIT_MS = 500
 """A controller without new records responds after this time, which shows that it is alive."""
 
 STALLED_MS = 700
-"""If the log has not advanced for this long, the other controllers are asked for a later leader.
-It is longer than the default of metadata.max.idle.interval.ms, after which a leader writes a NoOp,
-and shorter than the time in which a lost leader is replaced."""
+"""How long the log may stall before the broker asks the other controllers for a newer leader.
+
+This is longer than the default metadata.max.idle.interval.ms, after which a healthy leader writes a
+NoOp record, and shorter than the time needed to replace a lost leader.
+"""
 
 RESPONSE_TIMEOUT_MS = 1_500
-"""After this time without a response, the active controller is searched again."""
+"""How long to wait for a response before looking for the active controller again."""
 
 PROBE_INTERVAL_MS = 500
-"""While no active controller is found, one controller after the other is probed this often."""
+"""How often to probe the next controller while no active controller can be found."""
 
 PAUSE_MS = (2, 20)
-"""Shortest and longest pause between two streams; random, so that brokers do not reconnect at the
-same time."""
+"""The range of the random delay before reconnecting, which spreads out the brokers' attempts."""
 
 FAILURES_A_STEP = 10
 PAUSE_FACTOR_MAX = 20
-"""Pauses get longer after every ten failures in a row, up to 20 times as long, so that brokers do
-not add to the load of a controller that refuses them."""
+"""The largest multiplier of the reconnect delay.
+
+The multiplier grows by one after every FAILURES_A_STEP consecutive failures, so that brokers do not
+add to the load on a controller that is rejecting them.
+"""
 
 FetchStream = MessageStream[pb.FetchRequest, pb.FetchResponse]
 
@@ -89,7 +94,7 @@ class Loader(Protocol):
 
 
 class MetadataFollower:
-    """Passes committed batches to `loader`, in order and each once."""
+    """Fetches committed batches and passes each to `loader` exactly once, in order."""
 
     def __init__(
         self,
@@ -112,19 +117,18 @@ class MetadataFollower:
         self._directory_id = directory_id
         self._epoch = Epoch(0)
         self._failures = 0
-        """The number of streams that have ended since the log was last fetched."""
+        """The number of streams that have failed since the last successful fetch."""
         self._retries = RetryLog(_log, "fetch metadata from the active controller")
         self._foreign: set[str] = set()
-        """The addresses at which another cluster has responded, since ours last did."""
+        """The addresses where a different cluster has responded since our cluster last did."""
         self.high_watermark = LOG_START
-        """The last one that a controller has sent; beyond the loader's end while that catches
-        up."""
+        """The highest high watermark received. It is ahead of the loader during catch-up."""
         self.divergence = ""
         """Why the controllers' log cannot be followed any more; empty if it can."""
 
     @property
     def lag(self) -> int:
-        """Records between the committed end of the log and this broker's image."""
+        """The number of committed records that this broker has not loaded yet."""
         return max(0, self.high_watermark - self._loader.end.offset)
 
     async def run(self) -> None:
@@ -149,7 +153,8 @@ class MetadataFollower:
         """Wait until an active controller is known.
 
         Raises:
-            StartError, HandshakeError.
+            StartError: The controllers belong to another cluster.
+            HandshakeError: The TLS handshake with the controllers failed.
         """
         while True:
             try:
@@ -161,10 +166,10 @@ class MetadataFollower:
                 await node.while_running((), self._probe(), self._controllers.wait_leader())
 
     async def _probe(self) -> None:
-        """Send one fetch to the next controller, and take no records from it.
+        """Send a diagnostic fetch to the next controller, and discard any records.
 
-        A search ignores controllers of another cluster, and those that have lost their data and
-        count their epochs anew. The response to a fetch shows both.
+        Leader discovery ignores controllers that belong to another cluster, or that have lost their
+        data and restarted from a low epoch. A fetch response reveals both situations.
         """
         controller = self._connections.any()
         self._connections.try_another()
@@ -179,7 +184,7 @@ class MetadataFollower:
             stream.close()
 
     async def _follow(self, leader: Leader) -> None:
-        """Fetch from `leader` until another one is known.
+        """Fetch from `leader` until a different leader is discovered.
 
         Raises:
             KlammError: The stream failed.
@@ -261,7 +266,7 @@ class MetadataFollower:
             self._connections.on_wrong_node(address)
         self._epoch = max(self._epoch, Epoch(response.epoch))
         raise_if_refused(response.error, address)
-        # If its log continued this image, it would not name a snapshot that ends earlier.
+        # A controller whose log extended this image would never offer an older snapshot.
         has_older_snapshot = (
             response.HasField("snapshot_id")
             and response.snapshot_id.offset <= self._loader.end.offset
@@ -274,7 +279,7 @@ class MetadataFollower:
 
     def _on_foreign(self, address: str) -> NoReturn:
         self._foreign.add(address)
-        # A controller of another cluster may have been given the former IP address of ours.
+        # One wrong address is not fatal: another cluster may have inherited a controller's old IP.
         if 2 * len(self._foreign) <= len(self._connections.addresses):
             self._connections.on_wrong_node(address)
             raise ConnectionLostError(f"{address} belongs to a different cluster")
@@ -287,7 +292,7 @@ class MetadataFollower:
 
     def _load_batches(self, response: pb.FetchResponse) -> None:
         if response.high_watermark >= self._loader.end.offset:
-            self.divergence = ""  # The controller has everything up to here, with the same epochs.
+            self.divergence = ""  # The controller's log matches everything loaded so far.
         self.high_watermark = max(self.high_watermark, Offset(response.high_watermark))
         if response.batches:
             self._loader.load(response.batches, self.high_watermark)
@@ -295,8 +300,7 @@ class MetadataFollower:
                 self._discovery.refresh_soon()
 
     async def _load_snapshot(self, controller: Node, offered: pb.OffsetAndEpoch) -> None:
-        """Replace the image by a snapshot. The old image stays in use until then, and if this
-        fails."""
+        """Replace the image with a snapshot. The old image stays in use until this succeeds."""
         snapshot_id = OffsetAndEpoch(Epoch(offered.epoch), Offset(offered.offset))
         self.high_watermark = max(self.high_watermark, snapshot_id.offset)
         caller = self._caller(controller.address)
@@ -308,8 +312,10 @@ class MetadataFollower:
         _log.info("a snapshot was loaded", controller=controller.address, offset=snapshot_id.offset)
 
     def _mark_diverged(self, address: str) -> None:
-        """The controller's committed log contradicts this image. That controller alone may be
-        wrong, so the broker continues to ask."""
+        """Record that a controller's committed log contradicts this broker's image.
+
+        The broker keeps fetching, because the problem may be limited to that controller.
+        """
         if not self.divergence:
             _log.error("this broker's metadata differs from the controllers'", controller=address)
         self.divergence = (

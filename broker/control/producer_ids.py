@@ -3,8 +3,8 @@
 current block  [1000 … 1999]   next id = 1901, PREFETCH left
 next block     [4000 … 4999]   requested before the current one is used up, so that nobody waits
 
-Unlike Kafka's, a broker requests its first block as soon as it is registered, so that idempotent
-producers can begin while the quorum has no majority.
+Unlike a Kafka broker, this broker requests its first block as soon as it registers. Idempotent
+producers can therefore start even if the quorum later loses its majority.
 """
 
 import asyncio

@@ -1,13 +1,13 @@
-"""Applies changes of the metadata to the parts of a broker: in order, and large ones in turns.
+"""Applies metadata changes to a broker's components in order, without blocking the event loop.
 
     MetadataLoader ──▶ add(steps) ──▶ the first STEPS_AT_ONCE now ──▶ the others in `run`
 
-A publication is an iterator that yields before each small piece of its work, such as giving one
-partition its role. The next publication begins only when the last one is complete. So the broker
-reports an offset as applied, which its lease depends on, only after the whole change.
+A *publication* applies one change. It is an iterator that yields before each small step, such as
+assigning one partition its role. Each publication finishes before the next one starts. The broker
+reports an offset as applied only after the whole change is done, which its lease depends on.
 
-The rest of a publication runs in a task of its own, and not in the one that follows the metadata
-log: that one is cancelled whenever another controller becomes active.
+The remaining steps run in a dedicated task. They cannot run in the task that fetches the metadata,
+because that task is cancelled whenever the active controller changes.
 """
 
 import asyncio

@@ -1,11 +1,11 @@
-"""Downloads a snapshot of the metadata from a controller, and reads it while it arrives.
+"""Downloads a metadata snapshot from a controller, and decodes it as it arrives.
 
     FetchSnapshot(position) ─▶ chunk ─▶ complete batches ─▶ SnapshotReader     no file is written
              ▲                   │
              └── next chunk: twice as large after a fast one, half as large after a slow one
 
-The files of two controllers for one snapshot may differ in their bytes, though not in content. So
-an interrupted download starts again from the beginning.
+Two controllers may encode the same snapshot with different bytes, so an interrupted download
+restarts from the beginning.
 """
 
 import asyncio

@@ -1,5 +1,4 @@
-"""What the group coordinator and the transaction coordinator have in common: each keeps its state
-in the partitions of an internal topic.
+"""Code shared by the group and transaction coordinators, which store state in internal topics.
 
     led_partitions         the partitions of that topic that this broker leads
     coordinated_partition  one such partition: replays its state from the log, writes decisions

@@ -6,10 +6,10 @@
                        │
                        └─▶ append the records ─▶ replay them ─▶ committed ─▶ response
 
-The state includes records that are not committed yet, and the next decision builds on them. So each
-response waits until everything is committed that was written before for the same group or
-transactional id: the next coordinator, which reads the partition from the beginning, knows it too.
-If records cannot be appended, the state is as before.
+The in-memory state includes uncommitted records, and later requests build on them. Each response
+therefore waits until all earlier writes for the same group or transactional id are committed. That
+guarantees that the next coordinator, which replays the partition, knows everything that the client
+was told. If an append fails, the state is unchanged.
 """
 
 import asyncio

@@ -1,9 +1,9 @@
-"""The partitions of a coordinator's topic that this broker leads.
+"""Tracks which partitions of a coordinator's internal topic this broker leads.
 
     key ─▶ abs(hashCode) % partitions ─▶ the leader of that partition coordinates the key
 
-They are loaded as soon as this broker becomes leader, before any client asks, so that clients do
-not have to wait after a failover.
+A partition is loaded as soon as this broker becomes its leader, rather than on the first request,
+which shortens clients' waits after a failover.
 """
 
 import codecs

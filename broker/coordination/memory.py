@@ -1,13 +1,12 @@
-"""Limits the memory that clients can fill in a coordinator: with groups, members and offsets, or
-with transactional ids.
+"""Limits the memory that a coordinator spends on groups, offsets or transactional ids.
 
-    a request adds state ─▶ room left?  yes ─▶ its size is added to the estimate
-                                        no  ─▶ count everything again, because much may be gone
-                                               ─▶ room left?  no ─▶ COORDINATOR_NOT_AVAILABLE
+Each request that adds state increases an estimate of the memory in use. When the estimate reaches
+the limit, the coordinator recounts, because state may have been deleted since. If there is still no
+room, the request fails with COORDINATOR_NOT_AVAILABLE, which clients retry.
 
-Clients retry after this error. Only requests that add state are refused: members that are in their
-groups stay there, and commit offsets as before. Requests that add much may use only half of the
-memory, so that a few huge ones leave room for thousands of usual ones.
+Only requests that add state are rejected, so existing members stay in their groups and keep
+committing offsets. Large requests may fill only half of the memory, so that a few huge requests
+cannot crowd out thousands of ordinary ones.
 """
 
 from collections.abc import Callable

@@ -1,11 +1,9 @@
-"""Appends a coordinator's records to its partition, and tells when they are committed.
+"""Appends a coordinator's records to its partition, and reports when they are committed.
 
-    append      at once
-    write_soon  at the end of this iteration of the event loop, in one batch with all others: an
-                    append takes a third of the time of an offset commit
+`append` writes immediately. `write_soon` combines all writes from one event loop iteration into a
+single batch, which matters because the append accounts for a third of the cost of an offset commit.
 
-The log has the records in the order in which they were passed here, and callbacks are called in
-that order.
+Records are appended, and callbacks are called, in the order in which they were submitted.
 """
 
 import asyncio

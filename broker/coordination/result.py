@@ -1,9 +1,9 @@
-"""The result of a coordinator's decision. Pure.
+"""The records and the response that a coordinator produces for a request.
 
     request ─▶ decide ─▶ CoordinatorResult ─▶ written ─▶ replayed ─▶ committed ─▶ response
 
-A decision changes nothing that is in records: only replaying them does, after they were written.
-`CoordinatedPartition` does that.
+Handling a request never modifies persistent state directly. `CoordinatedPartition` first writes the
+records, and then updates the state by replaying them.
 """
 
 from collections.abc import Sequence

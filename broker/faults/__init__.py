@@ -1,15 +1,15 @@
-"""Injects faults into the requests of clients, for tests.
+"""Injects faults into client requests, for tests.
 
-    FaultService ◀── link ──▶ injector ──▶ the handlers of broker/api
+    FaultService ◀── link ──▶ injector ──▶ the handlers in broker/api
 
-    injector    wraps each handler, and makes matching requests fail, wait or get lost
-    link        the connection to the process that started the broker, which counts the faults
-    responses   merges a fault's errors with the results of the rest of a request
+    injector    wraps each handler, and fails, delays or drops matching requests
+    link        connects to the process that started the broker, which counts the faults
+    responses   merges a fault's errors with the results for the rest of a request
     affected    finds the records and offsets that an affected request would write
-    reads       reports where clients begin to read
-    sessions    rebalances groups, and ends the sessions of an application that has ended
-    logs        large offsets, gaps, markers and odd records
+    reads       reports the offsets at which clients start reading
+    sessions    rebalances groups, and expires the sessions of an application that has exited
+    logs        adds large offsets, gaps, markers and unusual records to a log
 
-The definition of a fault, and which requests match it, are in `klamm/common/faults`.
-`broker/api/under_way.py` refuses the batches that are under way after an injected error.
+`klamm/common/faults` defines faults and the requests that they match. `broker/api/under_way.py`
+rejects the batches that were already in flight when an error was injected.
 """

@@ -1,4 +1,4 @@
-"""Injects faults into requests of clients, for tests; see `klamm.common.faults`.
+"""Injects faults into client requests, for tests (see `klamm.common.faults`).
 
     request ─▶ cut off? ─▶ authorized? ─▶ faults of the request ─▶ handler ─▶ faults of the response
                  waits                      error, lost, held, late              lost, held, late

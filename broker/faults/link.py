@@ -1,4 +1,4 @@
-"""This broker's connection to the `FaultService`, which has the faults of the whole cluster."""
+"""This broker's connection to the `FaultService`, which manages the whole cluster's faults."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable

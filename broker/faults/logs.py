@@ -1,11 +1,11 @@
-"""Makes a partition's log look as it does in production, and puts odd records into it.
+"""Makes a test's log resemble a production log, with large offsets, gaps and unusual records.
 
     a test's log      0 a   1 b   2 c
     production log    5000000000 a  …01 commit  …02 b  …03 commit  …04 c  …05 abort  …06 commit
 
-Retention has deleted the first records of a real log, and transactions and compaction leave offsets
-without records. Everything here is appended by the leader, and replicated as usual. If the leader
-cannot append, the log stays as it is, and the client's request gets that error.
+In a real log, retention has deleted the first records, and transactions and compaction leave gaps
+between offsets. The leader appends all of the extra batches, and they replicate normally. If such
+an append fails, the log is unchanged and the client's request gets the error.
 """
 
 import asyncio

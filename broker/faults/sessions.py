@@ -1,8 +1,8 @@
-"""Rebalances groups, expels their members, and ends the sessions of an application that has ended.
+"""Rebalances groups, expels members, and expires the sessions of an application that has exited.
 
-A consumer that was killed remains a member of its group for 45 s by default, and its open
-transaction blocks readers for a minute. A test does not have that time. Brokers cannot tell which
-process a client belongs to, so they end the sessions whose connections are closed.
+By default, a killed consumer stays in its group for 45 s, and an open transaction blocks readers
+for a minute. Tests cannot wait that long. A broker cannot tell which process a client belonged to,
+so it expires the sessions whose connections are closed.
 """
 
 import asyncio

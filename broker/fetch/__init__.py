@@ -2,11 +2,11 @@
 
 Every fetch runs in one of four kinds of session, much like Kafka's FetchContext:
 
-    kind                used by                              reads             responds with
-    IncrementalSession  a consumer that asks for a session   what has changed  what has changed
-    FollowerSession     a follower that asks for a session   a portion of it   what has changed
-    ConnectionSession   a consumer that asks for none        what has changed  all partitions
-    OneShotSession      any fetch that gets none of these    all partitions    all partitions
+    kind                used by                             reads                returns
+    IncrementalSession  a consumer that requests a session  changed partitions   changed partitions
+    FollowerSession     a follower that requests a session  changes, in batches  changed partitions
+    ConnectionSession   a consumer that does not            changed partitions   all partitions
+    OneShotSession      any other fetch                     all partitions       all partitions
 
 `broker/api/fetch.py` reads the partitions in the same way for all four.
 

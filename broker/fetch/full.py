@@ -1,6 +1,6 @@
 """Sessions for full fetches, in which every request and response lists all partitions.
 
-The client does not know of these sessions: their id is always NO_SESSION.
+These sessions are invisible to the client, which always sees the id NO_SESSION.
 """
 
 from collections.abc import Iterable

@@ -5,9 +5,9 @@
                                     ▲
     a partition changes ─▶ wake ─▶ due
 
-So the cost of a fetch depends on how much has changed, not on the number of partitions. A row of
-the session is *due* while the client may lack something: the client has just asked for it, the
-partition has changed, or the last response had no room for it.
+The cost of a fetch therefore depends on how much has changed, not on the number of partitions. A
+partition is *due* to be read if the client has just requested it, if it has changed, or if its
+records did not fit in the last response.
 
 Source: KIP-227, and Kafka's FetchSession.
 """

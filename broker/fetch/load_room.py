@@ -1,9 +1,10 @@
-"""Limits the loads of old data that a fetch begins to what its response has room for. Pure.
+"""Limits how much uncached data a fetch loads from disk to what fits in its response.
 
     a partition is cold ──▶ is there room? ── yes ──▶ admitted ──▶ read, and released
                                  └─ no ──▶ waiting ───────┘ in the order of arrival
 
-Further loads would only delay the other readers of old data, and evict each other's pages.
+Loading more would only delay other readers, and the loads would evict each other's pages from the
+cache.
 """
 
 from collections.abc import Hashable

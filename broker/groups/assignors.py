@@ -1,12 +1,10 @@
-"""Server-side assignors: they decide which member of a group reads which partitions (KIP-848).
-Pure.
+"""The server-side assignors, which distribute partitions among a group's members (KIP-848).
 
-uniform    every member gets the same number of partitions, if possible; members keep what they
-           have as far as that allows
-range      every member gets a contiguous range of each topic's partitions, so that topics with the
-           same number of partitions are divided in the same way
-
-For share groups, `shared` gives a partition to several members if there are more members.
+- `uniform` balances the number of partitions per member, while moving as few as it can.
+- `range` gives each member a contiguous range of each topic's partitions, so topics with the same
+  partition count are divided in the same way.
+- `shared` is for share groups. It assigns a partition to several members when there are more
+  members than partitions.
 """
 
 from collections.abc import Callable, Iterable, Mapping

@@ -1,15 +1,17 @@
-"""The state machine of one consumer group in the classic protocol. Pure.
+"""The state machine of a consumer group that uses the classic protocol. It does no I/O.
 
-                  all have joined, or time is over            the leader's assignment is stored
+                   all have joined, or timeout                the leader's assignment is stored
     PreparingRebalance ───────────────▶ CompletingRebalance ───────────────▶ Stable
       ▲    ▲                                    │                               │
       │    └──────── join, leave, expiry ───────┴───────────────────────────────┘
-    Empty, and again when the last member has gone
+    Empty (initially, and after the last member leaves)
 
-JoinGroup and SyncGroup requests usually have to wait for other members. Each comes with a *ticket*,
-any object that stands for the request; the decisions that end the wait have `answers` for tickets.
-A record is written once in each generation, with its assignments. Members are not stored until
-then: if the coordinator moves while they join, they join again.
+JoinGroup and SyncGroup requests usually have to wait for other members. The caller passes a
+*ticket* with each request, which is an opaque object that identifies it. When the wait ends, the
+result's `answers` pair each ticket with its response.
+
+The group is written to the log once per generation, together with its assignments. New members are
+not stored before that, so they must rejoin if the coordinator moves during a rebalance.
 """
 
 from collections import Counter
@@ -30,12 +32,12 @@ from klamm.common.protocol.messages.join_group import (
 from klamm.common.protocol.messages.sync_group import SyncGroupRequest, SyncGroupResponse
 
 ID_REQUIRED_VERSION = 4
-"""From this version of JoinGroup on, a new member first gets an id and has to join again with it
-(MEMBER_ID_REQUIRED, KIP-394). So a client that never receives the response leaves no member
-behind."""
+"""The first JoinGroup version in which a new member must rejoin with an assigned id (KIP-394).
+
+This way, a client that never receives the first response does not leave an orphaned member.
+"""
 SKIP_ASSIGNMENT_VERSION = 9
-"""From this version of JoinGroup on, a leader that comes back can be told to keep the assignment
-(KIP-814)."""
+"""The first JoinGroup version that can tell a returning leader to skip assignment (KIP-814)."""
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
@@ -44,23 +46,21 @@ class Member:
 
     member_id: str
     instance_id: str | None
-    """Set for a static member (KIP-345): it may restart within its session timeout without a
-    rebalance."""
+    """The id of a static member, which can restart without causing a rebalance (KIP-345)."""
     client: Client
     session_timeout_ms: int
     rebalance_timeout_ms: int
     protocols: tuple[tuple[str, bytes], ...]
-    """Assignors that the member supports, its preferred one first, each with the member's
-    metadata."""
+    """The (assignor name, metadata) pairs that the member supports, in order of preference."""
     assignment: bytes = b""
     joining: Ticket | None = None
-    """Its JoinGroup request that waits for a response."""
+    """The member's pending JoinGroup request."""
     syncing: Ticket | None = None
-    """Its SyncGroup request that waits for a response."""
+    """The member's pending SyncGroup request."""
     must_sync: bool = False
-    """It has joined this generation, and has not sent SyncGroup yet."""
+    """Whether the member has joined this generation but has not sent SyncGroup yet."""
     deadline_ms: int = NEVER_MS
-    """It is removed if it sends nothing until then, unless one of its requests waits."""
+    """When the member's session expires. It does not expire while a request is pending."""
 
     @property
     def metadata_bytes(self) -> int:
@@ -75,7 +75,7 @@ class ClassicGroup(Group[Member]):
     record_types = (CLASSIC_GROUP,)
 
     def __init__(self, group_id: str) -> None:
-        """`members` are in the order in which they joined."""
+        """Create an empty group. `members` is kept in the order in which they joined."""
         super().__init__(group_id)
         self.state = GroupState.EMPTY
         self.protocol_type: str | None = None
@@ -83,20 +83,17 @@ class ClassicGroup(Group[Member]):
         self.generation = 0
         self.leader: str | None = None
         self._pending: dict[str, int] = {}
-        """Member ids that were given out but not used yet (KIP-394), with the time at which they
-        expire."""
+        """The expiry time of each member id that was issued but not yet used (KIP-394)."""
         self._phase_end_ms = NEVER_MS
-        """When the rebalance continues without members that have not joined, or not sent
-        SyncGroup."""
+        """When the rebalance stops waiting for missing JoinGroup or SyncGroup requests."""
         self._extension_ms = 0
-        """By how much the first rebalance may still be prolonged, while new members keep
-        joining."""
+        """How much longer the initial rebalance may be extended while members keep joining."""
         self._has_grown = False
-        """A member has joined since the last time that this was checked."""
+        """Whether a member has joined since the initial rebalance began or was last extended."""
         self._assigns_nothing = False
-        """The next generation gets no partitions; see `revoke_all`."""
+        """Whether the next generation gets an empty assignment (see `revoke_all`)."""
         self._records: list[GroupRecord] = []
-        """This and `_answers` belong to the decision that is being made."""
+        """The records collected so far for the current operation's result."""
         self._answers: list[tuple[Ticket, JoinGroupResponse | SyncGroupResponse]] = []
 
     def _decision(self) -> CoordinatorResult[None]:
@@ -105,11 +102,11 @@ class ClassicGroup(Group[Member]):
         self._answers = []
         return decision
 
-    # What is stored.
+    # Persistence.
 
     def replay(self, key: GroupKey, value: ClassicGroupValue | None) -> None:
         if value is None:
-            return  # There will be another object for the group.
+            return  # The group was deleted. A new object is created if it comes back.
         self.protocol_type = value.protocol_type or None
         self.protocol = value.protocol
         self.generation = value.generation
@@ -131,7 +128,7 @@ class ClassicGroup(Group[Member]):
         return [(GroupKey(CLASSIC_GROUP, self.group_id), None)]
 
     def record(self, now: Now, assignments: Mapping[str, bytes] | None = None) -> GroupRecord:
-        """The record for the group as it is, by default with the present assignments."""
+        """Build the record that stores this group, by default with its current assignments."""
         members = [
             ClassicMemberValue(
                 member_id=member.member_id,
@@ -158,8 +155,11 @@ class ClassicGroup(Group[Member]):
         return GroupKey(CLASSIC_GROUP, self.group_id), value
 
     def resume(self, now: Now) -> None:
-        """A group without a leader has changed its protocol since its last rebalance, and begins
-        one."""
+        """Restart the members' session timers after the group has been loaded.
+
+        A group with members but no leader was just converted from the consumer protocol, so it also
+        starts a rebalance.
+        """
         for member in self.members.values():
             self._extend_session(member, now)
         if self.members and self.leader is None:
@@ -177,11 +177,11 @@ class ClassicGroup(Group[Member]):
         new_id: str,
         version: int,
     ) -> CoordinatorResult[JoinGroupResponse | None]:
-        """JoinGroup: a consumer wants to be a member of the next generation.
+        """Handle JoinGroup, with which a consumer asks to join the next generation.
 
         Args:
-            new_id: A member id, for a consumer that has none.
-            version: The request's version.
+            new_id: The member id to assign if the consumer does not have one.
+            version: The request's API version.
 
         Raises:
             ApiError: The consumer may not join: the group is full, the protocols do not match, or
@@ -226,8 +226,10 @@ class ClassicGroup(Group[Member]):
     def sync(
         self, request: SyncGroupRequest, ticket: Ticket, now: Now
     ) -> CoordinatorResult[SyncGroupResponse | None]:
-        """SyncGroup: a member asks for its assignment, and gets it from `on_written`. The leader's
-        request has the assignments of all members.
+        """Handle SyncGroup, with which a member asks for its assignment.
+
+        The group leader's request carries the assignments for all members. `on_written` sends the
+        responses once those assignments are stored.
 
         Raises:
             ApiError: The member is not in this generation, or has to join again.
@@ -250,8 +252,7 @@ class ClassicGroup(Group[Member]):
         return self._decision()
 
     def on_written(self, code: ErrorCode, now: Now) -> Answers:
-        """Members that wait for their assignment get it. If it was not stored, the group rebalances
-        again."""
+        """Send waiting members their assignments, or rebalance again if the write failed."""
         waiting = [member for member in self.members.values() if member.syncing is not None]
         if code is not ErrorCode.NONE and waiting:
             for member in waiting:
@@ -270,7 +271,7 @@ class ClassicGroup(Group[Member]):
         return self._decision().answers
 
     def heartbeat(self, member_id: str, instance_id: str | None, generation: int, now: Now) -> None:
-        """Heartbeat.
+        """Handle Heartbeat by extending the member's session.
 
         Raises:
             ApiError: The member is not in this generation, or has to join again.
@@ -297,7 +298,7 @@ class ClassicGroup(Group[Member]):
         self._extend_session(member, now)
 
     def leave(self, member_id: str, instance_id: str | None, now: Now) -> CoordinatorResult[None]:
-        """LeaveGroup.
+        """Handle LeaveGroup by removing the member and rebalancing.
 
         Raises:
             ApiError: There is no such member.
@@ -312,7 +313,7 @@ class ClassicGroup(Group[Member]):
         return self._decision()
 
     def revoke_all(self, now: Now) -> CoordinatorResult[None]:
-        """For tests: a rebalance in which the members, at least one, give up all partitions.
+        """Force a rebalance that revokes all partitions, for tests. The group must have members.
 
         Cooperative members (KIP-429) would keep theirs, so they first get an empty assignment. They
         join again when they have revoked their partitions.
@@ -363,7 +364,7 @@ class ClassicGroup(Group[Member]):
 
     @property
     def size_bytes(self) -> int:
-        """Estimated memory of its members, and of the ids that were given out."""
+        """The estimated memory used by the members and by the pending member ids."""
         members = sum(
             ENTRY_BYTES
             + len(member.client.client_id)
@@ -376,8 +377,7 @@ class ClassicGroup(Group[Member]):
         return members + ENTRY_BYTES * len(self._pending)
 
     def reads(self, topic: str) -> bool:
-        """Whether a member subscribes to the topic. For members with an unknown embedded protocol,
-        the answer is yes."""
+        """Whether any member subscribes to `topic`, or has a subscription that cannot be parsed."""
         subscriptions = [
             subscribed_topics(member.metadata(self.protocol)) for member in self.members.values()
         ]
@@ -418,7 +418,7 @@ class ClassicGroup(Group[Member]):
         version: int,
         now: Now,
     ) -> None:
-        """A static member has restarted: it keeps its assignment under a new member id."""
+        """Give a restarted static member a new member id, and keep its assignment."""
         old_id = member.member_id
         was_leader = member.member_id == self.leader
         self._give_up_join(member, ErrorCode.FENCED_INSTANCE_ID)
@@ -435,7 +435,7 @@ class ClassicGroup(Group[Member]):
             joined = self._joined(member)
             if was_leader and version >= SKIP_ASSIGNMENT_VERSION:
                 joined.skip_assignment = True
-            elif was_leader:  # Told that it is the leader, it would compute a new assignment.
+            elif was_leader:  # Hide its leadership, or it would compute a new assignment.
                 joined.leader = old_id
                 joined.members = []
             self._answers.append((ticket, joined))
@@ -458,8 +458,11 @@ class ClassicGroup(Group[Member]):
             )
 
     def _check_protocols(self, request: JoinGroupRequest) -> None:
-        """Check that the member has an assignor in common with all others, and with its own
-        previous request: changing assignors takes two steps, as in Kafka."""
+        """Check that the joining member shares an assignor with every current member.
+
+        That includes the member's own previous request, so switching assignors takes two steps, as
+        in Kafka.
+        """
         common = set(dict(_protocols(request)))
         for member in self.members.values():
             common &= set(dict(member.protocols))
@@ -549,8 +552,7 @@ class ClassicGroup(Group[Member]):
             self._answers.append((ticket, self._joined(member)))
 
     def choose_protocol(self) -> str:
-        """Choose the assignor: each member votes for the first one on its list that all members
-        support."""
+        """Choose an assignor. Each member votes for its favourite among those that all support."""
         common = set(dict(next(iter(self.members.values())).protocols))
         for member in self.members.values():
             common &= set(dict(member.protocols))
@@ -618,7 +620,7 @@ def _restored(stored: ClassicMemberValue, protocol: str) -> Member:
 
 
 def refused_join(code: ErrorCode, member_id: str) -> JoinGroupResponse:
-    # See `is_null_empty` in JoinGroupResponse: versions without null get the empty string.
+    # Versions that do not allow null send "" instead (`is_null_empty` in JoinGroupResponse).
     return JoinGroupResponse(error_code=code, protocol_name=None, member_id=member_id)
 
 
@@ -632,5 +634,5 @@ def _protocols(request: JoinGroupRequest) -> tuple[tuple[str, bytes], ...]:
 
 
 def _rebalance_timeout_ms(request: JoinGroupRequest) -> int:
-    """In version 0 of JoinGroup, the session timeout is also the rebalance timeout."""
+    """Return the rebalance timeout. JoinGroup v0 has none, and uses the session timeout."""
     return max(request.rebalance_timeout_ms, 0) or request.session_timeout_ms

@@ -1,4 +1,4 @@
-"""Limits and intervals of one group: its own configs, within the limits of the broker's."""
+"""Resolves a group's timeouts and limits from its config overrides and the broker's bounds."""
 
 from collections.abc import Mapping
 from typing import NamedTuple

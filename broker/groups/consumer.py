@@ -1,15 +1,16 @@
-"""The state machine of one consumer group in the consumer protocol (KIP-848). Pure.
+"""The state machine of a consumer group that uses the new protocol (KIP-848). It does no I/O.
 
-    a member joins, leaves or subscribes; a topic changes  ─▶  the group epoch is raised
-    the group epoch is above that of the assignment        ─▶  a new target assignment (`assignors`)
-    each heartbeat                                         ─▶  one step of one member towards it:
+1. When the members, their subscriptions or the subscribed topics change, the group epoch goes up.
+2. When the group epoch is ahead of the assignment epoch, the group computes a new *target
+   assignment* (see `assignors`).
+3. Each heartbeat moves one member a step towards its target. The member first revokes the
+   partitions that it must give up. Once it confirms that, it receives its new partitions as they
+   become free.
 
-        revoke partitions of others  ─▶  the member confirms  ─▶  assign partitions that are free
-
-There is no moment at which all members have to stop. A partition has one owner, from when it is
-assigned until the member confirms that it was revoked, or is removed. Members of the classic
-protocol can be in the same group: a JoinGroup request takes them one step on, and the heartbeat
-tells them with REBALANCE_IN_PROGRESS when to join again.
+The group as a whole never has to stop. A member owns a partition from the moment it is assigned
+until the member confirms the revocation or is removed. Members that use the classic protocol can
+belong to the same group. They take each step with a JoinGroup request, and their heartbeats return
+REBALANCE_IN_PROGRESS when it is time to rejoin.
 
 Source: Kafka's GroupMetadataManager and CurrentAssignmentBuilder.
 """
@@ -73,11 +74,13 @@ from klamm.common.protocol.messages.sync_group import SyncGroupRequest, SyncGrou
 
 JOIN_EPOCH = 0
 STATIC_LEAVE_EPOCH = -2
-"""The epoch with which a static member leaves: it may come back within its session timeout."""
+"""The epoch that a static member sends to leave temporarily, for up to its session timeout."""
 
 LARGE_SIZE = 1_000
-"""If a group has more members and partitions than this together, assignments are computed less
-often. Each of them takes about 4 us, during which the event loop is blocked."""
+"""The group size (members plus partitions) above which assignments are rate-limited.
+
+Computing an assignment blocks the event loop for about 4 µs per member or partition.
+"""
 SIZE_PER_MS = 25
 """A group of n members and partitions gets a new assignment at most every n / SIZE_PER_MS
 milliseconds, so that this takes at most a tenth of the broker's time."""
@@ -86,21 +89,21 @@ JOINING = Current()
 NO_TOPICS = TopicsImage()
 
 Change = tuple[int, str, object | None]
-"""The type of a record, the member id or "", and the value; None deletes it."""
+"""A (record type, member id or "", value) triple. A value of None deletes the record."""
 
 
 @dataclass(slots=True)
 class _LastAssignment:
-    """When and why the target assignment was last computed. Not stored."""
+    """In-memory details of the most recent target assignment computation."""
 
     topics: TopicsImage = NO_TOPICS
     visible: VisibleTopics = EVERYTHING
-    """The topics that the member which caused it was allowed to see."""
+    """The topics visible to the member whose request triggered the computation."""
     is_written: bool = False
     again_ms: int = 0
-    """It is not computed again before that."""
+    """The earliest time at which the assignment may be recomputed."""
     is_revoking: bool = False
-    """It is empty, and is not computed again until no member has partitions; see `revoke_all`."""
+    """Whether the target stays empty until all partitions are revoked (see `revoke_all`)."""
 
 
 class ConsumerGroup(Group[MemberValue]):
@@ -112,22 +115,22 @@ class ConsumerGroup(Group[MemberValue]):
         super().__init__(group_id)
         self.epoch = FIRST_EPOCH
         self.topics_hash = 0
-        """Hash of the subscribed topics with their numbers of partitions."""
+        """A hash of the subscribed topics and their partition counts."""
         self.assignment_epoch = FIRST_EPOCH
         """The group epoch for which the target assignment was computed."""
         self.targets: dict[str, Partitions] = {}
         self.current: dict[str, Current] = {}
         self._owners: dict[Partition, str] = {}
 
-        # The following is not stored.
+        # The remaining fields are kept only in memory.
         self._sessions: dict[str, int] = {}
-        """When members are removed if they send no heartbeat."""
+        """Each member's deadline for its next heartbeat."""
         self._revocations: dict[str, int] = {}
-        """When members are removed if they do not confirm that partitions were revoked."""
+        """Each member's deadline for confirming that it has revoked partitions."""
         self._last = _LastAssignment()
         self.patterns = TopicPatterns()
 
-    # What is stored.
+    # Persistence.
 
     def replay(self, key: GroupKey, value: Any) -> None:
         kind = key.record_type
@@ -174,7 +177,7 @@ class ConsumerGroup(Group[MemberValue]):
         return list(last.items())
 
     def after(self, changes: Collection[Change]) -> "ConsumerGroup":
-        """A copy of the group that has these changes, to decide on others that depend on them."""
+        """Return the group as it would be after `changes`, without modifying this object."""
         if not changes:
             return self
         group = copy(self)
@@ -227,8 +230,7 @@ class ConsumerGroup(Group[MemberValue]):
     def consumer_heartbeat(
         self, request: ConsumerGroupHeartbeatRequest, client: Client, now: Now
     ) -> CoordinatorResult[ConsumerGroupHeartbeatResponse]:
-        """ConsumerGroupHeartbeat: a member joins, continues or leaves. The request has passed
-        `validate`.
+        """Handle a ConsumerGroupHeartbeat request that has already passed `validate`.
 
         Raises:
             ApiError: UNKNOWN_MEMBER_ID, FENCED_INSTANCE_ID, FENCED_MEMBER_EPOCH,
@@ -270,8 +272,11 @@ class ConsumerGroup(Group[MemberValue]):
         partitions: Iterable[Partition],
         is_old: bool,
     ) -> None:
-        """If a member has not received its present epoch yet, it may commit with an earlier one for
-        partitions that it has had since then (KIP-1251)."""
+        """Check that a member may commit offsets with this epoch.
+
+        The member may not have received its current epoch yet, so an older epoch is accepted for
+        partitions that the member has owned since that epoch (KIP-1251).
+        """
         member = self.member(member_id, None)
         current = self._current(member_id)
         is_classic = member.classic_member_metadata is not None
@@ -301,8 +306,7 @@ class ConsumerGroup(Group[MemberValue]):
         new_id: str,
         version: int,
     ) -> CoordinatorResult[JoinGroupResponse]:
-        """A classic member joins, or takes its next step. The response does not wait for other
-        members."""
+        """Handle a classic member's JoinGroup request, without waiting for other members."""
         protocols = [
             ClassicProtocol(name=protocol.name, metadata=bytes(protocol.metadata))
             for protocol in request.protocols
@@ -398,7 +402,7 @@ class ConsumerGroup(Group[MemberValue]):
         return member, current
 
     def revoke_all(self, now: Now) -> CoordinatorResult[None]:
-        """For tests: members give up all partitions, and then get a new assignment."""
+        """Make the members revoke all partitions before they get a new assignment, for tests."""
         self._last.is_revoking = True
         epoch = self.epoch + 1
         changes: list[Change] = [
@@ -435,7 +439,7 @@ class ConsumerGroup(Group[MemberValue]):
         return CoordinatorResult(self._remove(late) if late else (), None)
 
     def on_written(self, code: ErrorCode, now: Now) -> Answers:
-        if code is not ErrorCode.NONE:  # Forget what the decision has left here.
+        if code is not ErrorCode.NONE:  # The write failed, so undo the in-memory changes.
             self._last.is_written = False
             self._last.again_ms = 0
             for member_id in self._sessions.keys() - self.members.keys():
@@ -455,7 +459,7 @@ class ConsumerGroup(Group[MemberValue]):
         """Check that a member may subscribe to this regular expression.
 
         Raises:
-            ApiError: INVALID_REGULAR_EXPRESSION: The group has too many others.
+            ApiError: INVALID_REGULAR_EXPRESSION if the group already has too many patterns.
         """
         if pattern:
             others = {member.subscribed_topic_regex for member in self.members.values()}
@@ -476,15 +480,18 @@ class ConsumerGroup(Group[MemberValue]):
         *,
         is_back: bool = False,
     ) -> tuple[str, MemberValue]:
-        """A new member, or a known one that begins again. Returns it with its present id, which is
-        another one if it is static and has restarted.
+        """Find or create the member for a join request.
 
         Args:
-            is_back: A static member may take its place although the former process has not left:
-                the classic protocol does not announce that.
+            is_back: Let a static member replace its previous process even if that process has not
+                left. In the classic protocol, static members do not announce that they are leaving.
+
+        Returns:
+            The id under which the group currently knows the member, and the member itself. The id
+            differs from `member_id` if a static member has restarted.
 
         Raises:
-            ApiError: It may not join.
+            ApiError: The group is full, or the instance id is still in use.
         """
         known_id = member_id
         if instance_id is not None:
@@ -523,13 +530,13 @@ class ConsumerGroup(Group[MemberValue]):
         """Take a member one step towards its target assignment.
 
         Args:
-            known_id: Its id until now, see `_joining`.
-            member: What it says about itself.
-            owned: The partitions that it says it has; None: unchanged since its last heartbeat.
-            joins: It begins at epoch 0.
+            known_id: The member's id before this request (see `_joining`).
+            member: The member's metadata, updated from the request.
+            owned: The partitions that the member reports owning, or None if they are unchanged.
+            joins: Whether the member is joining, and so starts at epoch 0.
 
         Returns:
-            The records, and its new current assignment.
+            The records to write, and the member's new current assignment.
         """
         known = self.members.get(known_id)
         before = self._current(known_id)
@@ -558,8 +565,7 @@ class ConsumerGroup(Group[MemberValue]):
     def _needs_assignment(
         self, before: MemberValue, after: MemberValue, changes: Collection[Change]
     ) -> bool:
-        """Whether `changes` of a member give it another subscription, or the group another assignor
-        (KAFKA-20434)."""
+        """Whether a member's subscription or the group's assignor has changed (KAFKA-20434)."""
         if _subscription(after) != _subscription(before):
             return True
         asks_for_another = after.server_assignor != before.server_assignor
@@ -568,8 +574,8 @@ class ConsumerGroup(Group[MemberValue]):
     def assign(self, now: Now) -> list[Change]:
         """Compute a new target assignment if topics, members or subscriptions have changed.
 
-        For large groups that is done only after an interval, see LARGE_SIZE. A member that asks
-        earlier learns of the new assignment with a later heartbeat.
+        For large groups, this is rate-limited (see LARGE_SIZE). A member whose heartbeat comes too
+        soon receives the new assignment with a later heartbeat.
         """
         last = self._last
         is_assigned = self.epoch == self.assignment_epoch
@@ -627,8 +633,10 @@ class ConsumerGroup(Group[MemberValue]):
         return [*changes, (ASSIGNMENT, "", AssignmentValue(assignment_epoch=epoch))]
 
     def _match_patterns(self, topics: TopicsImage) -> bool:
-        """Do a piece of the matching of regular expressions. Returns whether all is done; if not,
-        the assignment has to wait for a later heartbeat."""
+        """Match some more topics against the subscribed patterns, and return whether all are done.
+
+        Until matching is complete, the assignment is postponed to a later heartbeat.
+        """
         patterns = {member.subscribed_topic_regex for member in self.members.values()}
         self.patterns.follow(set(filter(None, patterns)), topics.by_name)
         self.patterns.match_more()
@@ -643,7 +651,7 @@ class ConsumerGroup(Group[MemberValue]):
         return names
 
     def reconcile(self, member_id: str, owned: Partitions | None) -> Current:
-        """The member's current assignment after one step towards its target. See `_advance`."""
+        """Return the member's assignment after one step towards its target (see `_advance`)."""
         current = self._current(member_id)
         target = self.targets.get(member_id, NOTHING)
         epoch = current.epoch
@@ -712,13 +720,13 @@ def validate(request: ConsumerGroupHeartbeatRequest) -> None:
 
 
 def by_name(named: Iterable[consumer_protocol.TopicPartitions], topics: TopicsImage) -> Partitions:
-    """The partitions that a classic member has named, without those of unknown topics."""
+    """Convert a classic member's partitions from topic names to ids, skipping unknown topics."""
     ids = ((topics.by_name.get(topic.topic), topic.partitions) for topic in named)
     return _pairs((topic_id, numbers) for topic_id, numbers in ids if topic_id is not None)
 
 
 def classic_assignment(member: MemberValue, partitions: Partitions, topics: TopicsImage) -> bytes:
-    """The assignment of a classic member, in the format of its protocol."""
+    """Encode an assignment in the format that a classic member expects."""
     named = [
         consumer_protocol.TopicPartitions(
             topic=topics.by_id[TopicId(topic_id)].name, partitions=numbers
@@ -755,7 +763,7 @@ def _subscribes(request: ConsumerGroupHeartbeatRequest) -> bool:
 
 
 def _updated(member: MemberValue, request: ConsumerGroupHeartbeatRequest) -> MemberValue:
-    """The member with the fields that it sends about itself; null means unchanged."""
+    """Return the member updated from its heartbeat, in which a null field means "unchanged"."""
     names = request.subscribed_topic_names
     regex = request.subscribed_topic_regex
     sent: dict[str, Any] = {
@@ -774,7 +782,7 @@ def _updated(member: MemberValue, request: ConsumerGroupHeartbeatRequest) -> Mem
 def _moved(
     before: Current, state: MemberState, epoch: int, assigned: Partitions, revoking: Partitions
 ) -> Current:
-    """The next state of a member; the same object if nothing changes."""
+    """Return a member's next assignment state, or `before` itself if nothing changes."""
     changed = state, epoch, assigned, revoking
     if changed == (before.state, before.epoch, before.assigned, before.revoking):
         return before
@@ -789,8 +797,11 @@ def _moved(
 
 
 def _check_epoch(member: Current, epoch: int, owned: Partitions | None) -> None:
-    """Check the epoch in a heartbeat. The previous epoch is accepted, too, if the member has no
-    partitions beyond its assignment: then the last response was lost."""
+    """Raise FENCED_MEMBER_EPOCH unless a heartbeat carries the member's epoch.
+
+    In case the last response was lost, the previous epoch is also accepted, provided that the
+    member owns no partitions outside its assignment.
+    """
     is_late = epoch == member.previous_epoch and owned is not None and owned <= member.assigned
     if epoch != member.epoch and not is_late:
         raise ApiError(

@@ -1,4 +1,4 @@
-"""The records of a group in the consumer protocol, in Kafka's formats (KIP-848). Pure.
+"""The records that store a consumer protocol group (KIP-848), in Kafka's formats.
 
     key                 value; null: deleted             Kafka's ConsumerGroup…
     3  group            its epoch                        MetadataValue
@@ -7,8 +7,8 @@
     7  group, member    its target assignment            TargetAssignmentMemberValue
     8  group, member    its current assignment           CurrentMemberAssignmentValue
 
-Values are flexible structs of version 0. `ConsumerGroup` keeps those of records 3, 5 and 6 as they
-are, and sets of partitions in place of the lists in 7 and 8.
+Each value is a flexible struct of version 0. `ConsumerGroup` uses the values of types 3, 5 and 6 as
+they are. For types 7 and 8, the partition lists are converted to sets.
 """
 
 from collections.abc import Callable, Iterable, Mapping

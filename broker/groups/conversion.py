@@ -1,5 +1,4 @@
-"""Converts a group between the two protocols while it runs, so that members can be upgraded one by
-one (KIP-848). Pure.
+"""Converts a live group between protocols, so that members can upgrade one at a time (KIP-848).
 
     classic   ── the first member of the consumer protocol joins ──▶  consumer, with classic members
     classic   ◀── the last member of the consumer protocol leaves ──  consumer

@@ -1,16 +1,16 @@
-"""What all kinds of groups have in common. Pure.
+"""The base class and shared types for all kinds of groups.
 
     kind       class            who assigns partitions
     classic    ClassicGroup     the leader of each generation, after all members have joined
     consumer   ConsumerGroup    the coordinator (KIP-848)
     share      ShareGroup       the coordinator; members can share a partition (KIP-932)
 
-A group is a state machine: a request and the present time lead to a decision. What is stored in
-records changes only in `replay`, after they were written. The rest, such as when a member's session
-ends, is lost when another broker becomes the coordinator.
+A group is a state machine without I/O. Given a request and the current time, it returns records to
+write and a response. Persistent state changes only in `replay`, after the records are written.
+Other state, such as session deadlines, is lost when the coordinator moves to another broker.
 
-Another kind of group is another subclass of Group: add it to `group_partition.AnyGroup`, and the
-formats of its records to `group_records.CODECS`.
+To add a kind of group, subclass `Group`, add the class to `group_partition.AnyGroup`, and add its
+record formats to `group_records.CODECS`.
 """
 
 from abc import ABC, abstractmethod

@@ -2,9 +2,9 @@
 
     request ─▶ the group decides ─▶ `execute`: write ─▶ replay ─▶ committed ─▶ response
 
-Offsets and transaction markers are replayed only when the high watermark has passed them, because
-OffsetFetch returns offsets at once, and no decision depends on them. So the offsets are always what
-the next coordinator would load from the committed records.
+Offset commits and transaction markers are the exception: they are replayed only after the high
+watermark passes them. This lets OffsetFetch respond immediately, and always with the offsets that
+the next coordinator would load. No group decision depends on them.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""The records of `__consumer_offsets`, in Kafka's formats, so that its tools can read them. Pure.
+"""The records in `__consumer_offsets`. They use Kafka's formats, so Kafka's tools can read them.
 
     key                                         value; null: deleted
     0, 1  group, topic, partition               the committed offset        OffsetCommitValue
@@ -6,12 +6,13 @@
     3-8   groups in the consumer protocol: see `consumer_records`
     10-   share groups: see `share_records`
 
-Every key and value begins with its version, an int16. This module writes version 1 (keys of
-offsets), 2 (keys of groups) and 3 (both values), and reads earlier ones, too. Source: Kafka's
-group-coordinator schemas.
+Every key and value starts with an int16 version. This module writes version 1 for offset keys,
+version 2 for group keys, and version 3 for both kinds of value. It can also read earlier versions.
+Source: Kafka's group-coordinator schemas.
 
-The id of an offset's topic is in a header of its record, which other readers ignore. Kafka has it
-in version 4 of the value, which has no place for the rest of a `SeenTopic` (decision 64).
+An offset's topic id is stored in a record header, which other readers ignore. Kafka stores it in
+version 4 of the value, but that format has no room for the other fields of a `SeenTopic` (decision
+64).
 """
 
 import struct

@@ -1,7 +1,7 @@
 """Consumer lag of the groups that this broker coordinates, for `/metrics`.
 
-committed offsets    from `GroupPartition`
-logs of partitions   from the replica on this broker; for other partitions from the leader
+The committed offsets come from `GroupPartition`. A partition's log offsets come from the local
+replica if there is one, and otherwise from the partition's leader.
 """
 
 import asyncio

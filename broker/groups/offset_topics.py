@@ -1,9 +1,11 @@
-"""Decides whether an offset belongs to the topic that has its name now (decision 64). Pure.
+"""Detects committed offsets that belong to a deleted topic of the same name (decision 64).
 
-the offset's topic id      the offset
-is in the metadata         is valid
-was deleted                is stale: nobody gets it, and its tombstone is written later
-is not there yet           is valid, and no offset for the former topic may replace it
+Each offset records the id of its topic:
+
+- If the id is in the metadata, the offset is valid.
+- If that topic was deleted, the offset is stale. It is never returned, and is deleted later.
+- If this broker has not learned of the id yet, the offset is valid, and a commit for the older
+  topic of that name cannot overwrite it.
 """
 
 from collections.abc import Iterable, Mapping

@@ -1,12 +1,12 @@
-"""Offsets that are written, but not valid yet. Pure.
+"""Tracks offset commits that are written to the log but have not taken effect yet.
 
     appended ──▶ UncommittedChanges ──high watermark──▶ valid
                                                     └─▶ PendingOffsets ──commit marker──▶ valid
 
-Of all records for an offset, the last one in the log counts, unless its transaction is open or
-aborted: compaction keeps only that record (KAFKA-14505). So the order of markers does not matter.
-While an offset is in an open transaction, clients that ask for stable offsets (`require_stable`,
-KIP-447) have to retry.
+For each partition, the last commit in the log wins, unless its transaction is open or aborted. This
+matches the record that compaction keeps (KAFKA-14505), and does not depend on the order of the
+transaction markers. While a commit is part of an open transaction, clients that set
+`require_stable` must retry (KIP-447).
 """
 
 from collections import deque

@@ -1,12 +1,12 @@
-"""The state machine of one share group (KIP-932). Pure.
+"""The state machine of a share group (KIP-932). It does no I/O.
 
     a member joins, leaves or subscribes; a topic changes  ─▶  the group epoch is raised
     a heartbeat with an earlier epoch                      ─▶  the member's partitions at this epoch
 
-Members share partitions, so nobody has to give one up before another gets it. Assignments follow
-from the members and topics, and are not stored.
+Members can share a partition, so no member has to revoke a partition before another receives it.
+Assignments are computed from the members and topics, and are not stored.
 
-The group also keeps what the leaders of partitions store about deliveries; see `broker/shares`.
+The group also holds the delivery state that partition leaders save (see `broker/shares`).
 
 Source: Kafka's GroupMetadataManager and ShareCoordinatorShard.
 """

@@ -1,13 +1,13 @@
-"""The records of a share group (KIP-932). Pure.
+"""The records that store a share group (KIP-932).
 
     key                      value; null: deleted
     10   group, member       its subscription and client              ShareGroupMemberMetadataValue
     11   group               its epoch                                ShareGroupMetadataValue
     100  group, partition    which records the group has finished     only here
 
-Kafka keeps the last one in another topic, `__share_group_state`, with another coordinator. Here,
-the group's coordinator writes it with all else, so a group and its offsets are deleted at once.
-Kafka's records 12 to 15 are not needed: assignments follow from the members.
+Kafka keeps the delivery state in a separate topic, `__share_group_state`, with its own coordinator.
+Klamm stores it with the group as record type 100, so a group and its offsets are deleted together.
+Kafka's record types 12 to 15 are not needed, because assignments are computed from the members.
 """
 
 from uuid import UUID

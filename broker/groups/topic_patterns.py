@@ -1,8 +1,8 @@
 """Subscriptions by regular expression (KIP-848): finds the topics whose names match.
 
-Expressions have RE2's syntax, as in Apache Kafka. Matching a name takes at most one step for each
-of its characters and each instruction of the compiled expression. A client chooses the second
-number, so matching is done in pieces with a limited number of steps.
+Patterns use RE2 syntax, as in Kafka. The cost of a match is proportional to the length of the name
+times the size of the compiled pattern. Since the client controls the pattern, matching is split
+into slices of bounded cost.
 """
 
 from collections.abc import Callable, Collection

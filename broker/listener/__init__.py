@@ -1,23 +1,23 @@
-"""The Kafka listeners: TCP connections in, frames to handlers, responses out in request order.
+"""Accepts Kafka connections, passes requests to handlers, and sends the responses in order.
 
     sockets ── listeners ── one Connection per client
                   │              │  bytes ─▶ frames ─▶ Dispatcher ─▶ handler (broker/api)
                limits,           │                          │ now, or later
                idle sweep        └◀── socket ◀── outbox ◀── FIFO of responses
 
-    protection        the TLS and SASL settings of a listener
-    authentication    finds out which user a client is
+    protection        sets up a listener's TLS and SASL
+    authentication    determines which user a client is
     dispatch          decodes a request, calls its handler, and encodes the response
-    intake            which requests are handled next, and why a connection is not read from. Pure
-    turns, queued     share the event loop and memory between connections; throttle: quotas
-    pieces            divides requests with many elements
+    intake            decides which requests to handle next, and when to stop reading
+    turns, queued     share the event loop and memory fairly between connections
+    throttle          delays clients that exceed their quotas
+    pieces            splits up requests that have many elements
 
-Clients may send any bytes. If a frame is not a request of an API and version that is served here,
-its connection is closed, and one line is logged.
+Client input is untrusted. If a frame is not a request for a supported API and version, the broker
+logs one line and closes the connection.
 
-There are limits for the size of a frame, for connections (in all, and from one address), for
-requests in flight on a connection, for requests handled in one iteration of the event loop, for
-unsent bytes, and for the time without a complete request. A connection that reaches a limit is not
-read from, so that TCP flow control makes the client wait. The same happens to clients over a quota
-(`throttle`).
+The listeners limit the frame size, the number of connections (in total and per address), the
+in-flight requests per connection, the requests handled per event loop iteration, the unsent bytes,
+and the idle time. When a connection has too much outstanding work or exceeds a quota (`throttle`),
+the broker stops reading from it, so that TCP flow control slows the client down.
 """

@@ -1,4 +1,4 @@
-"""Finds out which user a client is.
+"""Authenticates clients.
 
     PLAINTEXT   unknown: User:ANONYMOUS
     SSL         the subject of the client's certificate, if it has one
@@ -6,10 +6,10 @@
                 (after SaslHandshake 0, raw messages instead)
                 until the client is authenticated, of other APIs only ApiVersions is answered
 
-A session may end (`connections.max.reauth.ms`, or when a token expires). The client then
-authenticates again on the same connection, as the same user (KIP-368). After a failure the response
-is delayed, and is the same whether or not the user exists; the log has the reason. Source: KIP-43,
-KIP-152, KIP-368.
+A SASL session can expire, after `connections.max.reauth.ms` or together with its token. The client
+must then reauthenticate as the same user on the same connection (KIP-368). The response to a failed
+attempt is delayed, and does not reveal whether the user exists. The broker logs the real reason.
+Source: KIP-43, KIP-152, KIP-368.
 """
 
 import hmac

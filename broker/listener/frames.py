@@ -7,11 +7,11 @@ no memory. Small frames are copied from there. The rest of a large frame is rece
 frame's own buffer. Handlers use that buffer without copying: they write offsets into the batches,
 and keep slices.
 
-The buffer of a large frame grows with the bytes that have arrived, since the announced size may be
-wrong. Frames larger than FIRST_BUFFER_BYTES need a lease of memory for their whole size (`queued`).
-Smaller ones need one, too, if many clients have sent only a part of theirs.
+A large frame's buffer grows as bytes arrive, because the declared size cannot be trusted. A frame
+larger than FIRST_BUFFER_BYTES must first reserve memory for its full size (a *lease*, see
+`queued`). Smaller frames need a lease too when many clients have incomplete frames.
 
-Clients that have not authenticated get no leases, and have a small budget of their own.
+Unauthenticated clients cannot take leases. They use a small separate budget instead.
 """
 
 import struct

@@ -1,4 +1,4 @@
-"""Which requests of a connection may be handled next, and why nothing is read from it. Pure.
+"""Decides which of a connection's requests to handle next, and when to pause reading.
 
 received ─▶ backlog ─▶ has_room? ─▶ handled ─▶ response
                           │ no

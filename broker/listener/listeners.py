@@ -2,9 +2,9 @@
 
     bind ─▶ ports are known; clients are queued ─▶ serve ─▶ clients are served ─▶ stop
 
-`bind` comes first because a broker registers its ports with the controllers. It serves clients only
-when its metadata has that registration. Until then, they wait in the sockets' backlog instead of
-being refused.
+`bind` comes first, because the broker must register its ports with the controllers. It starts
+serving only once that registration appears in its metadata. Until then, new connections wait in the
+listen backlog instead of being refused.
 """
 
 import asyncio

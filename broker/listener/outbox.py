@@ -1,13 +1,13 @@
-"""Sends the responses of one connection, and passes only a limited part of them to its transport.
+"""Sends one connection's responses, while limiting how much data its transport buffers.
 
-An asyncio transport copies what the socket does not accept at once. So small buffers are joined
-before they are passed on, and large ones are passed piece by piece. A response of 50 MB is thus in
+An asyncio transport copies whatever the socket does not accept immediately. The outbox therefore
+joins small buffers, and feeds large ones to the transport in chunks. A 50 MB response is held in
 memory only once, however slowly the client reads.
 
-Records that are read from a log segment are not in memory at all: the operating system sends them
-directly from the file (`sendfile`), whenever the transport's buffer is empty. If the socket is
-full, the next few bytes go through the transport, because that reports when there is room again.
-With TLS, where bytes must be encrypted, the file is read piece by piece.
+Large reads from a log segment bypass memory altogether. Whenever the transport's buffer is empty,
+the kernel sends them straight from the file with `sendfile`. If the socket is full, the next few
+bytes go through the transport, which signals when there is room again. With TLS, the file is read
+in chunks so that it can be encrypted.
 """
 
 from collections import deque

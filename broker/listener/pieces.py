@@ -1,4 +1,4 @@
-"""Handles requests with many elements in pieces, so that other clients do not have to wait. Pure.
+"""Splits a request with many elements into smaller ones, so that other clients are not delayed.
 
 ListOffsets  topics[].partitions[]  ─▶ requests with up to PIECE_ELEMENTS_MAX partitions each
                                     ─▶ handled one after the other; other clients in between

@@ -1,11 +1,12 @@
-"""Limits for requests that have arrived but are not handled yet, over all connections of a broker.
+"""Broker-wide limits on requests that have arrived but are not yet handled.
 
     queued.max.requests        the number of requests that wait to be handled
     queued.max.request.bytes   memory for large requests while they arrive
 
-A connection that would exceed a limit is not read from until there is room; others are served. As
-in Kafka's memory pool, memory for a request is reserved before it is received, so that a request
-that has begun can be completed. Those that wait for memory get it in their order.
+If a connection would exceed a limit, the broker stops reading from it until there is room, and
+keeps serving the others. As in Kafka's memory pool, a request's memory is reserved up front, so a
+partly received request can always be completed. Connections that wait for memory are served in
+arrival order.
 """
 
 import asyncio

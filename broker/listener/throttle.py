@@ -1,11 +1,11 @@
 """Delays clients that exceed their quotas.
 
-The response is sent at once, and says for how long the client has to wait; until then, nothing is
-read from its connection (KIP-219). Requests that have already arrived wait, too, as in Kafka, which
-handles one request of a connection at a time.
+The broker sends the response immediately with a throttle time, and then stops reading from the
+connection for that long (KIP-219). Requests that have already arrived also wait, as they would in
+Kafka, which handles one request per connection at a time.
 
-Quotas do not apply to followers, whose fetches keep records safe, nor to coordinators that end
-transactions. A produce request with acks=0 has no response, so only its bytes are counted.
+Followers' fetches and coordinators' transaction markers are exempt from client quotas. A Produce
+request with acks=0 has no response, so only its bytes are counted.
 """
 
 from copy import copy

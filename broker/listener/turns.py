@@ -1,16 +1,15 @@
-"""Shares the event loop between client connections when there are more requests than it can handle
-at once.
+"""Shares the event loop fairly between client connections when the broker is overloaded.
 
     a request arrives ─▶ this iteration of the loop has time left ─▶ handled immediately
                      └─▶ otherwise: its connection is queued ─▶ a few requests of each in turn
 
-The event loop runs in iterations. Between two of them it accepts connections, continues TLS and
-SASL handshakes, and sends heartbeats to the controllers. Without a limit, one iteration takes as
-long as the requests of all clients together. A login needs about six iterations: with 300 busy
-clients it took ten seconds.
+The broker can accept connections, advance TLS and SASL handshakes, and send heartbeats only once
+per event loop iteration. Without a limit, an iteration would last as long as all pending requests
+combined. A login takes about six iterations, which came to ten seconds with 300 busy clients.
 
-Requests are handled in callbacks, because a task for each would cost more than most requests do. So
-they cannot wait for `klamm.common.turns.Turns`, and this is its counterpart with the same TURN_MS.
+Requests are handled in callbacks, because creating a task would cost more than most requests do.
+Callbacks cannot await `klamm.common.turns.Turns`, so this module provides an equivalent with the
+same TURN_MS.
 """
 
 import asyncio

@@ -1,6 +1,6 @@
-"""Enforces quotas of users and client ids (KIP-13, KIP-55, KIP-124). Pure.
+"""Tracks usage against user and client id quotas (KIP-13, KIP-55, KIP-124).
 
-If several clients share a quota, their use is measured together.
+Clients that share a quota are measured together.
 """
 
 from collections.abc import Mapping

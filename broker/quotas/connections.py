@@ -1,8 +1,8 @@
-"""Limits the rate of new connections (KIP-612). Pure.
+"""Limits the rate of new connections (KIP-612).
 
-for each address   connection_creation_rate of the IP address, or its default: connections over it
-                   are accepted, not served, and closed after the throttle time
-for the broker     max.connection.creation.rate: connections over it are served later
+- A connection that exceeds its IP address's `connection_creation_rate` quota is accepted, held for
+  the throttle time without being served, and then closed.
+- A connection that exceeds the broker's `max.connection.creation.rate` is served after a delay.
 """
 
 from collections.abc import Mapping

@@ -1,10 +1,10 @@
-"""Measures a rate over a sliding window, as Kafka's Rate and SampledStat do. Pure.
+"""Measures a rate over a sliding window, like Kafka's Rate and SampledStat.
 
     │ 1 s │ 1 s │ … │ 1 s │ now     eleven samples (quota.window.num)
     └── each has the sum of its amounts, and when it began
 
-After a pause, the rate is computed as if over ten whole samples. So a client may use the quota of
-ten seconds at once.
+After an idle period, the rate is still averaged over ten full samples. A client can therefore use
+ten seconds' worth of its quota in one burst.
 """
 
 from collections import deque

@@ -1,13 +1,13 @@
-"""Replication quotas (KIP-73): how fast replicas that are not in sync are copied. Pure.
+"""Replication quotas (KIP-73), which limit how fast out-of-sync replicas are copied.
 
     time ──▶ earned ─┐                            a portion    a portion    a large batch
                      ├─▶ earned ≥ spent? ──▶  ────█────────────█────────────█████───────────────█──▶
     bytes ─▶ spent ──┘   the next portion          ╰─ 20 ms ─╯                   ╰─ paid off ─╯
 
-A broker has one quota as a leader, and one as a follower. Bytes are paid for after they were sent,
-so a batch of any size gets through at any rate. Kafka measures the rate over eleven seconds, and
-sends whole responses of up to 10 MB; here, what other writes may have to wait for is one portion,
-or one batch.
+A broker has one quota as a leader and another as a follower. Bytes are charged after they are sent,
+so even a batch larger than the quota gets through. Kafka averages the rate over eleven seconds and
+sends responses of up to 10 MB. Klamm sends small portions instead, so other replication traffic
+waits for at most one portion or one batch.
 """
 
 from collections.abc import Hashable

@@ -1,16 +1,17 @@
-"""Loads data that is not in the page cache in threads, so that the event loop never waits for it.
+"""Uses threads to load log data into the page cache, so that reads never block the event loop.
 
     a read misses the cache ──▶ wait for a thread ──▶ rehearse the read ──▶ done: the reader checks
                                                         │ misses    ▲       everything again, and
                                                         └─▶ load ───┘       reads as usual
 
-A *rehearsal* is the same read with its result thrown away (`klamm/common/log/page_cache.py`). It
-finds one missing range after another: those of the indexes, of headers, and of the records. It runs
-on the event loop, so it always sees the log as it is now.
+A *rehearsal* performs the read and discards the result (`klamm/common/log/page_cache.py`). Each
+rehearsal finds the next uncached range: first in the indexes, then the batch headers, then the
+records. Rehearsals run on the event loop, so they always see the log's current state.
 
-Lookups, and reads that writes wait for, have threads of their own, so they never queue behind
-replays. A blocked event loop used to get a broker with a hanging disk fenced; now `is_hanging`
-does. See docs/decisions/067-old-data-is-loaded-in-threads.md.
+Offset lookups and reads that hold up writes have their own threads, so they never queue behind
+consumers that replay old data. A hanging disk does not stop the broker's heartbeats, so
+`is_hanging` detects it and the broker asks to be fenced. See
+docs/decisions/067-old-data-is-loaded-in-threads.md.
 """
 
 import asyncio

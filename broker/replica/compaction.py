@@ -9,11 +9,11 @@ replace them (`klamm/common/log`), so a crash leaves either the old ones or the 
 are decoded in a separate thread, which pauses for as long as it has worked, so that the broker
 stays responsive.
 
-A pass also begins when a tombstone or a transaction marker has expired, though nothing is dirty. A
-leader keeps those that one of its followers has yet to fetch (decision 58).
+Even if nothing is dirty, a pass runs when a tombstone or transaction marker expires. A leader keeps
+any that a follower has not fetched yet (decision 58).
 
-A broker has one pass at a time, so each must end. It does when its log is truncated or copied anew,
-and it fails when its reads do not advance.
+A broker runs only one pass at a time, so a pass must never get stuck. It is abandoned if the log is
+truncated or replaced, and it fails if its reads stop making progress.
 
 Source: Kafka's LogCleanerManager.
 """

@@ -1,4 +1,4 @@
-"""What a partition counts: bytes that fetches wait for, and what the metrics show."""
+"""Per-partition counters, used by waiting fetches and by metrics."""
 
 from collections import deque
 from dataclasses import dataclass

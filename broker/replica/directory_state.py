@@ -1,4 +1,4 @@
-"""The states of a replica's directory, and what happens to it next. Pure.
+"""The state machine of a replica's directory. This module does no I/O.
 
     found at the start                         SUSPENDED
       │                                     OPEN │   ▲ another registration or history
@@ -9,8 +9,9 @@
       ├─ disk error ─▶ UNREADABLE                    NO_ROOM_TO_CREATE, CREATION_FAILED
       └─ records without a topic id ─▶ UNIDENTIFIED
 
-DELETE and KEEP_AS_STRAY rename the directory, which leads to ABSENT; by way of RENAMED, if a thread
-still uses its path. If the renaming fails, they lead to NO_ROOM_TO_OPEN or UNREADABLE.
+DELETE and KEEP_AS_STRAY both rename the directory, after which the state is ABSENT. If a thread is
+still using the old path, the state is RENAMED until the thread finishes. If the rename fails, the
+state becomes NO_ROOM_TO_OPEN or UNREADABLE.
 
     state               assigned to this broker     not assigned, or of another topic
     ABSENT              CREATE (1)                  FORGET
@@ -21,16 +22,21 @@ still uses its path. If the renaming fails, they lead to NO_ROOM_TO_OPEN or UNRE
     UNREADABLE          WAIT                        KEEP_AS_STRAY
     UNIDENTIFIED        WAIT (4)                    KEEP_AS_STRAY
 
-    (1) WAIT until the controllers know what is missing: an empty log would hide that.
-    (2) Unless the history is not the followed one, and a follower may truncate the log. Then WAIT
-        for a leader; if that is another broker, REPORT_LOSS while this replica counts as complete,
-        and then KEEP_AS_STRAY. Also WAIT while the log has used the partition's leader epoch.
-    (3) KEEP_AS_STRAY if the history is not the followed one, so that it proves no deletion.
-    (4) KEEP_AS_STRAY once the controllers know of the loss, and another broker leads.
+In these notes, the metadata history has *changed* if it is not the one that the broker last
+followed, for example after the controllers were restored from a backup (`disk/strays.py`).
 
-So an assigned partition is set aside only when its empty successor cannot count as complete.
-NO_ROOM_TO_CREATE and CREATION_FAILED are decided like ABSENT. `LocalPartitions` owns the states and
-carries out the actions. See docs/decisions/051-one-rule-for-deleting.md.
+1. WAIT until the controllers know that the log is missing, since an empty log would hide the loss.
+2. If the history has changed, following a leader could truncate the log. In that case, WAIT for a
+   leader. If another broker leads, REPORT_LOSS while the controllers consider this replica
+   complete, and then KEEP_AS_STRAY. Also WAIT while the log already contains the partition's leader
+   epoch.
+3. KEEP_AS_STRAY if the history has changed, because the metadata then does not prove that the
+   partition was deleted.
+4. KEEP_AS_STRAY once the controllers know about the loss and another broker leads.
+
+An assigned partition is therefore set aside only when its empty replacement cannot be mistaken for
+a complete replica. NO_ROOM_TO_CREATE and CREATION_FAILED are treated like ABSENT. `LocalPartitions`
+holds the states and performs the actions. See docs/decisions/051-one-rule-for-deleting.md.
 """
 
 from enum import Enum, auto

@@ -1,12 +1,12 @@
-"""Keeps a part of the disk free, so that a full disk has a way out.
+"""Reserves some disk space, so that the broker can recover from a full disk.
 
                                  ├────────────────────── the reserve ──────────────────────┤
     ├──── records of clients ────┼── fetched records, ────────┼── metadata log, indexes, ──┤
                                      compaction, new partitions   checkpoints, a start
 
-Deleting a topic is a write to the metadata log, which may be on the same disk. Followers stop later
-than leaders, so that they can copy what a leader has accepted: retention deletes nothing above the
-high watermark.
+Even deleting a topic needs space, because it writes to the metadata log, which may be on the same
+disk. Followers may use more of the disk than leaders, so that they can copy everything a leader
+accepted. Otherwise the high watermark would stall, and retention never deletes records above it.
 """
 
 import sys

@@ -1,14 +1,15 @@
-"""Ends a broker whose whole disk has failed, or has become read-only, as Kafka does (KIP-112).
+"""Stops the broker if its whole disk fails or becomes read-only, as Kafka does (KIP-112).
 
-    each second: create a file ──fails twice──▶ the replicas stop, and are ──▶ the broker exits
-                 without a name                 reported as perhaps lost
+Once per second, the broker creates an unnamed temporary file. If that fails twice, it stops its
+replicas, reports that they may have lost records, and exits.
 
-The file is a new one, so that one bad file says nothing about the disk. It is not flushed: creating
-it changes the file system's journal, and a file system that cannot write that shuts down.
+Each probe uses a new file, so that one bad file is not mistaken for a bad disk. The file needs no
+flush: creating it updates the journal, and a file system shuts down when it cannot write its
+journal.
 
-Mounting the disk again drops the page cache, as a power failure does, but keeps the boot id. So the
-next start cannot tell that the ends of the logs may be missing, and the controllers have to be told
-now. See docs/decisions/068-a-failed-disk-ends-its-broker.md.
+The report cannot wait for the next startup. Remounting the disk drops the page cache just as a
+power failure does, but the boot id stays the same, so the broker would not know that records may be
+missing. See docs/decisions/068-a-failed-disk-ends-its-broker.md.
 """
 
 import asyncio

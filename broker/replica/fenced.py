@@ -1,6 +1,6 @@
-"""Brokers that were fenced a moment ago: Metadata still names them for a while.
+"""Tracks recently fenced brokers, which Metadata responses keep listing for a while.
 
-A broker that has stopped cleanly is not among them: its partitions have moved before, and
+A broker that shut down cleanly is dropped immediately. Its partitions have already moved, and
 kafka-python's admin client fails if it picks a listed broker that is gone.
 """
 

@@ -1,4 +1,4 @@
-"""Which rows a follower's next fetch from one leader has, and how long the leader may wait. Pure.
+"""Plans a follower's next fetch from one leader: which partitions, and how long to wait.
 
 The follower uses an incremental fetch session (KIP-227): after the first request, only partitions
 that have changed are in requests and responses, so idle ones cost nothing. Each partition has one
@@ -10,10 +10,11 @@ of these states:
       │   └── the back-off is over ──┐                                      │
       └────── an error ──────▶ BACKING_OFF ◀────────── an error ────────────┘
 
-A long poll must end when another row is due. So its limit is the end of the next back-off, the next
-turn of a throttled partition (`throttles`), or a moment while a log is flushed.
+A long poll must return in time for the next partition that needs fetching. Its wait is therefore
+limited by the next backoff to expire and by the next turn of a throttled partition (`throttles`).
+It is also kept short while a log is being flushed.
 
-The plan only reads the replicas. `Fetcher` sends the requests, and changes and flushes the logs.
+The plan does no I/O. `Fetcher` sends the requests, and updates and flushes the logs.
 """
 
 from dataclasses import dataclass, field

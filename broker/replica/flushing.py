@@ -1,9 +1,11 @@
-"""When a partition's log is flushed to the disk: `flush.messages` and `flush.ms`. With Kafka's
-defaults, that is left to the operating system. A follower also flushes before it joins the ISR;
-`FlushQueue` does that in threads.
+"""Decides when to flush a partition's log, according to `flush.messages` and `flush.ms`.
 
-Too many open files, or a full disk, does not take a partition offline
-(klamm/common/log/failure.py): the flush is tried again with the next record, or at the next check.
+With Kafka's defaults, flushing is left to the operating system. A follower also flushes before it
+joins the ISR, which `FlushQueue` does in background threads.
+
+A flush that fails with a NoRoomError, such as too many open files, does not take the partition
+offline (see `klamm/common/log/disk_errors.py`). It is retried with the next record or at the next
+periodic check.
 """
 
 import asyncio

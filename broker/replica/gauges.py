@@ -1,8 +1,6 @@
-"""Metrics of partitions. They are counted in plain integers, and passed to the metrics library when
-they are scraped.
+"""Partition metrics, which are kept as plain integers until they are scraped.
 
-Incrementing a counter of the library takes a microsecond, which is too much for each produce
-request.
+Incrementing a Prometheus counter takes a microsecond, which is too slow for the produce path.
 """
 
 from collections.abc import Iterable, Iterator

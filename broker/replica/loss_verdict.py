@@ -1,11 +1,11 @@
-"""Whether a replica has lost committed records, and what its broker reports about that. Pure.
+"""Decides whether a replica has lost committed records, and what its broker should report.
 
     Evidence ──judge──▶ LossVerdict ──report_for──▶ a report to the controllers, or none
 
-The controllers elect only replicas that are in the ISR or are *eligible*, which means that they had
-all committed records when they left the ISR. A replica that is reported is neither any more, so it
-may not lead until it has caught up. There is one exception: a leader keeps leading after its report
-if no running replica could replace it.
+The controllers elect only replicas that are in the ISR or are *eligible*, meaning that they had
+every committed record when they left the ISR. A report removes the replica from both sets, so it
+cannot lead until it has caught up. The one exception is a current leader, which keeps leading if no
+running replica could replace it.
 
     verdict                        what it means
     COMPLETE                       nothing is missing
@@ -16,8 +16,8 @@ if no running replica could replace it.
     LOST                           committed records are gone
     DAMAGED                        flushed records are gone or damaged
 
-Unlike LOST, DAMAGED is never explained by a power failure, and it keeps the recovery from a power
-failure from trusting the end of this log.
+Unlike LOST, DAMAGED cannot be explained by a power failure. It tells an unclean recovery not to
+trust this log's end offset.
 
 `judge` returns the verdict of the first row that applies. A log is *checked* when the broker starts
 or registers again, and when the log could only be opened later. Its high watermark is saved outside

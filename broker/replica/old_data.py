@@ -1,10 +1,10 @@
-"""Waits for the data of one log that is not in the page cache.
+"""Lets callers wait while a log's uncached data is loaded from disk.
 
     read            runs a read, after a thread has loaded what the read lacks
     preload         only loads, for a caller that reads or appends afterwards
     begin_preload   loads in the background, for a fetch, which has other partitions to serve
 
-`cold_reads` has the threads, which all logs share.
+The loading threads are shared by all logs, and live in `cold_reads`.
 """
 
 import asyncio

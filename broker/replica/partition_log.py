@@ -1,9 +1,9 @@
-"""What one replica stores: its log, the state of its producers, retention, and flushes.
+"""A replica's storage: its log, producer state, retention and flushing.
 
     Partition ──append, truncate, read──▶ PartitionLog ──▶ Log, ProducerStateManager, Retention
 
-Nothing here knows of roles, or of requests that wait: methods return what happened, or raise the
-errors of `Log`. `Partition` decides what follows from them.
+This layer knows nothing about roles or waiting requests. Its methods return results or raise
+`Log`'s errors, and `Partition` decides how to react.
 """
 
 import random

@@ -1,4 +1,4 @@
-"""What each producer appended last to a partition, so that a retry does not append it again. Pure.
+"""Tracks each producer's latest batches in a partition, so that retries are not appended twice.
 
     sequences   … [s0 s1 s2] [s3] [s4 s5] ▸ next must be s6
                   └──── the last five batches: if one of them is sent again, it is a duplicate,
@@ -7,10 +7,10 @@
     transactions  … data data ··· data MARKER ▸ the next batch begins another transaction, if
                     └ began_at         └ ended_at   the coordinator knows of it (KIP-890)
 
-The table is immutable and depends only on the log. So leader, followers and a restarted broker have
-the same one, and duplicates are recognised after a change of leader, too. Source: KIP-98, KIP-360,
-KIP-890, KIP-1228. As in Kafka, idempotent producers may have five batches in flight
-(`max.in.flight.requests.per.connection`).
+The table is immutable and is derived only from the log. Leaders, followers and restarted brokers
+therefore compute the same table, and duplicates are detected even after a leader change. As in
+Kafka, an idempotent producer may have five batches in flight
+(`max.in.flight.requests.per.connection`). Source: KIP-98, KIP-360, KIP-890, KIP-1228.
 """
 
 from dataclasses import dataclass, replace

@@ -4,10 +4,11 @@
               │          └ saved table   └ saved table, as it was at that offset
               └ start
 
-The table (`producer_state`) is immutable, so saving it only keeps a reference. After a truncation,
-the state is the last table that was saved before the new end, updated with the batch headers from
-there on. After a restart, it is rebuilt in the same way from the last snapshot on the disk. If
-there is no table within the log, a truncation keeps what the present one knows of deleted records.
+The producer table (`producer_state`) is immutable, so saving a version only takes a reference.
+After a truncation, the manager takes the last version saved before the new log end, and replays the
+batch headers from there. After a restart, it does the same from the latest snapshot on disk. If no
+saved version falls within the log, a truncation keeps the current table's entries for records that
+were already deleted.
 
 For transactions, two lists are kept beside the table:
 

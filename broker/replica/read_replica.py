@@ -1,5 +1,4 @@
-"""From which replica a consumer should read: the nearest one, if it has what the consumer asks for.
-Pure.
+"""Chooses the replica that a consumer should read from, preferring one in its own rack.
 
 Source: KIP-392, and Kafka's RackAwareReplicaSelector and ReplicaManager.findPreferredReadReplica.
 """

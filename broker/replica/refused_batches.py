@@ -1,17 +1,20 @@
-"""Keeps the later batches of an idempotent producer from overtaking one that was refused. Pure.
+"""Keeps an idempotent producer's later batches from overtaking a batch that was rejected.
 
-A partition that knows a producer finds a gap in its sequence numbers (`producer_state`). One that
-does not must accept any number, since the producer's state may have expired. If it refused the
-first batch and appended the second, the first could never be appended, and librdkafka would report
-both as delivered. So the broker remembers the refused batch, and refuses later ones until
+If a partition already knows a producer, it detects gaps in the sequence numbers (`producer_state`).
+If it does not, it must accept any sequence number, because the producer's state may have expired.
+Suppose that it rejects a new producer's first batch and appends the second. The first could then
+never be appended, yet librdkafka would report both as delivered.
 
-- the partition knows the producer, because it has appended or replicated a batch of it,
-- the producer has a new epoch, or
-- the producer has given up: it has repeated a later batch for `GIVEN_UP_MS`, and neither the
-  refused one nor one between them. Clients repeat their batches in order.
+The broker therefore remembers the rejected batch, and rejects later batches until one of these
+happens:
 
-This is kept for the whole broker, because a batch is also refused where its partition has no
-replica yet. It is only in memory: the requests that follow a refused one end with their connection.
+- The partition appends or replicates a batch from the producer.
+- The producer's epoch changes.
+- The producer evidently gives up on the rejected batch, by retrying only later batches for
+  `GIVEN_UP_MS`. Clients always retry in order.
+
+The state is broker-wide, because a batch can be rejected before its partition has a local replica.
+It need not survive a restart, because in-flight requests are lost with their connection.
 """
 
 from collections.abc import Iterable

@@ -4,10 +4,11 @@
     ├─ deleted ─┼──── retained, and readable ─────────────────────┼───────────┤
                 └ raised by DeleteRecords, by the leader's log start offset, and by retention
 
-Only a leader expires records by time, and its followers adopt its log start offset. A follower with
-a wrong clock would delete its copy while it is in sync, and later, as the leader, all others.
+Only the leader expires records by time, and its followers adopt its log start offset. Otherwise a
+follower with a wrong clock could delete its copy while staying in sync. If it then became the
+leader, every other replica would delete those records too.
 
-Source: Kafka's UnifiedLog.deleteOldSegments, which every replica runs with its own clock.
+Source: Kafka's UnifiedLog.deleteOldSegments. In Kafka, every replica uses its own clock.
 """
 
 import asyncio

@@ -1,15 +1,13 @@
-"""Applies replication quotas (KIP-73) to fetches between brokers; `broker/quotas/replication.py`
-has their arithmetic.
+"""Applies replication quotas (KIP-73) to fetches between brokers.
 
-    follower                                     leader
-    listed, and behind? ─▶ asks for a portion ─▶ listed, and the quota is used up? ─▶ no records,
-       │                   in its turn                                       until its turn wakes it
-       └─▶ otherwise asks for 0 bytes ─────────▶ no records, and writes do not wait for it
+A throttled follower that is behind requests a small portion of data when its quota allows, and zero
+bytes otherwise. A throttled leader whose quota is used up returns no records for the partition
+until the quota recovers. `broker/quotas/replication.py` does the accounting.
 
-Throttled partitions stay in the fetch session with all others, and only their own records are held
-back. A replica for which writes wait is never throttled, whatever it asks for: one in the ISR, or
-one that is about to join it. Unlike in Kafka, its bytes do not count against the quota either, so
-the rate is what the copies get.
+Throttled partitions share a fetch session with all other partitions, and only their own records are
+held back. A replica that is in the ISR or about to join it is never throttled, because writes wait
+for it. Unlike in Kafka, its traffic does not count against the quota either, so the full rate is
+available to the replicas that are catching up.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""The effective configs of topics, as the metadata and the broker's own settings have them."""
+"""Computes each topic's effective config from the metadata and the broker's own settings."""
 
 from collections.abc import Collection
 

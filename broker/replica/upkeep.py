@@ -1,10 +1,10 @@
-"""Keeps an unexpected error in the compaction or retention of one partition from ending the broker.
+"""Keeps an unexpected error in one partition's compaction or retention from crashing the broker.
 
-    error ──▶ while the log was being changed?  no:  the partition keeps serving; tried again later
-                                                yes: it goes offline, as after a disk error
+If the error interrupted a change to the log, the partition goes offline, as it would after a disk
+error. Otherwise the partition keeps serving, and the work is retried later.
 
-Such an error is a bug, and often comes with the partition's records or settings. So it would end
-each broker that has a replica, at each start.
+Such an error is a bug, and is often triggered by the partition's records or settings. If it were
+fatal, it would crash every broker with a replica, again after every restart.
 """
 
 from collections.abc import Iterator

@@ -1,4 +1,4 @@
-"""Share groups: several members take records of one partition, and acknowledge each (KIP-932).
+"""Share groups, whose members read the same partition and acknowledge each record (KIP-932).
 
     deliveries         which records of a partition are available, locked or finished. Pure
     selection          which batches of a log a fetch can acquire. Pure
@@ -10,6 +10,6 @@
     dead_letters       writes rejected records to the dead-letter topic
     configs            the configs of a share group that concern deliveries
 
-Who is a member, and which partitions it reads, is decided by the group coordinator: see
-`broker/groups/share.py`. Source: Kafka's SharePartitionManager.
+The group coordinator manages membership and assignment (see `broker/groups/share.py`). Source:
+Kafka's SharePartitionManager.
 """

@@ -1,4 +1,4 @@
-"""The configs of a share group that concern deliveries."""
+"""The share group configs that control record delivery."""
 
 from collections.abc import Mapping
 from typing import NamedTuple

@@ -1,8 +1,8 @@
-"""Writes records that a share group has given up to the group's topic for dead letters (KIP-1191).
+"""Writes the records that a share group has given up on to its dead-letter topic (KIP-1191).
 
-    errors.deadletterqueue.topic.name          of the group; it is created if need be
-    errors.deadletterqueue.copy.record.enable  of the group: with the record's key and value
-    headers __dlq.errors.*                     where the record comes from, and why it is here
+    errors.deadletterqueue.topic.name          group config: the topic, created if necessary
+    errors.deadletterqueue.copy.record.enable  group config: whether to copy the key and value
+    __dlq.errors.*                             headers: the record's origin, and why it failed
 
 Each share partition has at most one task for this, which writes its dead letters in batches. Only
 WRITERS_MAX of these tasks have records in memory at a time.

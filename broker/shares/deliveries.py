@@ -1,20 +1,20 @@
-"""What a share group has done with the records of one partition: who has locked which of them, and
-how often each was delivered (KIP-932). Pure.
+"""Tracks which member has locked each record of a share partition, and its delivery count.
 
     available ── acquired by a member ──┬── accepted ───────────────────▶ archived
         ▲                               ├── rejected ───────────────────▶ archived
         └── released, or not answered ──┴── … for the last time ────────▶ archived
 
-If the group has a topic for dead letters, records are `archiving` until they are written there.
+If the group has a dead-letter topic, a failed record stays in the `archiving` state until it has
+been written there.
 
     offset      0                start                    the end of the log
                 │  all finished    │  runs, and between them │
                 │                  │  what was never delivered
 
-An acknowledgement that is refused changes nothing.
+An invalid acknowledgement leaves the state unchanged. This module does no I/O.
 
-Source: Kafka's SharePartition; KIP-1191 (dead letters), KIP-1206 (limit of records), KIP-1222
-(renewed locks).
+Source: Kafka's SharePartition; KIP-932, KIP-1191 (dead letters), KIP-1206 (record limits), KIP-1222
+(lock renewal).
 """
 
 from bisect import bisect_left, bisect_right

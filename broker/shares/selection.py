@@ -3,8 +3,8 @@
     log         [ released ][ acquired ][ marker ][ new ][ aborted ][ new ][ new ] ...
     selected    [ released ]                      [ new ]           [ new ] enough
 
-The log is read in pieces, which double in size until enough records are found. So a fetch costs
-about what it returns, however long the backlog is.
+The log is read in chunks that double in size until enough records are found. The cost of a fetch is
+therefore proportional to what it returns, however long the backlog is.
 """
 
 from collections.abc import Callable, Iterator, Sequence

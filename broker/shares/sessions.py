@@ -1,11 +1,11 @@
-"""Share sessions: a member does not list its partitions in every request (KIP-932). Pure.
+"""Share sessions, which save a member from listing its partitions in every request (KIP-932).
 
     ShareFetch, epoch 0                    ─▶ a session with the requested partitions; locks stay
     ShareFetch or ShareAcknowledge, n      ─▶ the next request of the session, in order
     either, epoch -1; or the client leaves ─▶ the session ends: what it has acquired is released
 
-Unlike a fetch session, it is found by the member's id. Source: Kafka's SharePartitionManager and
-ShareSessionCache.
+Unlike a fetch session, a share session is identified by the member id. Source: Kafka's
+SharePartitionManager and ShareSessionCache.
 """
 
 from collections.abc import Iterable

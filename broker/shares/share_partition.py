@@ -1,14 +1,15 @@
-"""One partition for one share group, on the partition's leader.
+"""A share group's state for one partition, held by the partition's leader.
 
     load the deliveries from the group's coordinator ─▶ members acquire and acknowledge records
                                                                      │
         respond when it is stored ◀── the coordinator writes it ◀────┘
 
-All changes since the last write are stored together. If the coordinator does not respond, they are
-stored later; meanwhile, records remain locked or finished here, and no member gets them again.
+All changes since the last write are saved together. If the coordinator does not respond, the write
+is retried later. In the meantime, the records stay locked or finished in memory, so they are not
+redelivered.
 
-It ends when another broker leads the partition, when the group's offsets are altered, or when no
-member reads it any more.
+The object is discarded when leadership moves, when the group's offsets are altered, or when no
+member is reading the partition.
 """
 
 import asyncio

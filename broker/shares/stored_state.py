@@ -1,7 +1,8 @@
-"""Reads and writes the state of deliveries, which the group's coordinator keeps.
+"""Reads and writes a share group's delivery state, which is stored by the group's coordinator.
 
-A group has one write request under way at a time. The writes that wait meanwhile are sent together,
-so an acknowledgement for many partitions does not wait for a commit of each in turn.
+Each group has one write request in flight at a time, and writes that queue up behind it are sent
+together. An acknowledgement that covers many partitions therefore does not wait for one commit per
+partition.
 """
 
 import asyncio

@@ -1,5 +1,4 @@
-"""Transactions: records in several partitions, and committed offsets, take effect together or not
-at all.
+"""Transactions, which make writes to several partitions and offset commits atomic.
 
     state                  the state of one transactional id, and how each request changes it. Pure
     transaction_records    the records of __transaction_state that store this state. Pure

@@ -1,4 +1,4 @@
-"""Sends transaction markers to the leaders of all partitions in a transaction that ends.
+"""Completes a transaction by sending markers to the leaders of all of its partitions.
 
 decision ─▶ partitions by leader ─▶ WriteTxnMarkers to each ─▶ repeated for those that failed
                                     (with the waiting markers of other transactions)

@@ -1,17 +1,18 @@
-"""The state machine of one transactional id. Pure.
+"""The state machine of one transactional id. It does no I/O.
 
     EMPTY ──add──▶ ONGOING ──end──▶ PREPARE_COMMIT ──markers──▶ COMPLETE_COMMIT ──add──▶ ONGOING …
                       │                                                │
                       └──end, fence─▶ PREPARE_ABORT ──markers──▶ COMPLETE_ABORT
 
-Each function takes a Transaction, which is immutable, and returns the next state. It must be
-committed before the request is answered. If nothing has changed, the same object is returned.
-Requests with an older producer epoch are refused: another producer uses the transactional id now.
-Only the same producer may repeat a request that has raised its epoch, see `previous_producer`.
+Each function takes an immutable `Transaction` and returns the next state, or the same object if
+nothing changed. The caller must commit the new state before it responds. A request with an older
+producer epoch is rejected, because another producer has taken over the transactional id. The
+exception is a producer that retries the very request that bumped its epoch (see
+`previous_producer`).
 
-With transaction version 2 (KIP-890), the epoch is raised at the end of every transaction, so that a
-late batch cannot become part of the next one. With earlier versions, it is raised only when a
-producer begins, or when the coordinator aborts its transaction.
+With transaction version 2 (KIP-890), the epoch is bumped at the end of every transaction, so a
+delayed batch cannot end up in the next transaction. With earlier versions, it is bumped only when a
+producer initializes or the coordinator aborts its transaction.
 """
 
 from collections.abc import Iterable

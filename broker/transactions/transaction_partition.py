@@ -4,8 +4,8 @@
                                                                                │
                   a record: complete ◀─ markers to all its partitions ◀── if it ends
 
-Until all of that is committed, other requests for the transactional id wait for a short time before
-they get CONCURRENT_TRANSACTIONS, since their clients would only retry.
+While these steps are in progress, other requests for the same transactional id wait briefly before
+failing with CONCURRENT_TRANSACTIONS. This often saves the client a retry.
 """
 
 import asyncio

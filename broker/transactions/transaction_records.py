@@ -1,4 +1,4 @@
-"""The records of `__transaction_state`, in Kafka's formats, so that its tools can read them. Pure.
+"""The records in `__transaction_state`, in Kafka's formats so that Kafka's tools can read them.
 
     key     version 0, the transactional id
     value   version 0 or 1, see `TransactionLogValue`; null: the id has expired

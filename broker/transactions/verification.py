@@ -1,8 +1,7 @@
-"""Before a partition's leader appends a transactional batch, it asks the transaction's coordinator
-whether the partition belongs to the open transaction (KIP-890).
+"""Checks with the coordinator that a partition is part of a transaction before writing (KIP-890).
 
-Otherwise a late batch of a transaction that has ended would begin another one that nobody ends.
-read_committed consumers would never get past it.
+Without this check, a delayed batch from a finished transaction would open a new transaction that
+nobody ever ends. That hanging transaction would block read_committed consumers forever.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""Creates a broker's transaction coordinator and what belongs to it."""
+"""Creates and connects the components that handle transactions on a broker."""
 
 from broker.advanced_clock import AdvancedClock
 from broker.groups.coordinator import GroupCoordinator

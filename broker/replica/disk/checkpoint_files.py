@@ -1,11 +1,11 @@
-"""The checkpoint files of a log directory, which have an offset for each partition.
+"""The checkpoint files in a log directory, which store one offset per partition.
 
     replication-offset-checkpoint     the high watermarks
     recovery-point-offset-checkpoint  the offsets before which a log needs no check after a crash
     log-start-offset-checkpoint       the log start offsets, if earlier records are on the disk
 
-`checkpoints` decides when they are written. A damaged file counts as empty, and is replaced. The
-checkpoint of compaction, which each partition has in its own directory, is here, too.
+`checkpoints` decides when to write them. A damaged file is treated as empty and replaced. This
+module also handles the compaction checkpoint in each partition's own directory.
 """
 
 from collections.abc import Mapping

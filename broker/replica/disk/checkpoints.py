@@ -1,13 +1,13 @@
-"""Saves a broker's offsets, and keeps the signs of lost records until they are reported.
+"""Checkpoints a broker's offsets, and preserves evidence of lost records until it is reported.
 
     start ──▶ logs opened ──▶ first image ──▶ losses are reported ──▶ the controllers know of them
                                                                                  │
            high watermarks, written periodically ◀── the broker may be unfenced ◀┘
 
-After a start, `loss_verdict` judges each log by what the last process has saved. Until the
-controllers have received all reports, that evidence stays on the disk: the old high watermarks, the
-old boot id, and the marks of the partitions. If the process ends earlier, its next start finds the
-same losses again. Only the broker epoch is written as soon as it is known; see `last_use`.
+At startup, `loss_verdict` compares each log with what the previous process saved: the high
+watermarks, the boot id and the partitions' marks. That evidence is not overwritten until the
+controllers have received every loss report. If the broker crashes before then, the next startup
+finds the same losses again. Only the broker epoch is saved as soon as it is known (see `last_use`).
 
 See docs/decisions/033-eligible-leader-replicas.md.
 """

@@ -1,11 +1,12 @@
-"""Keeps work in a thread from reaching the files of a later topic with the same name.
+"""Keeps background threads from touching the files of a recreated topic.
 
-Retention, compaction and flushes name their files by path, in threads. Meanwhile the event loop may
-rename the directory, and create another one with that path. So each directory has its own `Files`:
+Retention, compaction and flushes run in threads and access files by path. Meanwhile, the event loop
+may rename the directory and create a new one at the same path. Each directory therefore gets its
+own `Files` object, which is revoked before the rename:
 
     revoke ──▶ later calls find no files ──▶ rename ──▶ no call is under way ──▶ the name is free
 
-The event loop waits for no call, however slow the disk is.
+The event loop never blocks on these calls, however slow the disk is.
 """
 
 import errno

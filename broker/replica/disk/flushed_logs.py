@@ -1,10 +1,10 @@
-"""The file `flushed-logs`, which describes all logs as they were flushed last. Pure.
+"""Encodes the `flushed-logs` file, which describes every log as of its last flush.
 
-The next start, also after a crash, reads it instead of several files for each partition. Each line
-is valid as long as the files of its log are unchanged, see `FlushedLog`.
+At startup, even after a crash, the broker reads this one file instead of several files per
+partition. An entry is valid as long as its log's files are unchanged (see `FlushedLog`).
 
     {"version":2,"logs":[
-    ["orders-0","52a0…",false,1766534400000000000,[[0,69,1766534400000000000,null]],-1,[[0,0]],1,40],
+["orders-0","52a0…",false,1766534400000000000,[[0,69,1766534400000000000,null]],-1,[[0,0]],1,40],
     …
     null],"crc32c":"89ab01cd"}
 """

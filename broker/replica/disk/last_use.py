@@ -1,18 +1,20 @@
-"""What a log directory knows of its last use: the evidence for the checks of a start.
+"""The files that record how a log directory was last used, for the checks at startup.
 
-    file                    it shows                              it is replaced or removed
-    broker-epoch            an old copy of this disk, or of the   after the next registration
-                            controllers' disks
-    <id>.incarnation        that a later registration was made    when `broker-epoch` is written
-                            with this disk, by a start that failed
-    boot-id                 that unflushed records may be lost    when the controllers know that
-    active-brokers          who else may have those records       when the controllers know that
-    .kafka_cleanshutdown    that all records were flushed         before the first write to a log
+- `broker-epoch` reveals whether this disk or the controllers' disks were rolled back. It is
+  replaced after each registration.
+- `<id>.incarnation` shows that a failed startup may have registered with this disk. It is removed
+  when `broker-epoch` is written.
+- `boot-id` reveals a reboot, which may have lost unflushed records. It is replaced once the
+  controllers know about the loss.
+- `active-brokers` lists the brokers that may still have those records. It is also kept until the
+  controllers know.
+- `.kafka_cleanshutdown` shows that every record was flushed. It is removed before the first write
+  to a log.
 
-A start may fail at any step, so a file is removed or replaced only when its evidence is no longer
-needed, or when another file holds the same evidence.
+Startup can fail at any step, so a file is removed or replaced only when its evidence is no longer
+needed or is stored in another file.
 
-All methods are synchronous, and have to be called in a thread.
+All methods block, and must be called in a thread.
 """
 
 import json

@@ -1,9 +1,9 @@
-"""The owner of the directories of this broker's replicas.
+"""Manages the directories of this broker's replicas.
 
     name, image ──▶ directory_state.decide ──▶ action ──▶ LogDirectory ──▶ the next state
 
-`directory_state` has the states, and decides. This module knows the state of each directory, and is
-the only one that has directories opened, created, renamed or removed.
+`directory_state` defines the states and chooses the actions. This module tracks each directory's
+state, and is the only one that opens, creates, renames or removes the directories.
 """
 
 import asyncio

@@ -2,8 +2,8 @@
 
     checkpoints, directory ──▶ evidence ──▶ loss_verdict ──▶ a report to the controllers
 
-All logs are checked at the first image with a new registration of the broker. A log that could not
-be opened then is checked again when it has been opened.
+All logs are checked when the broker's new registration first appears in the metadata. A log that
+could not be opened at that point is checked again once it opens.
 """
 
 from collections.abc import Callable, Iterable

@@ -21,9 +21,9 @@
       flushed-logs                     the state of each log when it was flushed last
       boot-id, broker-epoch and others the last use of the directory; see `last_use`
 
-All methods are synchronous; `load` and removals have to be called in a thread. The
-order in which these files are written decides what a crash leaves; see
-docs/decisions/057-nothing-durable-depends-on-memory.md.
+All methods block, and `load` and the removals must be called in a thread. Crash safety depends on
+the order in which these files are written (see
+docs/decisions/057-nothing-durable-depends-on-memory.md).
 
 Source: Kafka's LogManager.
 """

@@ -1,7 +1,8 @@
-"""Marks: empty files in a partition's directory, which tell the next start what it has to know.
+"""Marks: empty files that tell the next startup that a partition is new or has lost records.
 
-A mark's name is the topic id with the mark's suffix. A mark needs no disk space, and it moves with
-its directory. It lasts until a checkpoint has been written that includes the partition.
+A mark lives in the partition's directory, and is named after the topic id plus a suffix. It needs
+no data blocks, and it moves with the directory. It is kept until a checkpoint that includes the
+partition has been written.
 """
 
 import re

@@ -1,4 +1,4 @@
-"""A checkpoint file with an offset for each partition, and the offsets that it is to get next."""
+"""A checkpoint file with one offset per partition, and the offsets waiting to be written to it."""
 
 import threading
 from pathlib import Path

@@ -1,12 +1,12 @@
-"""New partitions whose creation is deferred: those of a large change, and those that are tried
-again.
+"""Creates partitions in the background, after a large metadata change or a failed attempt.
 
     a decision ── the first MADE_AT_ONCE ──▶ created immediately
           └────── the others ──▶ queue ──▶ created one by one, in turns with other work
 
-Creating a partition takes several file operations, so thousands take seconds. If that were part of
-applying the metadata, a failover would have to wait for it. The queue has only names: a partition
-is created as the metadata are at that time.
+Creating a partition takes several file operations, so creating thousands takes seconds. If that
+happened while the metadata was being applied, it would delay any failover that followed. The queue
+holds only names, so each partition is created from the metadata that is current when its turn
+comes.
 """
 
 import asyncio

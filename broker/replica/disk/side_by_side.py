@@ -1,4 +1,4 @@
-"""Does the same blocking work for many partitions at once."""
+"""Runs the same blocking operation for many partitions in parallel threads."""
 
 from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor

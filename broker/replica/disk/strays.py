@@ -1,16 +1,18 @@
-"""The history that proves a partition's deletion, and the strays that are kept without it.
+"""Decides whether a partition that is no longer assigned is deleted or kept as a *stray*.
 
-The broker's registration has a random *history id*. The controllers keep it for as long as they
-know this log directory without interruption; a restore or a recovery replaces it. The file
-`history-id` has the one that the broker followed last. An older copy of the controllers' disks has
-the same id, so the name of the empty file `….assignments` says how far it was followed.
+A partition can disappear from the metadata because it was deleted or moved, or because the
+controllers were rolled back. The broker tells these cases apart with two files:
 
-    both match    ──▶ the partition was deleted or moved: delete it
-    anything else ──▶ remove the file ──▶ rename such partitions to …-stray ──▶ write the new id
+- `history-id` stores the random *history id* from the broker's registration. The controllers keep
+  this id for as long as they remember the log directory. A restore or recovery changes it.
+- The name of the empty `….assignments` file records how far the broker has followed that history.
+  This detects an older copy of the controllers' disks, which has the same history id.
 
-So the file only names a history that has assigned all partitions in the directory to this broker,
-wherever the process crashes. Only a person removes strays.
-See docs/decisions/051-one-rule-for-deleting.md.
+If both match the metadata, the broker deletes the partition. Otherwise it removes `history-id`,
+renames the unassigned partitions to `…-stray`, and then writes the new id. With this order, a crash
+never leaves an id on disk whose history does not account for every partition in the directory.
+
+Strays are only ever removed by hand. See docs/decisions/051-one-rule-for-deleting.md.
 """
 
 from collections.abc import Iterable
