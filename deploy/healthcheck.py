@@ -1,4 +1,4 @@
-"""Exits with 0 if each role of this container's node is ready; otherwise says why and exits with 1.
+"""The container's health check. Exits with 0 if every role is ready, or prints why and exits 1.
 
 With KLAMM_BROKERS, one ready broker is enough, because tests kill the others on purpose.
 """

@@ -1,6 +1,6 @@
-"""Generates the pages of docs/reference that come from the code: `make docs`.
+"""Generates the reference pages in docs/reference from the code. Run it with `make docs`.
 
-Each module's `reference_markdown` returns the page with its name, and `chart` makes the schema
-of the Helm chart's values. This package is not in `docs`, because all of that directory is
-installed with Klamm.
+Each module's `reference_markdown` returns the page of the same name, and `chart` generates the Helm
+chart's values schema. The package lives outside `docs`, because that whole directory is installed
+with Klamm.
 """

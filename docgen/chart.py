@@ -1,5 +1,8 @@
-"""The schema of the Helm chart's values. Its settings are the keys that a node accepts, so that
-`helm install` refuses a misspelt key or a wrong value by name."""
+"""Generates the schema for the Helm chart's values.
+
+The schema lists the config keys that nodes accept, so `helm install` can point out a misspelt key
+or an invalid value.
+"""
 
 import json
 from typing import assert_never

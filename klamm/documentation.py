@@ -6,6 +6,6 @@ PACKAGE = Path(__file__).parent
 
 
 def directory() -> Path:
-    """`docs`: in the package if that was installed, or else beside it."""
+    """Return the docs directory, which is inside an installed package or beside a checkout's."""
     installed = PACKAGE / "_docs"
     return (installed if installed.exists() else PACKAGE.parent / "docs").resolve()

@@ -6,19 +6,20 @@
             place_order(kafka.bootstrap_servers, "three apples")
         assert kafka.records("orders") == ["three apples"]
 
-A fixture holds a cluster until its scope ends. The cluster then stays for the next fixture, which
-resets it instead of starting another; with pytest-xdist each worker has its own clusters. Fixtures
-that one test uses together have the same cluster: that of the widest. With a marker, such as
-`@pytest.mark.klamm(brokers=1, config={"num.partitions": "6"})`, a test or a module gets a cluster
-of its own. If a test fails, the report shows what went wrong with the data, if that is certain, and
-what happened to the cluster during the test.
+A fixture holds a cluster until its scope ends. The next fixture then resets and reuses that cluster
+instead of starting a new one. With pytest-xdist, each worker has its own clusters. If a test uses
+several of these fixtures, they all share the cluster of the one with the widest scope. A marker
+such as `@pytest.mark.klamm(brokers=1, config={"num.partitions": "6"})` gives a test or module a
+dedicated cluster. When a test fails, the report shows any definite problems with the data, and what
+happened to the cluster during the test.
 
-A fault ends with the test or fixture that has set it. The hooks look at every cluster that outlives
-a test, because a test can also get one from `getfixturevalue` or from a global variable.
+A fault lasts until the end of the test or fixture that injected it. The hooks clean up every
+cluster that outlives a test, because a test can also reach a cluster through `getfixturevalue` or a
+global variable.
 
-`item.stash[CLUSTER]` is the running cluster of a test. It is set before any fixture that depends on
-the cluster is set up: by the first `pytest_runtest_setup` hook if a wider fixture holds the cluster
-already, otherwise by one of these fixtures.
+`item.stash[CLUSTER]` holds a test's running cluster, and is set before any fixture that depends on
+the cluster runs. The first `pytest_runtest_setup` hook sets it if a module or session fixture
+already holds the cluster. Otherwise the Klamm fixture sets it.
 """
 
 import os
@@ -41,7 +42,7 @@ SIZES = ("controllers", "brokers")
 
 
 class Held(NamedTuple):
-    """The cluster of a fixture in `WIDE`."""
+    """A cluster held by `kafka_module` or `kafka_session`."""
 
     cluster: "Cluster"
     asked: dict[str, Any]
@@ -49,18 +50,20 @@ class Held(NamedTuple):
 
 
 SHARED = pytest.StashKey["Cluster"]()
-"""In the session's stash: a running cluster that no fixture holds."""
+"""The session stash key for a running cluster that is free for reuse."""
 HELD = pytest.StashKey[dict[str, Held]]()
-"""In the config's stash: the clusters of the fixtures in `WIDE` that are set up, by name."""
+"""The config stash key for the clusters held by module and session fixtures, by fixture name."""
 SETUPS: "pytest.StashKey[list[list[Remote[Setup]]]]" = pytest.StashKey()
-"""In the config's stash: for each wider fixture that is being set up, its `Setup` in each held
-cluster. There are several if one fixture calls `getfixturevalue`."""
+"""The config stash key for the stack of wider-scoped fixtures that are being set up.
+
+Each entry has one `Setup` per held cluster. Entries nest when a fixture calls `getfixturevalue`.
+"""
 HAS_STARTED = pytest.StashKey[bool]()
-"""In the config's stash, once a fixture has asked for a cluster."""
+"""A config stash key that is set once any fixture has requested a cluster."""
 TEST = pytest.StashKey[pytest.Item]()
-"""In the session's stash: the test that runs."""
+"""The session stash key for the current test."""
 VISIT: "pytest.StashKey[Remote[Visit]]" = pytest.StashKey()
-"""In the stash of a test, together with `CLUSTER`."""
+"""The test stash key for the test's `Visit`, which is set together with `CLUSTER`."""
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -107,7 +110,8 @@ def kafka_module(request: pytest.FixtureRequest) -> Iterator["Cluster"]:
     tests = (item for item in request.session.items if request.node in item.listchain())
     if any(set(WIDE) <= set(getattr(test, "fixturenames", ())) for test in tests):
         request.getfixturevalue("kafka_session")
-        if held := request.config.stash[HELD].get("kafka_session"):  # A project may have its own.
+        # The project may have overridden `kafka_session` with its own fixture.
+        if held := request.config.stash[HELD].get("kafka_session"):
             yield from _hold(request, held)
             return
     with _borrowed(request.session, asked) as cluster:
@@ -126,7 +130,7 @@ def kafka(request: pytest.FixtureRequest) -> Iterator["Cluster"]:
 
         _note(request.node, cluster)
         yield cluster
-        with suppress(HostEndedError):  # The applications have ended with the host.
+        with suppress(HostEndedError):  # If the host exited, so did the applications.
             request.node.stash[VISIT].run(Visit.close_applications)
 
 
@@ -147,7 +151,7 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_call(item: pytest.Item) -> None:
-    """A test in a cluster that outlives it leaves its data there, but no faults."""
+    """Arrange to clear the test's faults from any cluster that outlives it. Its data stays."""
     item.addfinalizer(lambda: _end_faults(item.config, id(item)))
     if held := _held_for(item.config, getattr(item, "fixturenames", ())):
         if _asked(item) not in ({}, held.asked):
@@ -165,7 +169,7 @@ def pytest_runtest_call(item: pytest.Item) -> None:
 
 @pytest.hookimpl(hookwrapper=True)
 def pytest_fixture_setup(request: pytest.FixtureRequest) -> Generator[None, Any, None]:
-    """End a fixture's faults after its teardown. Those of a wider fixture last until then."""
+    """Keep the faults that a fixture injects until its teardown, and then clear them."""
     config = request.config
     request.addfinalizer(lambda: _end_faults(config, id(request)))
     if request.scope == "function":
@@ -183,7 +187,7 @@ def pytest_fixture_setup(request: pytest.FixtureRequest) -> Generator[None, Any,
 
 
 def _begin_setup(held: Held) -> "Iterator[Remote[Setup]]":
-    """A new `Setup` in a cluster, unless its host has ended."""
+    """Yield a new `Setup` for a held cluster, or nothing if its host process has exited."""
     from klamm.local_cluster.host.remote import HostEndedError
     from klamm.local_cluster.visit import begin_setup
 
@@ -197,16 +201,17 @@ def _end_faults(config: pytest.Config, owner_id: int) -> None:
         from klamm.local_cluster.host.remote import HostEndedError
         from klamm.local_cluster.visit import end_faults
 
-        with suppress(HostEndedError):  # The faults have ended with the host.
+        with suppress(HostEndedError):  # If the host exited, the faults are already gone.
             held.cluster.remote.run(end_faults, owner_id)
-    if mistakes := _take_unentered():  # Those of a fixture's teardown.
+    if mistakes := _take_unentered():  # Report mistakes made during a fixture's teardown.
         _fail(mistakes)
 
 
 class _UnenteredBlocks:
-    """Fails a test that has called a method such as `cut` without `with`, or a fault's coroutine
-    without `await`. This is a plugin of its own, because a plugin can implement each hook only
-    once."""
+    """Fails a test that forgot a `with` or an `await`, so that a fault never took effect.
+
+    This is a separate plugin, because a plugin can implement each hook only once.
+    """
 
     def __init__(self) -> None:
         self._of_fixtures: dict[str, str] = {}
@@ -231,23 +236,23 @@ class _UnenteredBlocks:
 
     @pytest.hookimpl(tryfirst=True)
     def pytest_runtest_teardown(self) -> None:
-        _take_unentered()  # The test has failed or was skipped before it could enter them.
+        _take_unentered()  # Ignore blocks that a failed or skipped test never got to enter.
 
 
 def _unentered_blocks() -> set[str]:
-    """`unentered.blocks`, without importing `klamm.testing` for tests that do not use it."""
+    """Call `unentered.blocks`, without importing `klamm.testing` if no test has used it."""
     unentered = sys.modules.get("klamm.testing.unentered")
     return set() if unentered is None else set(unentered.blocks())
 
 
 def _take_unentered() -> str:
-    """`unentered.take`, without importing `klamm.testing` for tests that do not use it."""
+    """Call `unentered.take`, without importing `klamm.testing` if no test has used it."""
     unentered = sys.modules.get("klamm.testing.unentered")
     return "" if unentered is None else str(unentered.take())
 
 
 def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> None:
-    has_workers = config.pluginmanager.has_plugin("dsession")  # Of pytest-xdist.
+    has_workers = config.pluginmanager.has_plugin("dsession")  # This is pytest-xdist's plugin.
     if config.getoption("klamm_port") and HAS_STARTED not in config.stash and not has_workers:
         terminalreporter.write_line(
             "--klamm-port had no effect because no test uses a Klamm fixture. To start a cluster "
@@ -279,7 +284,7 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
 
 
 def _asked(node: pytest.Item | pytest.Collector) -> dict[str, Any]:
-    """The arguments for the cluster in the closest marker that has any."""
+    """Return the cluster arguments from the closest `klamm` marker that has any."""
     for marker in node.iter_markers("klamm"):
         if asked := {name: value for name, value in marker.kwargs.items() if name != "sweep"}:
             return asked
@@ -287,7 +292,7 @@ def _asked(node: pytest.Item | pytest.Collector) -> dict[str, Any]:
 
 
 def _held_for(config: pytest.Config, fixtures: Collection[str]) -> Held | None:
-    """The cluster of the widest of these fixtures, if it outlives a test and is set up."""
+    """Return the cluster held by the widest module or session fixture in `fixtures`, if any."""
     held = config.stash[HELD]
     return next((held[name] for name in WIDE if name in fixtures and name in held), None)
 
@@ -300,7 +305,7 @@ def _note(item: pytest.Item, cluster: "Cluster") -> None:
 
 
 def _hold(request: pytest.FixtureRequest, held: Held) -> Iterator["Cluster"]:
-    """The body of a fixture in `WIDE`."""
+    """Hold a cluster for the lifetime of `kafka_module` or `kafka_session`."""
     name = str(request.fixturename)
     request.config.stash[HELD][name] = held
     for setups in request.config.stash[SETUPS]:
@@ -312,10 +317,10 @@ def _hold(request: pytest.FixtureRequest, held: Held) -> Iterator["Cluster"]:
 
 @contextmanager
 def _borrowed(session: pytest.Session, asked: dict[str, Any]) -> Iterator["Cluster"]:
-    """A cluster in its initial state, which no other fixture has during the block.
+    """Provide a cluster in its initial state, for exclusive use during the block.
 
     Args:
-        asked: The arguments of a marker. With any, the cluster is started and stopped here.
+        asked: The marker's arguments. If there are any, a dedicated cluster is started and stopped.
     """
     config = session.config
     stash = session.stash
@@ -353,7 +358,7 @@ def _borrowed(session: pytest.Session, asked: dict[str, Any]) -> Iterator["Clust
 
 
 def _port(config: pytest.Config) -> int:
-    """The port of the first broker; 0 for any."""
+    """Return the configured port of the first broker, or 0 to use any free port."""
     text = config.getoption("klamm_port") or str(config.getini("klamm_port"))
     if not text.isdecimal() or int(text) > PORT_MAX:
         _fail(

@@ -1,8 +1,9 @@
-"""What pytest loads once Klamm is installed: the fixtures, and the options of the sweep.
+"""The pytest entry point, which loads Klamm's fixtures and the sweep's options.
 
-It does so in every project, also in those that do not use Klamm. So these plugins import only
-pytest and the standard library until a test needs a cluster, and they keep to what pytest 7.4 has
-with pluggy 1.0: `hookwrapper=True`, and no newer class of pytest outside of quotes.
+Once Klamm is installed, pytest loads this module in every project, including projects that do not
+use Klamm. The plugins therefore import only pytest and the standard library until a test needs a
+cluster. They also stay compatible with pytest 7.4 and pluggy 1.0: they use `hookwrapper=True`, and
+mention newer pytest classes only in quoted annotations.
 """
 
 import pytest

@@ -1,8 +1,8 @@
 """`python -m klamm.run_node MODULE ARGUMENTS`: runs Klamm's package `broker` or `controller`.
 
-A project that uses Klamm may have packages with these names. An installed Klamm therefore has its
-own in a directory beside this file, which is not on the import path. In a clone they are at the
-top.
+A project that uses Klamm may have its own packages with these names. An installed Klamm therefore
+keeps them in a private directory that is not normally on the import path. In a source checkout,
+they are top-level packages.
 """
 
 import gc
@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 INSTALLED = Path(__file__).parent / "_nodes"
-"""The directory of these packages in the wheel; see pyproject.toml."""
+"""Where the wheel installs the `broker` and `controller` packages (see pyproject.toml)."""
 
 
 PYTHON = (sys.executable, "-P", "-m", "klamm.run_node")
@@ -21,21 +21,22 @@ PYTHON = (sys.executable, "-P", "-m", "klamm.run_node")
 
 
 def command(module: str, *arguments: str) -> tuple[str, ...]:
-    """The command that starts such a module as a process, with this interpreter."""
+    """Return the command line that runs `module` with the current Python interpreter."""
     return (*PYTHON, module, *arguments)
 
 
 def find_packages() -> None:
-    """Put the directory of these packages at the beginning of the import path."""
+    """Put Klamm's `broker` and `controller` packages first on the import path."""
     own = INSTALLED if INSTALLED.exists() else Path(__file__).parents[1]
     sys.path.insert(0, str(own))
 
 
 def main(argv: Sequence[str]) -> None:
     """Run the module in this process."""
-    gc.disable()  # Until `node.on_started`: there is little garbage at the start.
+    gc.disable()  # Startup creates little garbage. `node.on_started` re-enables collection.
     for name in ("PROMETHEUS_MULTIPROC_DIR", "prometheus_multiproc_dir"):
-        os.environ.pop(name, None)  # A node would write its metrics to another program's files.
+        # If these were inherited, the node would write its metrics to another program's files.
+        os.environ.pop(name, None)
     module, *arguments = argv
     find_packages()
     sys.argv = [module, *arguments]

@@ -1,19 +1,18 @@
-"""Administers a running cluster over Kafka's protocol, for commands and tests. Nodes do not import
-this package.
+"""The client that commands and tests use to administer a cluster. Nodes do not import it.
 
-    topics, groups, share_groups, offsets, records, transactions, configs, acls, users, quotas,
-    elections, reassignments, cluster, quorum    functions for one subject each
-          │
-    kafka_client    requests to any broker, to a leader, to a coordinator
-          │
-    error_descriptions    Kafka's descriptions of error codes, from error_codes.tsv
+topics, groups, share_groups, offsets, records, transactions, configs, acls, users, quotas,
+elections, reassignments, cluster, quorum    functions for one subject each
+      │
+kafka_client    requests to any broker, to a leader, to a coordinator
+      │
+error_descriptions    Kafka's descriptions of error codes, from error_codes.tsv
 
-    producer_consumer    Klamm's producer and consumer, with confluent-kafka
-    librdkafka    converts the configuration of Java clients to librdkafka's
-    health        decides whether a cluster works; `health_wording` says it
-    reachable     explains why a cluster cannot be reached
-    same_cluster  the addresses of brokers, with the identity of the cluster that they must have
-    history       what happened to the cluster, and why the metadata has its current values
-    quorum_by_grpc    sends the requests of --bootstrap-controller to controllers instead of brokers
-    controllers   the interface of the controllers' gRPC services, and the loop over their pages
+producer_consumer    Klamm's producer and consumer, with confluent-kafka
+librdkafka    converts the configuration of Java clients to librdkafka's
+health        decides whether a cluster works; `health_wording` says it
+reachable     explains why a cluster cannot be reached
+same_cluster  the addresses of brokers, with the identity of the cluster that they must have
+history       what happened to the cluster, and why the metadata has its current values
+quorum_by_grpc    sends the requests of --bootstrap-controller to controllers instead of brokers
+controllers   the interface of the controllers' gRPC services, and the loop over their pages
 """

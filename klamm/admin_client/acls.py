@@ -1,7 +1,7 @@
 """Lists, adds and removes ACLs.
 
-All functions raise the errors of `KafkaClient.any`. ApiError also stands for a refusal, with the
-broker's message: SECURITY_DISABLED if the cluster has no authorizer.
+Every function can raise the same errors as `KafkaClient.any`, and raises ApiError if the broker
+rejects the request. The code is SECURITY_DISABLED if the cluster has no authorizer.
 """
 
 from collections.abc import Iterable

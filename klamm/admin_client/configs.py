@@ -1,7 +1,7 @@
 """Describes and changes the configs of topics, brokers, groups and others.
 
-All functions raise the errors of `KafkaClient.any`. ApiError also stands for a refusal, with the
-broker's message.
+Every function can raise the same errors as `KafkaClient.any`, and raises ApiError if the broker
+rejects the request.
 """
 
 from collections.abc import Iterable, Mapping

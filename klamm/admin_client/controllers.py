@@ -1,4 +1,4 @@
-"""The interface of the controllers' gRPC services for commands and tests."""
+"""The interface through which commands and tests call the controllers' gRPC services."""
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from copy import copy

@@ -1,4 +1,4 @@
-"""Elects new leaders of partitions."""
+"""Triggers partition leader elections."""
 
 from collections.abc import Iterable
 from enum import IntEnum

@@ -1,6 +1,6 @@
-"""Kafka's exception and description for each error code, as its Java client has them.
+"""Maps each error code to the exception name and description that Kafka's Java client uses.
 
-`error_codes.tsv` has them. It is only read after an error, so that commands start quickly.
+The data is in `error_codes.tsv`, which is read only after an error so that commands start quickly.
 """
 
 from functools import cache

@@ -1,7 +1,7 @@
 """Lists, describes and changes consumer groups, in the classic and in the consumer protocol.
 
-All functions raise the errors of `KafkaClient.any`. ApiError also stands for a refusal, with the
-broker's message. While a group's coordinator is loading, they wait.
+Every function can raise the same errors as `KafkaClient.any`, and raises ApiError if the broker
+rejects the request. If the group's coordinator is still loading, the function waits for it.
 """
 
 import asyncio

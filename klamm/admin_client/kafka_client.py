@@ -1,4 +1,4 @@
-"""Sends requests of Kafka's protocol to the brokers of a cluster, of Klamm or of Apache Kafka.
+"""A Kafka protocol client that works with both Klamm and Apache Kafka brokers.
 
 client.any          one of the bootstrap servers; brokers forward metadata changes to the controller
 client.ask          one broker; `client.brokers` has the addresses of all
@@ -6,9 +6,9 @@ client.ask_all      every broker that is not fenced
 client.ask_leaders  the leader of each partition
 client.coordinate   the coordinator of a group or a transactional id
 
-A paused broker accepts connections, but does not respond. So all methods but `ask` give a new
-connection only CONNECT_S, and then choose a broker again: the next bootstrap server, or the one
-that the metadata names by now.
+A paused broker accepts connections but never responds. Every method except `ask` therefore gives up
+on a new connection after CONNECT_S, and tries the next bootstrap server or whichever broker the
+latest metadata names.
 """
 
 import asyncio

@@ -1,9 +1,9 @@
-"""Converts the configuration of Kafka's Java clients to that of librdkafka.
+"""Converts Java client properties to their librdkafka equivalents.
 
-Most keys have the same names. The tables here have the differences in names, defaults and values
-between the clients of Apache Kafka 4.4 and librdkafka, from version 2.3 on. Two defaults of
-librdkafka are kept, because they only make it faster: the operating system sizes the buffers of
-sockets, and a consumer fetches ahead.
+Most keys have the same name in both. The tables here list the names, defaults and values that
+differ between Apache Kafka 4.4 and librdkafka 2.3 or later. Two librdkafka defaults are kept
+because they only affect speed: the operating system sizes the socket buffers, and consumers
+prefetch.
 """
 
 from collections.abc import Callable, Iterable, Mapping

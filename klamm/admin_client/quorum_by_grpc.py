@@ -1,5 +1,4 @@
-"""Sends the requests of --bootstrap-controller to controllers, which speak gRPC instead of Kafka's
-protocol."""
+"""Translates `--bootstrap-controller` requests to gRPC, which is all that the controllers speak."""
 
 from collections.abc import Awaitable, Callable
 from typing import Any, Self, TypeVar

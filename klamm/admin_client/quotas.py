@@ -1,7 +1,7 @@
 """Describes and changes the quotas of users, client ids and IP addresses.
 
-All functions raise the errors of `KafkaClient.any`. ApiError also stands for a refusal, with the
-broker's message.
+Every function can raise the same errors as `KafkaClient.any`, and raises ApiError if the broker
+rejects the request.
 """
 
 from collections.abc import Iterable, Mapping

@@ -1,7 +1,7 @@
-"""The brokers of the cluster that the user has named.
+"""Pairs brokers' addresses with the identity of the cluster that they should belong to.
 
-Behind a tunnel or a published port, an advertised `localhost:9092` may lead to another cluster. So
-their addresses come with the cluster's identity. See docs/decisions/070-cluster-identity.md.
+Behind a tunnel or a published port, an advertised address such as `localhost:9092` may lead to a
+different cluster than the user intended. See docs/decisions/070-cluster-identity.md.
 """
 
 import asyncio

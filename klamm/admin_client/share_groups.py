@@ -1,8 +1,8 @@
-"""Lists, describes and changes share groups (KIP-932): "queues".
+"""Lists, describes and changes share groups, also known as queues (KIP-932).
 
-All functions raise the errors of `KafkaClient.any`. ApiError also stands for a refusal, with the
-broker's message. While a group's coordinator is loading, they wait. `groups.delete` deletes share
-groups, too.
+Every function can raise the same errors as `KafkaClient.any`, and raises ApiError if the broker
+rejects the request. If the group's coordinator is still loading, the function waits for it. To
+delete a share group, use `groups.delete`.
 """
 
 from collections.abc import Callable, Iterable, Mapping

@@ -1,6 +1,7 @@
 """Lists, describes and aborts transactions.
 
-All functions raise the errors of `KafkaClient.any`. ApiError also stands for a refusal.
+Every function can raise the same errors as `KafkaClient.any`, and raises ApiError if the broker
+rejects the request.
 """
 
 from collections.abc import Collection, Iterable

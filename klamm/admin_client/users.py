@@ -1,7 +1,7 @@
 """Lists and changes the SCRAM credentials of users.
 
-All functions raise the errors of `KafkaClient.any`. ApiError also stands for a refusal, with the
-broker's message.
+Every function can raise the same errors as `KafkaClient.any`, and raises ApiError if the broker
+rejects the request.
 """
 
 import secrets

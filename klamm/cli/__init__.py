@@ -47,7 +47,7 @@ def main() -> None:
         if sys.argv[1:2] in (["up"], ["tour"]):
             from klamm.local_cluster.processes.fork_server import fork_server
 
-            fork_server.prepare()  # It takes as long as the other imports, at the same time.
+            fork_server.prepare()  # Start it now, so that it loads in parallel with our imports.
         from klamm.cli import app
     except KeyboardInterrupt:
         sys.exit(130)

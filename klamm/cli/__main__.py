@@ -1,4 +1,4 @@
-"""`python -m klamm.cli` is `klamm`."""
+"""Makes `python -m klamm.cli` equivalent to the `klamm` command."""
 
 from klamm.cli import main
 

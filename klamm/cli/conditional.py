@@ -1,7 +1,8 @@
-"""`--if-unchanged-since`: changes of topics that are refused if somebody else was quicker.
+"""Implements `--if-unchanged-since`, which rejects a change if the topic was modified meanwhile.
 
-Kafka's protocol has no such condition, so these requests go to the controllers. The functions that
-send one raise the errors of `Connection.ask`, and RefusedItemsError, for example after a conflict.
+Kafka's protocol has no conditional requests, so these go directly to the controllers. The functions
+raise the same errors as `Connection.ask`, and RefusedItemsError if a change is rejected, for
+example because of a conflict.
 """
 
 from collections.abc import Mapping, Sequence

@@ -1,4 +1,4 @@
-"""`klamm config …`: configuration keys."""
+"""The `klamm config` commands, which document the configuration keys."""
 
 import typer
 

@@ -1,4 +1,4 @@
-"""The options that select a cluster, and the requests of a command to it."""
+"""The options that select a cluster, and the connection through which commands reach it."""
 
 import inspect
 import time

@@ -1,4 +1,4 @@
-"""`klamm console`: the command."""
+"""The `klamm console` command, which serves the web console."""
 
 import asyncio
 import time

@@ -1,4 +1,4 @@
-"""How far the copies of `klamm reassign` are, and how long they will take. Pure."""
+"""Computes the progress and remaining time of the copies that `klamm reassign` started."""
 
 from collections import deque
 from collections.abc import Mapping

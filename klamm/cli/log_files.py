@@ -1,6 +1,7 @@
-"""Reads the metadata log from a node's files, or a snapshot or backup. The node may be running.
+"""Reads metadata records from a node's log files, a snapshot or a backup.
 
-It changes nothing. The header, footer and voters of a snapshot are returned like its records.
+It never writes, so the node may be running. A snapshot's header, footer and voter set are returned
+as records too.
 """
 
 from collections.abc import Iterator

@@ -1,10 +1,8 @@
-"""Plans the reassignment of partitions for `klamm reassign`. Pure.
+"""Plans partition moves for `klamm reassign`, copying as few replicas as possible.
 
-    partitions, brokers, wish ──plan──▶ moves, with as few copies as possible
-
-Replicas stay where they are if possible. Others move to the rack with the fewest replicas of the
-partition, and there to the broker with the fewest replicas. With `to`, brokers with more replicas
-than others also give some away, so that a new broker gets its share.
+A replica stays where it is if it can. Otherwise it moves to the rack with the fewest replicas of
+its partition, and within that rack to the least loaded broker. If `to` is given, overloaded brokers
+also give up replicas, so that a new broker gets its share.
 """
 
 from collections import Counter

@@ -1,4 +1,4 @@
-"""Interfaces for the network access of commands, so that tests can replace it.
+"""The interfaces through which commands use the network, so that tests can substitute fakes.
 
 Commands call `network_of(context)`. It returns the real implementation, or the test's from
 `context.obj`.

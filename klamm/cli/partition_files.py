@@ -3,8 +3,9 @@
     first pass:   batches and gaps ──▶ which batches belong to transactions without a commit
     second pass:  the other batches ──▶ their records from the log start offset on
 
-It checks batches and steps over damage with the rules of the broker's recovery (`scan`, `damage`).
-It does not open a `Log`, since that repairs files: a stray may be the only copy, and is only read.
+Batches are verified, and damage is skipped, by the same rules as in broker recovery (`scan`,
+`damage`). The module avoids opening a `Log`, which would repair the files. A stray directory may
+hold the only copy of its records, so it must not be modified.
 """
 
 import os

@@ -1,4 +1,4 @@
-"""`klamm produce` and `klamm consume`: records from and to the terminal."""
+"""`klamm produce` and `klamm consume`, which write and read records from the terminal."""
 
 import sys
 from collections.abc import Iterable, Iterator

@@ -1,4 +1,4 @@
-"""`klamm status`. In its JSON, null stands for what cannot be known without a leader."""
+"""The `klamm status` command. In its JSON, values that are unknown without a leader are null."""
 
 from contextlib import suppress
 from dataclasses import replace
@@ -142,7 +142,7 @@ async def _last_known_brokers(controllers: ControllerApi) -> dict[int, dict[str,
 def _without_leader(
     quorum: QuorumStatus, brokers: dict[int, dict[str, Any]], directory: Path | None
 ) -> dict[str, Any]:
-    """Return the fields of `_with_leader`, adding a local cluster's brokers to the known ones."""
+    """Build the same fields as `_with_leader`, from what is known without a leader."""
     for node in () if directory is None else cluster_file.read(directory).brokers:
         brokers.setdefault(node.node_id, {"id": node.node_id, "rack": node.rack, "listeners": {}})
     unknown = dict.fromkeys(("leaders", "replicas", "broker_epoch", "records_behind"))
@@ -162,8 +162,10 @@ def _without_leader(
 
 
 def _replicas(quorum: QuorumStatus) -> "list[ReplicaState]":
-    """Return the replicas of the metadata log, as the leader sees them. A node that got a new disk
-    appears twice, and the disk that fetched most recently comes last."""
+    """Return the metadata log's replicas as the leader sees them, ordered by last fetch time.
+
+    A node whose disk was replaced appears twice, with its current disk last.
+    """
     description = quorum.leader_description
     replicas = [] if description is None else [*description.current_voters, *description.observers]
     return sorted(replicas, key=lambda replica: replica.last_fetch_timestamp_ms)
@@ -195,8 +197,10 @@ def _quorum_json(quorum: QuorumStatus, other_notes: list[str]) -> dict[str, Any]
 
 
 def _with_processes(cluster: dict[str, Any], directory: Path) -> dict[str, Any]:
-    """Add the name, pid and process of each local node: running, paused or down. The pid is null if
-    the node is down. Brokers also get their address. Nodes of other machines have none of these."""
+    """Add each local node's name, pid and process state, and each local broker's address.
+
+    The pid is null if the node is down. Nodes on other machines are left unchanged.
+    """
     nodes = cluster_file.read(directory)
     for kind, rows in (("controllers", nodes.controllers), ("brokers", nodes.brokers)):
         known = {row.node_id: row for row in rows}

@@ -1,14 +1,16 @@
 """Sets and removes the throttle of `klamm reassign` (KIP-73).
 
-A throttle is a rate on each broker, and on each topic the lists of replicas to which it applies.
-These configs are shared with other moves, and with throttles that an operator has set. So:
+A throttle consists of a rate on each broker and a list of throttled replicas on each topic. Other
+reassignments and the operator's own throttles use the same configs, so the command follows these
+rules:
 
-- The command adds its replicas to the lists, and later removes only those.
-- It takes over the throttle of a move that is in progress, so that it can be run again.
-- A broker keeps its rate while any throttled move needs it. After that it gets back the rate that
-  it had before, unless that was the rate of a move.
+- It adds its own replicas to the lists, and later removes only those.
+- It adopts the throttle of a move that is already in progress, so it can safely be rerun.
+- It leaves a broker's rate in place while any throttled move needs it. It then restores the
+  previous rate, unless that rate also came from a move.
 
-The functions that decide are pure. Those with a connection raise the errors of its `request`.
+The planning functions are pure. Functions that take a connection raise the same errors as its
+`request` method.
 """
 
 from collections import defaultdict

@@ -1,5 +1,8 @@
-"""The steps of `klamm tour`: start a cluster, kill and freeze its leaders, kill the majority of its
-controllers, and check the records."""
+"""The steps of `klamm tour`.
+
+The tour starts a cluster, kills and freezes its leaders, kills a majority of its controllers, and
+then checks that no records were lost.
+"""
 
 import asyncio
 import shutil

@@ -1,4 +1,4 @@
-"""What controllers and brokers are made of. Nodes import nothing else of `klamm` but `klamm.v1`.
+"""Code shared by controllers and brokers. From `klamm`, they import only this and `klamm.v1`.
 
 controller_client   finds the active controller, and retries a call if that is safe
 quorum              one view of the quorum: who leads, why nobody does, who has no vote

@@ -1,5 +1,7 @@
-"""An interface for clocks, which the simulator implements too. Pure functions take `now_ms` as an
-argument instead."""
+"""The clock interface, which the simulator also implements.
+
+Pure functions do not use a clock. They take `now_ms` as an argument instead.
+"""
 
 import asyncio
 import time

@@ -1,11 +1,11 @@
-"""The number of Klamm's data format, and the errors for data of another format.
+"""Klamm's data format number, and the errors for incompatible data. The number is stored in:
 
     a data directory         the key `klamm.format` in meta.properties
     a snapshot or a backup   `version` in its header
     a running cluster        the level of the feature `klamm.format`, which nodes must support
 
-Data from before the number was introduced have format 0. Nothing converts between formats, so data
-of another format are refused before anything is written to them.
+Data written before the number was introduced has format 0. There is no conversion between formats,
+so incompatible data is rejected before anything is written to it.
 """
 
 from klamm.common.errors import StartError, UnknownRecordError

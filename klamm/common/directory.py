@@ -5,9 +5,10 @@
                           and klamm.format (`kafka-storage format` may add initial.controllers,
                           initial.users)
 
-An empty directory is formatted as soon as the cluster's id is known. A directory of another cluster
-or node, or with data of another format, is refused and not changed. `directory.id` is a random id
-from the formatting, by which the quorum recognises that a node has a new disk (KIP-853).
+An empty directory is formatted as soon as the cluster id is known. A directory that belongs to
+another cluster or node, or that has a different data format, is rejected and left untouched.
+`directory.id` is chosen randomly during formatting, and lets the quorum detect that a node's disk
+was replaced (KIP-853).
 """
 
 import fcntl

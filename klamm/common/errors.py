@@ -1,4 +1,4 @@
-"""The errors of Klamm. Their types say whether the requested change may have happened.
+"""Klamm's error types. An error's type tells you whether the change may have taken effect.
 
     KlammError
     ├── DefiniteError         it did not happen, and will not; a retry is safe

@@ -1,7 +1,7 @@
-"""The event loop of a node, which measures its longest step so that long loops are noticed.
+"""A node's event loop, which measures its longest iteration to expose code that blocks it.
 
-A step here is a whole iteration of the loop: all that runs between two looks at the sockets. It is
-measured in CPU time, which does not depend on the load of the machine. `turns` has the rule.
+An iteration, or *step*, is everything that runs between two polls of the sockets. It is measured in
+CPU time, so the result does not depend on the machine's load. `turns` states the limit.
 """
 
 import asyncio

@@ -1,8 +1,8 @@
 """A faster `dataclasses.replace` for frozen dataclasses.
 
-The Raft code makes about forty changed copies for each commit. `dataclasses.replace` sets each
-field in Python, which takes 2.7 µs for 17 fields; merging two dicts takes 0.3 µs. mypy checks the
-arguments as those of the original.
+The Raft code makes about forty modified copies per commit. `dataclasses.replace` sets each field in
+Python, which takes 2.7 µs for 17 fields, whereas merging two dicts takes 0.3 µs. mypy checks the
+arguments just as it does for `dataclasses.replace`.
 """
 
 from typing import TYPE_CHECKING

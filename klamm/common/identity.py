@@ -1,4 +1,4 @@
-"""Tells clusters apart, also those with the same cluster id.
+"""Tells clusters apart, even if they have the same cluster id.
 
 A cluster id is configured, so all containers of one image may share it. The *cluster uid* is
 random: the first leader writes it to the metadata log. See docs/decisions/070-cluster-identity.md.

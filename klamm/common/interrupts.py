@@ -1,7 +1,8 @@
-"""Keeps a command from losing Ctrl-C.
+"""Makes sure that Ctrl-C always interrupts a command.
 
-Python raises KeyboardInterrupt wherever the main thread happens to be. In a `__del__` method or in
-the callback of a weak reference, it only prints the exception, and the command goes on.
+Python raises KeyboardInterrupt wherever the main thread happens to be. If that is inside a
+`__del__` method or a weakref callback, Python only prints the exception and the command keeps
+running.
 """
 
 import _thread

@@ -1,4 +1,4 @@
-"""The reasons in a node's `/readyz`: a text for people, and a code for programs."""
+"""The reasons that `/readyz` reports, each with a message and a machine-readable code."""
 
 from enum import StrEnum
 from typing import NamedTuple

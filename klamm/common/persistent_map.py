@@ -1,7 +1,7 @@
 """An immutable mapping with cheap changed copies: a copy shares most entries with the original.
 
-Entries are in buckets, by the hashes of their keys. A change copies the list of buckets, and those
-buckets that it concerns. Both have about the same size, the square root of all.
+Entries are grouped into buckets by the hashes of their keys. A change copies only the list of
+buckets and the affected buckets. For n entries, the list and each bucket have about √n items.
 """
 
 from collections.abc import Collection, ItemsView, Iterable, Iterator, Mapping, ValuesView

@@ -1,4 +1,4 @@
-"""English for messages."""
+"""Helpers for wording messages, such as joining names into a list."""
 
 from collections.abc import Sequence
 

@@ -1,7 +1,7 @@
 """Limits for requests that change metadata.
 
-Brokers check them before they convert a client's request for the controllers, which check them
-again, because tools send them requests, too.
+A broker checks these limits before it forwards a client's request. The controllers check them
+again, because tools can call the controllers directly.
 """
 
 TIMEOUT_MS_MAX = 600_000

@@ -1,15 +1,16 @@
-"""Lets long work share the event loop of a node: the one helper with which such work yields.
+"""Lets long-running work yield regularly to the rest of a node's event loop.
 
     for partition in partitions:        ──turn── others ──turn── others ──turn──▶
         await turns.wait()                5 ms   ≤ 5 ms   5 ms
         ...a small piece of the work
 
-A node has one event loop. While a step runs on it, no heartbeat is sent, no vote is cast and no
-client is served. So no step may take more than 100 ms of CPU time, and work that grows with
-the number of partitions, records or callers is divided into pieces.
+A node has a single event loop. While one step runs, the node cannot send a heartbeat, cast a vote
+or serve a client. No step may therefore take more than 100 ms of CPU time, and any work that grows
+with the number of partitions, records or callers must be split up.
 
-Each kind of work has its own `Turns`, which all tasks of that kind share. So a hundred long
-requests delay others no more than one does, and queries do not queue in front of a decision.
+All tasks doing the same kind of work share one `Turns`, so a hundred long requests delay other work
+no more than one does. Different kinds use separate `Turns`, so that a controller's decisions, for
+example, never queue behind queries.
 
 Anything may have changed when `wait` returns. The rule and its exceptions are in
 docs/decisions/053-one-rule-for-the-event-loop.md.

@@ -1,25 +1,25 @@
-"""What Klamm's image runs: `python -m klamm.container`, which deploy/entrypoint.sh starts.
+"""The Docker image's entry point. deploy/entrypoint.sh runs it as `python -m klamm.container`.
 
-The image takes the place of Apache's, Confluent's, Bitnami's and wurstmeister's images of Kafka,
-and of the images of ZooKeeper (docs/decisions/040-controllers-in-zookeepers-place.md).
+The image can replace the Apache, Confluent, Bitnami and wurstmeister Kafka images, as well as
+ZooKeeper images (docs/decisions/040-controllers-in-zookeepers-place.md).
 
-Pure:
+These modules do no I/O:
 
-    plan              decides what the container runs, from its command line and variables
-    configuration     the settings that a plan is made of; what it needs to know of the container
-    listeners         derives listeners as other images do
-    credentials       TLS stores, JAAS files and users, from the variables of other images
-    ensemble          the controllers, from ZooKeeper's variables and files
-    membership        what brokers ask on ZooKeeper's port, and the response
+    plan              decides what to run, from the command line and environment variables
+    configuration     the settings being translated, and the interface to the container
+    listeners         derives listeners the way other images do
+    credentials       translates other images' variables for TLS stores, JAAS files and users
+    ensemble          derives the controllers from ZooKeeper's variables and files
+    membership        the messages that brokers exchange with a ZooKeeper stand-in
 
-With processes and sockets:
+These modules use processes, files and sockets:
 
-    __main__          chooses the program, and reports errors
-    machine           looks at the real container
-    volumes           refuses data of another format
+    __main__          chooses the program to run, and reports errors
+    machine           inspects the real container
+    volumes           rejects volumes with an incompatible data format
     nodes             runs a plan
-    zookeeper_server  answers on ZooKeeper's port, and runs the controller behind it
-    own_controller    what it asks that controller
-    zookeeper_client  asks on ZooKeeper's port
+    zookeeper_server  listens on ZooKeeper's port, and runs a controller in ZooKeeper's place
+    own_controller    makes gRPC calls to that controller
+    zookeeper_client  sends requests to ZooKeeper's port
     checks            `cub` and `zkServer.sh status`, which health checks call
 """

@@ -1,4 +1,4 @@
-"""`python -m klamm.container PROGRAM [ARGUMENT…]`: acts as a program of other images.
+"""`python -m klamm.container PROGRAM [ARGUMENT…]`: emulates the commands of other images.
 
     kafka-server-start [FILE] [--override KEY=VALUE]…   what `plan` decides; also any other name
     zookeeper-server-start [FILE]                       a controller in ZooKeeper's place

@@ -1,4 +1,4 @@
-"""The programs of other images that health checks and init containers call.
+"""Emulates the commands from other images that health checks and init containers call.
 
     cub zk-ready HOST:PORT,… TIMEOUT_S           waits until a server in ZooKeeper's place serves
     cub kafka-ready -b HOST:PORT N TIMEOUT_S     waits until the cluster has N brokers

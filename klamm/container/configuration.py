@@ -1,4 +1,4 @@
-"""The settings of a container while they are translated, and what that needs to know. Pure."""
+"""Holds a container's settings during translation, and defines the interface to the container."""
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import PurePosixPath

@@ -1,4 +1,4 @@
-"""Makes Kafka's security settings of the variables and files of other images. Pure.
+"""Translates other images' security variables and files into Kafka's security settings.
 
 Sources: the script `configure` of Apache's and Confluent's images, `libkafka.sh` of Bitnami's, and
 the syntax of JAAS files in `javax.security.auth.login.Configuration`.

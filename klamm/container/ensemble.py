@@ -1,4 +1,4 @@
-"""Finds the controllers in the variables and files that are meant for ZooKeeper. Pure.
+"""Derives the list of controllers from environment variables and files meant for ZooKeeper.
 
     Confluent's image    ZOOKEEPER_SERVER_ID=1  ZOOKEEPER_SERVERS=a:2888:3888;b:2888:3888
     the official image   ZOO_MY_ID=1            ZOO_SERVERS=server.1=a:2888:3888;2181 server.2=…

@@ -1,6 +1,6 @@
-"""Derives a node's listeners as the scripts of other images do. Pure.
+"""Derives a node's listeners the same way as other images' startup scripts.
 
-Texts that are no listeners are passed on, so that the node's configuration refuses them.
+Malformed listeners are passed through unchanged, so that the node's config validation reports them.
 """
 
 import re

@@ -1,4 +1,4 @@
-"""Looks at the real container, for `plan`."""
+"""Inspects the real container on behalf of `plan`, which does no I/O itself."""
 
 import os
 import socket

@@ -1,7 +1,8 @@
-"""What a broker asks on ZooKeeper's client port, and what the container there responds. Pure.
+"""The messages that a broker exchanges with a container that stands in for ZooKeeper.
 
-A message is `klam`, like a four-letter command of ZooKeeper, and then one line of JSON. Anybody can
-send one, so no request changes a cluster that has a broker.
+They are sent on ZooKeeper's client port. Each message is `klam`, in the style of ZooKeeper's
+four-letter commands, followed by one line of JSON. They are unauthenticated, so no request can
+change a cluster once it has a broker.
 """
 
 import json

@@ -1,7 +1,7 @@
-"""Runs a plan until SIGTERM. This process stays, and the nodes are its children.
+"""Runs a plan's nodes as child processes until SIGTERM.
 
-As the first process of a container it has to: Linux ignores a SIGTERM for that process as long as
-it has no handler, and a node sets its own only after a second.
+This process cannot simply exec a node, because it is PID 1 in the container. Linux ignores SIGTERM
+for PID 1 unless a handler is installed, and a node takes about a second to install its handler.
 """
 
 import asyncio

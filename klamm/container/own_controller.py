@@ -1,4 +1,4 @@
-"""What a container in ZooKeeper's place asks of its own controller, over gRPC."""
+"""The gRPC calls that a ZooKeeper stand-in container makes to its own controller."""
 
 from collections.abc import Mapping
 from functools import partial

@@ -1,4 +1,4 @@
-"""Decides what a container runs. Pure: all it knows of the container comes from a `Machine`.
+"""Decides what a container runs. It does no I/O, and inspects the container through a `Machine`.
 
     KLAMM_BROKERS                     RunKlammUp: several nodes in this container
     process.roles                     Node with these roles

@@ -1,4 +1,4 @@
-"""Refuses volumes with data of another format, before the container writes or asks anything."""
+"""Rejects volumes with an incompatible data format, before the container does anything else."""
 
 from pathlib import Path
 

@@ -1,4 +1,4 @@
-"""Asks on ZooKeeper's client port: the messages of `membership`, and four-letter commands."""
+"""Sends `membership` messages and four-letter commands to ZooKeeper's client port."""
 
 import asyncio
 from contextlib import closing, suppress

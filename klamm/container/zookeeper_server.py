@@ -1,10 +1,9 @@
-"""A container in ZooKeeper's place: runs a controller, and answers on ZooKeeper's client port.
+"""Stands in for a ZooKeeper container: runs a controller and listens on ZooKeeper's client port.
 
     DIRECTORY/controller    the controller's data directory
     DIRECTORY/chroot        the path in the first broker's zookeeper.connect
 
-The containers of an ensemble tell each other nothing. All that they agree on is in the metadata
-log.
+The containers in an ensemble share state only through the metadata log.
 """
 
 import asyncio

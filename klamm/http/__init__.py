@@ -1,4 +1,4 @@
-"""The HTTP port of `klamm up --http`, and the page of `klamm console`.
+"""The web console and HTTP APIs served by `klamm up --http` and `klamm console`.
 
     GET  /                 static: the page, which shows the cluster
     GET  /events           view: what the page shows, as Server-Sent Events

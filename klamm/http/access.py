@@ -1,12 +1,12 @@
 """Decides which HTTP requests are allowed.
 
-With a token, every request must have it: `Authorization: Bearer TOKEN`. A browser gets a cookie
-with it from `/?token=TOKEN`.
+If a token is configured, every request must send it as `Authorization: Bearer TOKEN`. A browser can
+instead visit `/?token=TOKEN` to get a cookie.
 
-Without a token, the pages of other sites in this machine's browsers must be kept out: requests for
-unknown host names (DNS rebinding) or from other origins are refused. This does not stop a program,
-which can send any header. So a port without a token that other machines can reach allows only GET
-and HEAD, and no route may change anything with these methods.
+Without a token, the main threat is a malicious web page open in a local browser. Cross-origin
+requests, and requests for unknown host names (DNS rebinding), are therefore rejected. That does not
+stop other programs, which can send any headers. So if the port has no token and is reachable from
+other machines, it allows only GET and HEAD, and routes must never change anything on those methods.
 """
 
 import re

@@ -1,4 +1,4 @@
-"""What the pytest fixture `kafka` can do, over HTTP.
+"""Exposes the operations of the `kafka` pytest fixture over HTTP.
 
     curl -X POST localhost:9099/api/nodes/broker-1/kill
     curl -X POST localhost:9099/api/faults -H 'content-type: application/json' \

@@ -1,10 +1,10 @@
-"""Faults of consumer groups and of applications, over HTTP.
+"""The HTTP routes that inject faults into consumer groups and applications.
 
     curl -X POST localhost:9099/api/groups/billing/rebalance
     curl -X POST localhost:9099/api/applications/1/kill
 
-No route runs a command that a caller chooses: applications are those of `klamm sweep
---application`.
+Callers cannot run arbitrary commands. They can only control the applications that were started with
+`klamm sweep --application`.
 """
 
 import signal

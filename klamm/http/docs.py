@@ -1,4 +1,4 @@
-"""Shows the documentation in the browser, without the internet."""
+"""Serves the installed documentation, so that it can be read in a browser offline."""
 
 from itertools import pairwise
 from posixpath import normpath

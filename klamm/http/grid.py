@@ -1,4 +1,4 @@
-"""The grid of the page: the state of each partition's replica on each broker. Pure."""
+"""Builds the console's grid, which shows the state of each partition on each broker."""
 
 from collections.abc import Iterable
 from typing import Any

@@ -1,4 +1,4 @@
-"""Opens the HTTP port, without the imports that serving needs."""
+"""Opens the HTTP port without importing the web framework, which is slow to load."""
 
 import contextlib
 import os

@@ -1,6 +1,6 @@
-"""Lets a segment of a path contain `/`, written as `%2F`, as the id of a group may.
+"""Allows an encoded slash (`%2F`) within a path segment, since group ids can contain slashes.
 
-The server decodes the whole path before a route is chosen, so `a%2Fb` would be two segments.
+The server normally decodes the path before routing, which would split `a%2Fb` into two segments.
 """
 
 from typing import Annotated

@@ -1,4 +1,4 @@
-"""Serves the page and the API with FastAPI and uvicorn."""
+"""Serves the web console and the HTTP APIs with FastAPI and uvicorn."""
 
 import asyncio
 import json

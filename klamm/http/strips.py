@@ -1,11 +1,12 @@
-"""The page's drawing of Raft: each controller's log, whom it hears, and its events. Pure.
+"""Builds the console's Raft view, which shows each controller's log, peers and events.
 
     offset         0     2     10    57    59    60
     controller-1   1 ★   1 ■   1 ··| 1 ■   1 ··          cut off, with an uncommitted tail
     controller-2   1 ★   1 ■   1 ··  2 ★   2 ··  2 ··|
 
-All strips have the same columns. A column begins wherever a run of records or a high watermark does
-in any log, so its width says nothing about the number of its records.
+Each log is drawn as a horizontal strip, and all strips share the same columns. A new column starts
+wherever any log has a high watermark or starts a new run of records, so a column's width does not
+reflect its number of records.
 """
 
 from collections.abc import Sequence

@@ -1,7 +1,6 @@
-"""Serves a cluster of this process from another thread, so that open pages do not delay the
-cluster's supervisor.
+"""Runs the HTTP server in its own thread, so that it does not slow down the cluster's supervisor.
 
-The thread also does the imports, which take a second.
+The web framework takes a second to import, so the thread does that too.
 """
 
 import asyncio

@@ -1,7 +1,7 @@
-"""The options of the console tools for properties: of the client, and of what reads or prints.
+"""The console tools' options for client, reader and formatter properties.
 
-Each kind has a file, and single properties that override the file. Apache Kafka 4.2 has renamed
-most of them; the old names still work, with a warning.
+Each kind can be given as a file, and as individual properties that override the file. Apache Kafka
+4.2 renamed most of these options. The old names still work, with a warning.
 """
 
 from argparse import Namespace

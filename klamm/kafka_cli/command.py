@@ -1,4 +1,4 @@
-"""Runs one of Kafka's tools: its exit status, and its requests to the cluster."""
+"""Runs a `kafka-*` tool, connecting it to the cluster and turning errors into exit statuses."""
 
 import argparse
 import os

@@ -1,4 +1,4 @@
-"""The options of `kafka-configs`: what to show or to change, and of which topics, brokers, …"""
+"""Parses the options of `kafka-configs`, which select the entities and what to do with them."""
 
 import re
 import socket

@@ -1,5 +1,4 @@
-"""`kafka-configs`: show and change configs of topics, brokers and groups, quotas of clients, and
-passwords of users."""
+"""`kafka-configs`: show and change configs, client quotas and user credentials."""
 
 import re
 from argparse import Namespace

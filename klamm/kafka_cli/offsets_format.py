@@ -1,4 +1,4 @@
-"""Formats the commits in `__consumer_offsets`, as `OffsetsMessageFormatter` of Apache Kafka. Pure.
+"""Formats the commits in `__consumer_offsets` like Kafka's `OffsetsMessageFormatter`.
 
 The fields are those of OffsetCommitKey and OffsetCommitValue in Kafka's group-coordinator schemas.
 """

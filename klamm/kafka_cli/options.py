@@ -1,7 +1,7 @@
 """Parses the command lines of Kafka's tools.
 
-Kafka uses two libraries. Most tools have a flat list of options (`ToolParser`), the younger ones
-have subcommands (`SubcommandParser`). Both end with status 1 after a mistake.
+Kafka's tools use two styles. Most take a flat list of options (`ToolParser`), while newer tools
+have subcommands (`SubcommandParser`). Both exit with status 1 on a usage error.
 """
 
 import argparse

@@ -1,4 +1,4 @@
-"""Formats records for the console consumers as `DefaultMessageFormatter` of Apache Kafka. Pure."""
+"""Formats records for the console consumers like Kafka's `DefaultMessageFormatter`."""
 
 import struct
 from collections.abc import Callable, Mapping

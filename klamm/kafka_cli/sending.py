@@ -1,6 +1,6 @@
 """The producer of `kafka-console-producer` and `kafka-producer-perf-test`.
 
-It adds to librdkafka what Java's producer does differently: it waits `max.block.ms` for the topic's
+It wraps librdkafka to behave like the Java producer: it waits up to `max.block.ms` for the topic's
 metadata, and chooses partitions as Java's partitioners do.
 """
 

@@ -1,7 +1,7 @@
-"""`kafka-server-stop`: sends SIGTERM to the nodes of this machine that `kafka-server-start` runs.
+"""`kafka-server-stop`: sends SIGTERM to the local nodes started by `kafka-server-start`.
 
-Like Kafka's script, it finds them by their command lines, and does not wait until they have ended.
-The nodes of `klamm up` are left alone.
+Like Kafka's script, it finds the nodes by their command lines and does not wait for them to exit.
+Nodes started by `klamm up` are left alone.
 """
 
 import os

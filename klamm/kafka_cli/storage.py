@@ -1,7 +1,7 @@
 """`kafka-storage`: formats the data directories of a node, and shows how they are formatted.
 
-A new cluster always has the features of this version of Klamm. So options that ask for another
-release of Kafka, or for features that Klamm does not have levels for, cause a warning.
+A new cluster always gets this Klamm version's feature levels. Options that request a different
+Kafka release, or a feature that Klamm does not version, produce a warning.
 """
 
 import argparse

@@ -1,6 +1,6 @@
 """Subscribes the consumer of `kafka-console-consumer` or `kafka-consumer-perf-test`.
 
-It adds to librdkafka what Java's consumer does differently: regular expressions for topics, and
+It makes librdkafka behave like the Java consumer for topic patterns and for
 `auto.offset.reset=by_duration:…`.
 """
 

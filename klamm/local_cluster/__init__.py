@@ -1,4 +1,4 @@
-"""What can be done to a local cluster, and the timeline of what was done.
+"""Operations on a local cluster, such as killing a node, and a timeline of those performed.
 
     the fixture, the sweep ──▶ socket ──▶ host ──▶ operations ──▶ Harness ──▶ LocalCluster
     klamm kill ──▶ socket ──▶ supervisor ─────────────┤

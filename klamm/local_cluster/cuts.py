@@ -1,7 +1,7 @@
 """Cuts the network between nodes, and heals it.
 
-The fixture, the HTTP API and `klamm cut` all use these operations, so each of them can see and end
-the cuts of the others.
+The fixture, the HTTP API and `klamm cut` all use these operations, so a cut made through any of
+them can be seen and healed through the others.
 """
 
 from collections.abc import Sequence

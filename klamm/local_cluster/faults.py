@@ -1,4 +1,4 @@
-"""Injects faults of requests and of the network, ends them, and advances the brokers' clocks.
+"""Injects and clears request faults and network faults, and advances time on the brokers.
 
 `klamm.common.faults` defines what can happen to a request, and `broker.faults` makes it happen.
 """

@@ -1,4 +1,4 @@
-"""Describes and configures consumer groups and share groups. Faults have no effect on it."""
+"""Describes and configures consumer groups and share groups, bypassing any injected faults."""
 
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass

@@ -1,4 +1,4 @@
-"""The state that the operations on a cluster share, and how another event loop runs one."""
+"""The state shared by all operations on a cluster, and a way to run them from another loop."""
 
 import asyncio
 import signal

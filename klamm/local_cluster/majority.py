@@ -1,7 +1,8 @@
 """Tells whether the controllers of a local cluster can have a leader.
 
-The harness knows which nodes it has killed, paused or cut off. So an operation that needs the
-quorum fails soon in that case, and otherwise keeps its whole timeout for a slow election.
+The harness knows which nodes it has killed, paused or cut off. If those rule out a majority, an
+operation that needs the quorum fails quickly. Otherwise the operation waits for its full timeout,
+in case an election is just slow.
 """
 
 from klamm.common.errors import NoMajorityError, UnreachableError

@@ -37,7 +37,7 @@ async def start_node(harness: Harness, node: str) -> None:
 
 
 async def start_and_report(harness: Harness, node: str, say: Say) -> None:
-    """Like `start_node`. `say` gets a line whenever the node has to wait for something."""
+    """Start a node like `start_node`, and report through `say` whatever it is waiting for."""
     obstacle = partial(majority.obstacle, harness, node)
     await harness.local.start_node(node, say=say, obstacle=obstacle)
     harness.note(f"{node} started")
@@ -91,7 +91,7 @@ ACTIONS = {
     "pause": pause,
     "resume": resume,
 }
-"""The operations by the names that they have in commands and in the HTTP API."""
+"""The node operations, keyed by their names in the CLI and the HTTP API."""
 
 
 @asynccontextmanager
@@ -122,7 +122,7 @@ async def _outages(
     begin: Callable[[Harness, str], Awaitable[None]],
     state: str,
 ) -> AsyncIterator[None]:
-    """Put nodes into a state with `begin`, for a block."""
+    """Apply `begin` to each node before the block, and bring the nodes back afterwards."""
     outages = set[Outage]()
     try:
         for name in dict.fromkeys(names):
@@ -131,7 +131,8 @@ async def _outages(
             harness.outages.add(outage)
         yield
     finally:
-        outages &= harness.outages  # After `heal`, the node may be down for another test.
+        # Skip outages that `heal` already ended: another test may have taken the node down since.
+        outages &= harness.outages
         harness.outages -= outages
         # The end of a pause does not start a node that was killed meanwhile.
         ended = [it.node for it in outages if state in ("down", harness.nodes[it.node])]
@@ -139,7 +140,7 @@ async def _outages(
 
 
 async def bring_back(harness: Harness, node: str) -> None:
-    """Start or resume a node, as far as its remaining outages allow.
+    """Start or resume a node, unless another active outage requires it to stay that way.
 
     Raises:
         StartError: The node does not start.

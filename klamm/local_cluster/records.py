@@ -1,9 +1,10 @@
 """Reads the committed records of a topic, for assertions about them.
 
-A test asks right after a failover or a commit, when a consumer would still get too few records. So
-the controllers name the leaders, each leader must know its epoch and what is committed, and only a
-transaction that is still open may hide records. While the controllers have no majority, no leader
-can change, and the brokers are asked instead.
+Tests often read right after a failover or a transaction commit, when an ordinary consumer might
+still miss records. This module therefore asks the controllers who the leaders are, waits until each
+leader knows its epoch and high watermark, and lets only a transaction that is really still open
+hide records. If the controllers have no majority, leaders cannot change, so it asks the brokers
+instead.
 """
 
 import asyncio

@@ -1,10 +1,9 @@
-"""Removes what tests have left in a cluster, while its nodes run.
+"""Resets a running cluster by removing whatever tests have added to it.
 
     metadata ─▶ what was added? ─▶ remove it ─▶ metadata ─▶ nothing ─▶ wait for all brokers
 
-The state of groups and transactional ids consists of records in internal topics. These topics are
-deleted like all others, and brokers create them again when a client needs them. So nothing is left:
-no offsets, members or open transactions, and no transactions that are being completed.
+Groups and transactions are stored in internal topics. These are deleted like any other topic, and
+brokers recreate them on demand, so no offsets, members or unfinished transactions survive a reset.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""Creates and deletes topics over gRPC, so that faults of Kafka's requests have no effect on it."""
+"""Creates and deletes topics over gRPC, which bypasses faults injected into Kafka requests."""
 
 from collections.abc import Iterable
 from contextlib import suppress

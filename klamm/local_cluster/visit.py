@@ -1,4 +1,4 @@
-"""What the pytest fixtures do for one test or fixture, in a cluster that others use, too."""
+"""The setup and cleanup that the pytest fixtures run for each user of a shared cluster."""
 
 import time
 

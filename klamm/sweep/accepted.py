@@ -1,4 +1,4 @@
-"""Reads the file of accepted findings. It has a line for each, as the report prints it:
+"""Reads the file of accepted findings, which lists one per line in the report's format:
 
 # Nobody writes tombstones to this topic.
 test_shop.py::test_orders | crashed | a tombstone comes before the 1st Produce for orders

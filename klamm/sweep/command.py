@@ -1,5 +1,8 @@
-"""Runs a command again, with a fault or without, while its requests are recorded. It is a test in
-any language: its exit status says whether it passes. Applications run beside it."""
+"""Runs a test command, with or without a fault, while recording its Kafka requests.
+
+The test can be written in any language, and its exit status says whether it passed. Any
+applications under test run alongside it.
+"""
 
 import math
 import os

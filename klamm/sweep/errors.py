@@ -1,8 +1,8 @@
-"""The error of a failed run: from an exception, or from the output of a program. Pure.
+"""Extracts a failed run's error from an exception or from a program's output.
 
-The judge asks one thing about an error: whether it is the one that the fault has injected. That is
-told from the names that Kafka's clients give it. The text of a failed check is never read for this,
-because the test's author has worded it.
+The sweep only needs to know whether this is the error that the fault injected, which it recognizes
+by the names that Kafka clients use. It never looks at assertion messages, because the test's author
+could have written anything there.
 """
 
 import re

@@ -1,4 +1,4 @@
-"""Reads the logs of a local cluster from its disks, which works with dead and paused brokers."""
+"""Reads a local cluster's logs straight from disk, which works even if brokers are down."""
 
 import time
 from collections.abc import Iterable, Iterator

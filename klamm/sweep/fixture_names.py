@@ -1,4 +1,4 @@
-"""What the sweep knows of the fixtures in `klamm.pytest_fixtures`, which import this module."""
+"""The names shared by the sweep and the fixtures in `klamm.pytest_fixtures`."""
 
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,7 @@
-"""Runs a test of pytest again, with a fault or without, while its requests are recorded.
+"""Reruns a pytest test, with or without a fault, while recording its Kafka requests.
 
-The plugin `pytest-rerunfailures` repeats tests in the same way: with `runtestprotocol`, which sets
-up the fixtures of the test again. Those of its module and session remain.
+Like `pytest-rerunfailures`, it calls `runtestprotocol`. That sets up the test's own fixtures again,
+and keeps the module and session fixtures.
 """
 
 import asyncio

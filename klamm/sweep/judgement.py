@@ -1,8 +1,8 @@
-"""Decides whether a run with a fault shows a bug. Pure.
+"""Decides whether a run with a fault has revealed a bug.
 
-The judge asks only what has happened to records and processes, in comparison with two runs without
-faults. It does not try to tell why a test has failed: it reads no assert's text, no duration, no
-thread and no path. docs/decisions/044 has the reasons.
+The decision rests only on what happened to records and processes, compared with two fault-free
+runs. It does not try to work out why a test failed, so it ignores assertion messages, durations,
+threads and file paths. Decision 44 in docs/decisions explains why.
 """
 
 from collections.abc import Sequence

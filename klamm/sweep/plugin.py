@@ -1,7 +1,7 @@
-"""Options and hooks of pytest for a sweep. `klamm.pytest_plugin` loads them.
+"""The sweep's pytest options and hooks, which `klamm.pytest_plugin` loads.
 
-With pytest-xdist, each worker writes what it has found to a file, and the main process prints it,
-also after Ctrl-C. Then it does not receive messages any more.
+With pytest-xdist, each worker writes its findings to a file for the main process to print. Files
+are used because the main process stops receiving workers' messages after Ctrl-C.
 """
 
 import json

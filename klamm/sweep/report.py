@@ -1,4 +1,4 @@
-"""What a sweep has found, as text. Pure."""
+"""Formats a sweep's findings as text."""
 
 import json
 import shlex

@@ -1,4 +1,4 @@
-"""What is known about one run of a test, and how its data differs from that of other runs. Pure."""
+"""The results of one test run, and how its data differs from other runs."""
 
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence

@@ -1,4 +1,4 @@
-"""Runs a test again and again, with one fault each time. Pure: how it is run is an argument.
+"""Runs a test once per fault, using a function supplied by the caller, and confirms each finding.
 
 run with the fault ─▶ finding? ─▶ again with the fault ─▶ again without it ─▶ report
 """

@@ -1,14 +1,14 @@
-"""Derives from the requests of a test which faults to try, in which order. Pure.
+"""Chooses which faults to try, and in what order, based on the requests that a test sent.
 
-By default, the kinds in FIRST_KINDS are tried at the first request about each topic. That list does
-not depend on how a client has batched its requests, and so not on the machine. The full list has
-all KINDS at all requests, and each kind is tried once before any is tried twice.
+By default, each kind in FIRST_KINDS is tried on the first request for each topic. This list does
+not depend on how the client batched its requests, so it is the same on every machine. A full sweep
+tries all KINDS on all requests, and tries each kind once before repeating any.
 
-Requests are told apart by what they are about, and by their order among those like them, never by
-time: so the next run meets the same ones. Names that are new in each run, as `orders-7f3a`, stand
-for the first new topic, the second one, … Faults then do not name them, but count all requests of
-that API; see also `Aim`. Partitions are not told apart: a producer without keys chooses them anew
-in each run.
+A request is identified by its subject and its position among similar requests, never by time, so
+that the next run hits the same request. Names that change on every run, such as `orders-7f3a`, are
+identified as the first new topic, the second, and so on. A fault cannot name such a topic, so it
+counts all requests to that API instead (see `Aim`). Partitions are ignored, because a producer
+without keys picks different ones on each run.
 """
 
 import re

@@ -1,11 +1,11 @@
-"""What went wrong with the data of a failed test, in words. Pure.
+"""Explains what went wrong with the data in a failed test.
 
     the leaders' logs ──────────────────┐
     requests that a fault has affected ─┤
     where clients have begun to read ───┴─▶ verdict ─▶ a line for each fact, with its cause
 
-An application may send equal records on purpose, so these prove nothing by themselves. They count
-as repeated only if the client could not know that the first one was stored.
+An application may send identical records on purpose, so they prove nothing by themselves. They
+count as duplicates only if the client could not have known that the first copy was stored.
 """
 
 import struct

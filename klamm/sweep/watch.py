@@ -1,7 +1,7 @@
-"""What a sweep does to a cluster besides the methods of the fixture `kafka`: it records requests,
-injects faults before their topics exist, and examines the data after a test.
+"""The cluster operations that a sweep needs beyond those of the `kafka` fixture.
 
-The functions that take a `Cluster` are called in the test's process. All else runs in the host.
+They record requests, inject faults before their topics exist, and examine the data after a test.
+Functions that take a `Cluster` run in the test process. Everything else runs in the host.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""The code under test as a process, for synchronous code and for coroutines."""
+"""The sync and async handles for an application started with `Cluster.application`."""
 
 import signal
 from typing import Self

@@ -1,6 +1,7 @@
 """Checks a method's arguments against its annotations, before they are sent to the host.
 
-An error from the host could name neither the argument nor the test's own class.
+Checking in the test process gives better errors, because the host could not name the offending
+argument or a class defined by the test.
 """
 
 import inspect

@@ -1,12 +1,12 @@
-"""`Cluster` for coroutines, with the same methods.
+"""The asyncio version of `Cluster`, with the same methods.
 
     async with AsyncCluster(brokers=3) as kafka:
         await kafka.create_topic("orders")
         async with kafka.killed(await kafka.leader("orders")):
             await kafka.produce("orders", "three apples")
 
-The cluster runs in another process, so it works with any asyncio event loop, and outlives those of
-tests. It does not support trio.
+The cluster runs in a separate process, so it works with any asyncio event loop and can outlive a
+test's loop. Trio is not supported.
 """
 
 import asyncio

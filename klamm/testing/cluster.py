@@ -59,7 +59,7 @@ LAG_MS = "3000"
 for tests."""
 
 _running: set["Cluster"] = set()
-"""Keeps started clusters from the garbage collector, because the host would then close them."""
+"""References to running clusters. The host closes any cluster that is garbage collected."""
 
 
 def _blocking(
@@ -262,9 +262,12 @@ class Cluster(Addresses):
 
     @classmethod
     def attach(cls, cluster: LocalCluster, loop: asyncio.AbstractEventLoop) -> Self:
-        """A `Cluster` for a `LocalCluster` that this process runs in `loop`, in another thread. The
-        caller starts and closes the `LocalCluster`, and closes the result before it stops `loop`.
-        What a test patches does reach such a cluster."""
+        """Wrap a `LocalCluster` that runs in this process, on `loop` in another thread.
+
+        The caller starts and closes the `LocalCluster`, and must close the result before stopping
+        `loop`. Unlike a cluster in the host process, this one is affected by a test's
+        monkeypatching.
+        """
         attached = cls()
         attached._attach(Harness(cluster, loop))
         return attached
@@ -374,7 +377,7 @@ class Cluster(Addresses):
             raise ValueError(f"produce: invalid config: {invalid.args[0].str()}") from None
         produced = producer.send_all(topic, partition, pairs, TIMEOUT_S, **shared)
         if missing := len(values) - produced.acknowledged:
-            # Clients do not tell why they have retried until the timeout.
+            # The client reports only a timeout, so look for the underlying cause.
             lack = self.remote.run(topics.lack_of_replicas, topic)
             error = produced.first_error or f"no response within {TIMEOUT_S:g} s"
             why = f"{lack} ({error})" if lack else error
@@ -458,7 +461,7 @@ class Cluster(Addresses):
 
 
 def _header_pairs(headers: Headers) -> list[tuple[object, ...]]:
-    """The headers as confluent-kafka takes them.
+    """Convert headers to the list of pairs that confluent-kafka expects.
 
     Raises:
         TypeError: A header is not a pair of a name and a value.
@@ -479,5 +482,5 @@ def _header_pairs(headers: Headers) -> list[tuple[object, ...]]:
 def _close(block: Remote[Block], owner_pid: int) -> None:
     """Close a cluster, unless this process is only a fork of the one that has started it."""
     if os.getpid() == owner_pid:
-        with suppress(HostEndedError):  # The nodes have ended with the host.
+        with suppress(HostEndedError):  # If the host exited, so did the nodes.
             block.run(Block.leave)

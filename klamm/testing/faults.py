@@ -1,4 +1,4 @@
-"""An injected fault of requests, for synchronous code and for coroutines."""
+"""The sync and async handles for an injected request fault."""
 
 from functools import partial
 from typing import Self

@@ -1,8 +1,8 @@
-"""Remembers the faults that never began, because the test lacks a `with` or an `await`.
+"""Detects faults that never took effect because the test forgot a `with` or an `await`.
 
-`kafka.cut(node)` as a statement looks like `kafka.kill(node)`, but has no effect; nor has
-`async_kafka.kill(node)`. The pytest plugin and `Cluster.close` report it, so that the test does not
-pass without its fault.
+A bare `kafka.cut(node)` looks like `kafka.kill(node)` but does nothing, and neither does an
+unawaited `async_kafka.kill(node)`. The pytest plugin and `Cluster.close` report these mistakes, so
+that a test cannot pass without its fault.
 """
 
 import inspect

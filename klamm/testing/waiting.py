@@ -1,7 +1,7 @@
 """Waits for a condition that is checked in the test's process.
 
-The host keeps the deadline and makes the pauses, because the test may have frozen its own clock, or
-replaced `sleep`.
+The host process tracks the deadline and does the sleeping, because the test may have frozen its own
+clock or patched `sleep`.
 """
 
 import inspect

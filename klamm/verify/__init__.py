@@ -1,4 +1,4 @@
-"""Checks that a running cluster keeps its records while somebody breaks it.
+"""Checks that a running cluster loses no records while you inject failures.
 
 `klamm verify` and `klamm tour` both use this package. Except for the optional quorum probe, it
 needs only Kafka's protocol, so it also works against Apache Kafka.

@@ -1,4 +1,4 @@
-"""Derives the interruptions of a partition, or of the quorum, from the times of its successes.
+"""Detects when a partition or the quorum was unavailable, from the times of successful requests.
 
 Requests are sent continuously, so a *pause* is the time between two successful ones. A pause is
 reported as an *interruption* if it reaches a threshold, or if the leader changed. The threshold

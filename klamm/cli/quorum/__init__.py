@@ -1,6 +1,6 @@
-"""`klamm quorum …`, and the command that restores its metadata.
+"""The `klamm quorum` commands, and `klamm metadata restore`.
 
-`group` has the commands of `klamm quorum`, from `describe`, `events`, `voters` and `recover`.
-`local_controllers` adds and removes controllers of a local cluster. `new_controller` creates the
+`group` assembles the commands defined in `describe`, `events`, `voters` and `recover`.
+`local_controllers` adds and removes a local cluster's controllers. `new_controller` creates the
 directory for `klamm metadata restore`.
 """

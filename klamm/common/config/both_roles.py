@@ -1,9 +1,9 @@
-"""LOG_DIR/meta.properties of a node with both roles.
+"""Manages the top-level meta.properties file of a node that is both broker and controller.
 
-Each role has its own directory, LOG_DIR/broker and LOG_DIR/controller, with its own
-meta.properties. But scripts that were written for Kafka look for LOG_DIR/meta.properties, to find
-out whether the node is formatted, and with which ids. So there is such a file, too. It has the line
-`process.roles=broker,controller`, by which Klamm tells it from that of a data directory.
+Each role has its own directory, LOG_DIR/broker or LOG_DIR/controller, with its own meta.properties.
+But scripts written for Kafka read LOG_DIR/meta.properties to find out whether the node is formatted
+and what its ids are, so Klamm writes that file too. The line `process.roles=broker,controller`
+distinguishes it from the file in a real data directory.
 """
 
 from pathlib import Path

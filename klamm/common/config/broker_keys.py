@@ -1,4 +1,4 @@
-"""Keys that only brokers read, and the topics' defaults."""
+"""The config keys that only brokers read, including the defaults for topics."""
 
 from klamm.common.config.keys import INT_MAX, Definer, KeyTable, Scope, table
 from klamm.common.config.listeners import SECURITY_PROTOCOLS

@@ -1,7 +1,7 @@
-"""The configuration of subscriptions to clients' metrics (KIP-714). Pure.
+"""The config keys of client metrics subscriptions (KIP-714).
 
-Brokers accept, show and list subscriptions, but do not collect metrics: ApiVersions does not offer
-clients the requests for them.
+Brokers store and list subscriptions, but do not collect any metrics. They do not advertise the
+telemetry APIs, so clients never send them.
 """
 
 import re

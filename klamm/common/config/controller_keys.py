@@ -1,4 +1,4 @@
-"""Keys that only controllers read. The timers are those of Kafka's metadata quorum."""
+"""The config keys that only controllers read. The quorum timeouts correspond to Kafka's."""
 
 from klamm.common.config.keys import Definer, KeyTable, Scope, table
 

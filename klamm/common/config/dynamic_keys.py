@@ -1,13 +1,14 @@
-"""Broker keys that can be changed while brokers run (KIP-226), and their present values.
+"""The broker keys that can be changed at runtime (KIP-226). Their order of precedence is:
 
     topic's own keys  ▶  set for this broker  ▶  set for all brokers  ▶  the broker's file
 
-The names are those of Kafka's `DynamicBrokerConfig`. Those that Klamm reads only when a node
-starts, such as `listeners`, cannot be changed. As in Kafka, unknown keys are accepted.
+The names come from Kafka's `DynamicBrokerConfig`. Keys that Klamm reads only at startup, such as
+`listeners`, cannot be changed. As in Kafka, unknown keys are accepted.
 
-`min.insync.replicas` is set for all brokers when a cluster begins, and never for a single one:
-eligible leader replicas need the same value everywhere (KIP-966). `unclean.leader.election.enable`
-has an effect only if it is set for all brokers, since controllers elect leaders.
+`min.insync.replicas` is set cluster-wide when the cluster is created, and cannot be set per broker,
+because eligible leader replicas require the same value everywhere (KIP-966).
+`unclean.leader.election.enable` only takes effect cluster-wide, because the controllers elect the
+leaders.
 """
 
 from collections.abc import Callable, Mapping

@@ -1,8 +1,9 @@
-"""The configuration of single groups, which overrides that of the brokers. Pure.
+"""The per-group config keys, which override the broker's settings in this order:
 
     set on the group  ▶  broker key: `group.` and the same name, if there is one  ▶  Kafka's default
 
-Source: Kafka's GroupConfig. Klamm does not support streams groups, to which its other keys belong.
+Source: Kafka's GroupConfig. Its remaining keys are for streams groups, which Klamm does not
+support.
 """
 
 from collections.abc import Callable, Mapping

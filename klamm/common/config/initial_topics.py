@@ -1,8 +1,8 @@
-"""Topics that exist from the start: `orders:6:3,events:1:1:compact`. Pure.
+"""Parses the list of topics to create at startup, such as `orders:6:3,events:1:1:compact`.
 
-The syntax is that of KAFKA_CREATE_TOPICS in wurstmeister's image: NAME:PARTITIONS:REPLICAS, and
-optionally :CLEANUP_POLICY. Between two topics is a comma, or white space as in multi-line YAML.
-Controllers check the names.
+The syntax matches KAFKA_CREATE_TOPICS in wurstmeister's image: NAME:PARTITIONS:REPLICAS, optionally
+followed by :CLEANUP_POLICY. Topics are separated by commas, or by whitespace for the sake of
+multi-line YAML. The controllers validate the names.
 """
 
 import re

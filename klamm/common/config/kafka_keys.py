@@ -1,7 +1,8 @@
 """Keys of Apache Kafka 4.4 that are accepted, but have no effect in Klamm.
 
-Existing configuration files have them. A node logs which of them are set. Keys that promise
-security are not among them: `settings` refuses those.
+Accepting them lets existing configuration files work unchanged, and a node logs which of them are
+set. Unsupported security keys are not listed here, because ignoring them would be unsafe.
+`settings` rejects them instead.
 
 Source: the names, types and defaults of Kafka's `AbstractKafkaConfig.CONFIG_DEF`.
 """

@@ -1,4 +1,4 @@
-"""What the configurations of brokers and controllers have in common, and checks of several keys."""
+"""The configuration shared by brokers and controllers, and checks that span several keys."""
 
 import re
 import socket

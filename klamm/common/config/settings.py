@@ -1,4 +1,4 @@
-"""The settings of a node: each key with its value and source. Collects all problems. Pure.
+"""Resolves each of a node's config keys to a value and a source, collecting all errors.
 
 Given… ──▶ resolve ──▶ Settings   ──▶ BrokerConfig, ControllerConfig
               │                           │

@@ -1,5 +1,7 @@
-"""The configs of replication quotas (KIP-73): a rate on each broker, and on each topic the replicas
-to which it applies. Brokers read them, and tools write them."""
+"""The config keys for replication quotas (KIP-73), which tools write and brokers read.
+
+Each broker has a rate, and each topic lists the replicas that the rate applies to.
+"""
 
 from collections.abc import Mapping
 from contextlib import suppress

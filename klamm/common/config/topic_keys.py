@@ -1,4 +1,4 @@
-"""Topic keys, and the broker key that is each one's cluster-wide default.
+"""The topic config keys, each with the broker key that provides its default.
 
 Source: Kafka's TopicConfig and ServerTopicConfigSynonyms.
 """

@@ -1,4 +1,4 @@
-"""The client of the controllers' gRPC services, used by brokers and the command line.
+"""The client for the controllers' gRPC services, used by brokers and the command line.
 
     ControllerClient ── calls ──▶ Controllers ── who leads? ──▶ any controller (FindController)
          │                             │
@@ -7,10 +7,10 @@
          ├─ changes, sessions   sent to the active controller; retried if that is safe
          └─ queries, Watch      sent to any controller; another one is tried if it fails
 
-If a controller refuses a call and names the leader, the client continues there at once. If the
-connection to the leader breaks, the client asks all controllers for a leader with a later epoch.
-They delay their responses until one is elected, so that the client needs no polling and knows the
-new leader one round trip after the election.
+If a controller rejects a call and names the leader, the client immediately retries there. If the
+connection to the leader breaks, the client asks every controller for a leader with a higher epoch.
+The controllers hold these requests until one is elected, so the client learns the new leader right
+after the election without polling.
 
 `controllers` remembers the leader, and is composed of these parts:
 

@@ -1,7 +1,8 @@
-"""ControllerClient: finds the active controller, and retries calls if that is safe.
+"""The client that finds the active controller and retries calls when that is safe.
 
-Requests and responses are the messages of proto/klamm/v1. `timeout_ms` limits the whole call: the
-search for the leader, retries, and the wait for the commit. A call that fails raises
+Requests and responses are the protobuf messages in proto/klamm/v1. `timeout_ms` covers the whole
+call, including finding the leader, retrying, and waiting for the commit. A failed call raises one
+of these errors:
 
     ApiError, BadRequestError   the controller refused the request; a retry would not help, except
                                 after KAFKA_STORAGE_ERROR: a leader with a full disk hands over
@@ -61,40 +62,49 @@ Response = TypeVar("Response")
 Watched = TypeVar("Watched", metadata.WatchResponse, metadata.WatchPartitionsResponse)
 
 TIMEOUT_MS = 30_000
-"""The default for a call; the default of Kafka's `request.timeout.ms`."""
+"""The default timeout for a call, which matches Kafka's `request.timeout.ms`."""
 
 ELECTION_WAIT_MS = 5_000
-"""How long a description of the quorum waits for a leader. With the default timeouts, a majority
-elects one sooner, and those who ask want to know if it does not."""
+"""How long `describe_quorum_by_leader` waits for a leader.
+
+With the default timeouts, an election takes less time than this. If it does not, the caller wants
+to hear about it promptly.
+"""
 
 READ_ATTEMPT_MS_MAX = 2_000
-"""The longest wait for one controller's response to a query, before another one is asked."""
+"""How long to wait for one controller to answer a query before giving up on that attempt."""
 
 SLOW_QUERY_MS = 400
-"""If a query takes longer, its controller may be lost, and the next one is asked, too."""
+"""How long to wait for a query's response before also sending it to a second controller."""
 
 BACKUP_SILENCE_MS_MAX = 10_000
-"""The longest pause between the chunks of a backup, before another controller is asked."""
+"""How long a backup stream may stay silent before the client tries another controller."""
 
 WATCH_SILENCE_MS_MAX = 3_000
-"""The same for a watch. Its controller responds twice a second, except while it waits up to 2 s
-for an election."""
+"""How long a watch may stay silent before the client tries another controller.
+
+A healthy controller responds twice a second, except while it waits up to 2 s for an election.
+"""
 
 SLOW_CALL_MS = 500
-"""If a call to the leader takes longer, the leader may be paused, and the others are asked."""
+"""How long a call to the leader may take before the client checks for a newer leader."""
 
 REPLACED_GRACE_MS = 200
-"""After a new leader is known, a call to the former one may still complete within this time."""
+"""How much longer to wait for the old leader's response once a new leader is known."""
 
 RETRY_PAUSE_MS = (5, 20)
 
 FIRST_PAUSE_MS = (1, 3)
-"""The pause before the first retry if a controller was overloaded. A leader that hands over its
-leadership refuses calls for a moment, so that one is short."""
+"""The range of the delay before the first retry after an OverloadedError.
+
+It is short, because a leader also rejects calls briefly while it transfers its leadership.
+"""
 
 RETRIES_AT_ONCE = 3
-"""The first retries after a change of the leader are made without a pause, because the search for
-the new leader already waits until there is one."""
+"""How many retries after a leader change are sent without a delay.
+
+They need no delay, because leader discovery already blocks until there is a leader.
+"""
 
 SessionStream = MessageStream[control.SessionRequest, control.SessionResponse]
 
@@ -103,18 +113,20 @@ if TYPE_CHECKING:
 
 
 class _Effect(Enum):
-    """What a call to the leader does, and thus what may follow an attempt with an unknown outcome.
+    """A call's side effects, which determine whether it is retried after an unknown outcome.
 
-    Definite errors are retried until the deadline in all cases.
+    If an attempt definitely had no effect and its error is retriable, any call is retried.
     """
 
     NONE = auto()
-    """It only validates. It is sent again, and its errors are always definite."""
+    """The call only validates, so it can be retried and its outcome is never in doubt."""
     GUARDED = auto()
-    """A repetition does no harm, usually because of an epoch in the request. It is sent again."""
+    """The call is safe to repeat, usually because the request contains an epoch."""
     UNGUARDED = auto()
-    """An administrator's change. It is not sent again: even a request that only sets a value would
-    overwrite what another caller has set in between."""
+    """The call is an administrative change, and is not repeated.
+
+    Even a request that just sets a value could overwrite another caller's change if it were resent.
+    """
 
     @classmethod
     def of_change(cls, *, validate_only: bool) -> "_Effect":
@@ -122,7 +134,7 @@ class _Effect(Enum):
 
 
 class ControllerClient:
-    """Calls the controllers' services. Finds the active controller through any of them."""
+    """Calls the controllers' services, given the address of at least one controller."""
 
     def __init__(
         self,
@@ -133,13 +145,16 @@ class ControllerClient:
         is_node: bool = False,
         expected: Identity = ANY_CLUSTER,
     ) -> None:
-        """
+        """Create a client.
+
         Args:
-            addresses: `host:port` of at least one controller.
-            clock: For deadlines.
-            transport: How to connect; by default in plain text.
-            is_node: The caller is a broker or a controller, which trusts advertised addresses.
-            expected: What any other caller already knows about its cluster; see `ClusterGuard`.
+            addresses: The `host:port` of at least one controller.
+            clock: The clock for deadlines.
+            transport: How to connect. The default is plaintext.
+            is_node: Whether the caller is a broker or controller, and so can rely on advertised
+                addresses.
+            expected: The cluster identity that a caller other than a node expects (see
+                `ClusterGuard`).
         """
         route = Route.DIRECT if is_node else Route.INDIRECT
         self.controllers = Controllers(addresses, transport or Transport(), route, expected)
@@ -281,7 +296,7 @@ class ControllerClient:
     async def transfer_leadership(
         self, request: admin.TransferLeadershipRequest, timeout_ms: int = TIMEOUT_MS
     ) -> admin.TransferLeadershipResponse:
-        """Safe to repeat: the request names the new leader."""
+        """Move the leadership to another voter. Safe to retry, since the request names it."""
         _check_type(request, admin.TransferLeadershipRequest)
         answer = await self._change(
             lambda node, timeout: node.admin.TransferLeadership(request, timeout=timeout),
@@ -296,7 +311,7 @@ class ControllerClient:
     async def register_broker(
         self, request: control.RegisterBrokerRequest, timeout_ms: int = TIMEOUT_MS
     ) -> control.RegisterBrokerResponse:
-        """Safe to repeat: each incarnation of a broker is registered once."""
+        """Register a broker. Safe to retry, since each incarnation is registered only once."""
         return await self._change(
             lambda node, timeout: node.controller.RegisterBroker(request, timeout=timeout),
             timeout_ms,
@@ -306,7 +321,7 @@ class ControllerClient:
     async def validate_registration(
         self, request: control.RegisterBrokerRequest, timeout_ms: int = TIMEOUT_MS
     ) -> control.RegisterBrokerResponse:
-        """A query: sets `validate_only` in the request, and sends it to any controller."""
+        """Check a registration on any controller. This sets `validate_only` in `request`."""
         request.validate_only = True
         return await self._query(
             lambda node, timeout: node.controller.RegisterBroker(request, timeout=timeout),
@@ -314,19 +329,17 @@ class ControllerClient:
         )
 
     async def open_session(self, timeout_ms: int = TIMEOUT_MS) -> SessionStream:
-        """Open a stream of heartbeats to the active controller. Call `on_session_ended` when it
-        ends.
+        """Open a heartbeat stream to the active controller.
 
-        Opening it sends nothing yet. A controller that is not the leader says so in its first
-        response.
+        Nothing is sent yet, so a controller that is no longer the leader reports that in its first
+        response. Call `on_session_ended` when the stream ends.
         """
         leader = await self.controllers.find(timeout_ms)
         call = self._connections.node(leader.address).controller.Session()
         return MessageStream(call, leader.address)
 
     def on_session_ended(self, stream: SessionStream, error: KlammError) -> None:
-        """Report that a session's stream has ended with `error`, so that the leader is searched
-        again."""
+        """Report that a heartbeat stream failed, so that the client can look for a new leader."""
         leader = self.controllers.leader
         if leader is not None and leader.address == stream.address:
             self._note(leader, error)
@@ -334,7 +347,7 @@ class ControllerClient:
     async def alter_partition(
         self, request: control.AlterPartitionRequest, timeout_ms: int = TIMEOUT_MS
     ) -> control.AlterPartitionResponse:
-        """Safe to repeat: the partition epoch prevents a second change."""
+        """Propose ISR changes. Safe to retry, since the partition epoch prevents a repeat."""
         return await self._change(
             lambda node, timeout: node.controller.AlterPartition(request, timeout=timeout),
             timeout_ms,
@@ -344,7 +357,7 @@ class ControllerClient:
     async def report_lost_replicas(
         self, request: control.ReportLostReplicasRequest, timeout_ms: int = TIMEOUT_MS
     ) -> control.ReportLostReplicasResponse:
-        """Safe to repeat: reporting a replica again changes nothing."""
+        """Report replicas that lost records. Safe to retry, since a repeat changes nothing."""
         return await self._change(
             lambda node, timeout: node.controller.ReportLostReplicas(request, timeout=timeout),
             timeout_ms,
@@ -354,7 +367,7 @@ class ControllerClient:
     async def allocate_producer_ids(
         self, request: control.AllocateProducerIdsRequest, timeout_ms: int = TIMEOUT_MS
     ) -> control.AllocateProducerIdsResponse:
-        """Safe to repeat: at worst, a block of ids remains unused."""
+        """Allocate a block of producer ids. Safe to retry: at worst, a block goes unused."""
         return await self._change(
             lambda node, timeout: node.controller.AllocateProducerIds(request, timeout=timeout),
             timeout_ms,
@@ -364,11 +377,12 @@ class ControllerClient:
     # ── Queries: any controller ───────────────────────────────────────────────────────────────
 
     async def identify(self, timeout_ms: int = TIMEOUT_MS) -> Identity:
-        """The cluster's identity. This needs neither a majority nor a right. The uid is empty if
-        the controller that responds has no metadata yet.
+        """Return the cluster's identity. This needs no majority and no permissions.
+
+        The uid is empty if the responding controller has no metadata yet.
 
         Raises:
-            WrongClusterError: The given addresses leave open which cluster is meant.
+            WrongClusterError: The addresses do not identify a single cluster.
         """
         request = metadata.FindControllerRequest(after_epoch=NO_EPOCH)
         header = (await self.find_controller(request, timeout_ms)).header
@@ -378,12 +392,13 @@ class ControllerClient:
     async def find_controller(
         self, request: metadata.FindControllerRequest, timeout_ms: int = TIMEOUT_MS
     ) -> metadata.FindControllerResponse:
-        """`timeout_ms` must be longer than the request's `max_wait_ms`."""
+        """Ask a controller who leads. `timeout_ms` must exceed the request's `max_wait_ms`."""
         _check_type(request, metadata.FindControllerRequest)
         return await self._query(
             lambda node, timeout: node.metadata.FindController(request, timeout=timeout),
             timeout_ms,
-            2 * request.max_wait_ms,  # For a leader, and again for its confirmation.
+            # The controller may wait once for a leader, and once more to confirm it.
+            2 * request.max_wait_ms,
         )
 
     async def describe_cluster(
@@ -409,7 +424,7 @@ class ControllerClient:
     async def describe_quorum(
         self, timeout_ms: int = TIMEOUT_MS
     ) -> metadata.MetadataServiceDescribeQuorumResponse:
-        """The leader's description of the quorum; without a leader, that of any controller."""
+        """Describe the quorum as the leader sees it, or as any controller does if none leads."""
         request = metadata.MetadataServiceDescribeQuorumRequest()
         return await self._query(
             lambda node, timeout: node.metadata.DescribeQuorum(request, timeout=timeout),
@@ -419,11 +434,11 @@ class ControllerClient:
     async def describe_quorum_by_leader(
         self, timeout_ms: int = ELECTION_WAIT_MS
     ) -> DescribeQuorumResponse:
-        """The leader's description of the quorum, in which the leader is one of the voters.
+        """Describe the quorum as the leader sees it, waiting for a leader that is a voter.
 
         Raises:
-            UnreachableError: There was no such leader in time; at once if there is no majority that
-                could elect one. The message says what to do.
+            UnreachableError: No such leader responded in time. It is raised immediately if there is
+                no majority that could elect one. The message suggests what to do.
         """
         if self.controllers.leader is None:
             status = await self._discovery.ask_why_no_leader()
@@ -436,7 +451,7 @@ class ControllerClient:
         ) -> metadata.MetadataServiceDescribeQuorumResponse:
             response = await node.metadata.DescribeQuorum(request, timeout=timeout)
             quorum = response.quorum
-            # A leader that is being removed is no voter any more, and resigns in a moment.
+            # A leader that is being removed is no longer a voter, and is about to resign.
             voters = [voter.node_id for voter in quorum.current_voters]
             if quorum.responder_id == quorum.leader_id and quorum.leader_id in voters:
                 return response
@@ -446,8 +461,9 @@ class ControllerClient:
         return (await self._query(call, timeout_ms)).quorum
 
     async def has_leader(self, timeout_ms: int) -> bool:
-        """Wait until a controller names a leader that a majority confirms; False if none does in
-        time. This needs no right, and no connection to that leader.
+        """Wait for a leader that a majority confirms, and return False on timeout.
+
+        This needs no permissions, and no connection to the leader itself.
 
         Raises:
             HandshakeError, WrongClusterError: See the module's docstring.
@@ -461,15 +477,15 @@ class ControllerClient:
     async def describe_controllers(
         self, timeout_ms: int = SURVEY_TIMEOUT_MS, request: DescribeQuorumRequest | None = None
     ) -> Survey:
-        """What each controller says about itself. This needs no majority.
-        `klamm.common.quorum.status.combine` makes the state of the quorum of it.
+        """Ask each controller for its own state. This works without a majority.
 
-        The known addresses are asked first, and then the advertised addresses of the voters and
-        observers that are still missing.
+        The client asks the addresses it knows, and then the advertised addresses of any remaining
+        voters and observers. Pass the result to `klamm.common.quorum.status.combine` to get the
+        state of the whole quorum.
 
         Args:
-            timeout_ms: For each request to a controller.
-            request: What its description is to include.
+            timeout_ms: The timeout for each request to a controller.
+            request: Selects the details that each controller includes.
 
         Raises:
             WrongClusterError: All addresses lead to other clusters.
@@ -557,27 +573,28 @@ class ControllerClient:
         name_prefix: str = "",
         with_configs: bool = False,
     ) -> AsyncGenerator[metadata.WatchPartitionsResponse, None]:
-        """The partitions as they are now, and then each change, until closed.
+        """Yield the current state of the partitions, and then every change, until closed.
 
-        If the controller fails, freezes, falls behind or loses its majority, the watch continues at
-        another one, without a gap or a repetition. A change is never divided among responses: the
-        controller's fragments are joined. While nothing changes, responses have no events.
+        If the controller crashes, hangs, falls behind or loses its majority, the watch resumes on
+        another controller without missing or repeating events. The client reassembles fragments, so
+        one change always arrives in one response. While nothing changes, the responses contain no
+        events.
 
         Args:
-            topics: Names of topics, which need not exist yet. Empty for all topics.
-            resume_token: From the last response of an earlier watch of the same topics, to continue
-                after it.
-            timeout_ms: How long to try other controllers.
-            name_prefix: Watch only topics whose names begin with this.
-            with_configs: Also yield events of the type CONFIG, for the topics' own configs.
+            topics: The topics to watch, which need not exist yet. If empty, watch all topics.
+            resume_token: The token from the last response of an earlier watch of the same topics.
+                The watch resumes after that response.
+            timeout_ms: How long to keep trying other controllers after a failure.
+            name_prefix: Watch only topics whose names start with this prefix.
+            with_configs: Also yield CONFIG events for the topics' config overrides.
 
         Raises:
-            ApiError: The caller lacks a right on one of these topics, or has lost it.
-            UnreachableError: No controller with a majority has responded for `timeout_ms`.
-            CompactedError: The changes that were not received yet are no longer in the log, or the
-                cluster was restored or recovered. Begin a new watch.
-            RolledBackError: The cluster has a lower offset or epoch than before. Begin a new watch.
-            BadRequestError: The token is damaged, or belongs to other topics or another cluster.
+            ApiError: The caller is not, or is no longer, authorized for one of the topics.
+            UnreachableError: No controller with a majority responded for `timeout_ms`.
+            CompactedError: The next changes are no longer in the log, or the cluster was restored
+                or recovered. Start a new watch.
+            RolledBackError: The cluster's offset or epoch went backwards. Start a new watch.
+            BadRequestError: The token is corrupt, or belongs to other topics or another cluster.
         """
         if isinstance(topics, str):
             raise TypeError(f"topics must be a list of names, such as [{topics!r}]")
@@ -604,21 +621,23 @@ class ControllerClient:
         kinds: Sequence[str] = (),
         allow_stale: bool = False,
     ) -> AsyncGenerator[metadata.WatchResponse, None]:
-        """The records of the metadata log from `from_offset` on, each once, until closed.
+        """Yield each metadata record exactly once, starting at `from_offset`, until closed.
 
-        The arguments are those of WatchRequest; the rest is as in `watch_partitions`. To resume in
-        another process, pass the last `response.header.offset`, and check that the responses still
-        have the same `header.cluster_uid`.
+        WatchRequest documents the arguments. Failover works as in `watch_partitions`. To resume in
+        another process, pass the last `response.header.offset`, and check that `header.cluster_uid`
+        has not changed.
 
-        With a `from_offset` of -1, the first response comes at once and has no events. The watch
-        has every change that is requested after that response.
+        If `from_offset` is -1, the first response arrives immediately and contains no events. The
+        watch then delivers every change requested after that response.
 
         Raises:
-            BadRequestError: `from_offset` is beyond the end of the log.
-            UnreachableError, CompactedError: As in `watch_partitions`.
-            RolledBackError: The same, but never with `allow_stale`.
+            BadRequestError: `from_offset` is past the end of the log.
+            UnreachableError: No controller with a majority responded for `timeout_ms`.
+            CompactedError: The next records are no longer in the log.
+            RolledBackError: The cluster's offset or epoch went backwards. This is not checked with
+                `allow_stale`.
         """
-        # Without progress, a frozen controller could not be told from one that has no records.
+        # Always request progress responses, to tell a hung controller from an idle one.
         interval_ms = progress_interval_ms or 1_000
 
         def call(
@@ -637,10 +656,10 @@ class ControllerClient:
         )
 
     async def backup(self, timeout_ms: int = TIMEOUT_MS) -> AsyncIterator[metadata.BackupResponse]:
-        """The chunks of a backup that has all records committed before the call.
+        """Yield the chunks of a backup that includes everything committed before this call.
 
-        If the controller fails before the last chunk, another one starts again: a chunk with offset
-        0 begins a new file.
+        If the controller fails partway, the backup restarts on another controller. When a chunk has
+        offset 0, discard any earlier chunks.
 
         Raises:
             UnreachableError: No controller has sent a chunk for `timeout_ms`.
@@ -678,12 +697,14 @@ class ControllerClient:
         *,
         allow_stale: bool = False,
     ) -> AsyncGenerator[Watched, None]:
-        """The responses of a watch, from one controller after the other. If one fails between two
-        fragments, the next one sends all of these fragments again.
+        """Yield a watch's responses, switching controllers whenever one fails.
+
+        If a controller fails in the middle of a fragmented response, the next controller resends
+        all of its fragments.
 
         Args:
-            start: Makes the call that continues after a response; None before the first one.
-            allow_stale: The call lets a controller respond that is behind.
+            start: Opens a stream that resumes after the given response, which is None at first.
+            allow_stale: Whether the watch accepts responses from a controller that is behind.
         """
         last: Watched | None = None
         epoch = NO_EPOCH
@@ -708,7 +729,8 @@ class ControllerClient:
             except BadRequestError as error:
                 if last is None or allow_stale:
                     raise
-                # The position has come from the cluster itself, and the rest was valid before.
+                # The request was valid before, and the cluster itself supplied the position. So the
+                # cluster must have been rolled back.
                 raise RolledBackError(str(error)) from error
             except KlammError as error:
                 failures += 1
@@ -719,7 +741,8 @@ class ControllerClient:
                 elif not _is_retriable(error):
                     raise
                 if self._clock.monotonic_ms() >= deadline_ms:
-                    if compacted is not None:  # Silent addresses have taken the time.
+                    # The time ran out on controllers that did not respond.
+                    if compacted is not None:
                         raise compacted from None
                     why = await self._explain()
                     raise UnreachableError(
@@ -735,7 +758,7 @@ class ControllerClient:
     ) -> Response:
         """Send a change to the leader, and retry it as long as that is safe and there is time."""
         deadline_ms = self._clock.monotonic_ms() + timeout_ms
-        unknown: IndefiniteError | None = None  # The error of an attempt that may have had effect.
+        unknown: IndefiniteError | None = None  # Set once an attempt may have taken effect.
 
         async def attempt() -> Response:
             nonlocal unknown
@@ -779,8 +802,11 @@ class ControllerClient:
             raise failure from None
 
     async def _while_leading(self, leader: Leader, call: Awaitable[Response]) -> Response:
-        """The response to a call. Stops waiting soon after another controller has become the
-        leader, because a node that was paused keeps its connections and may never respond."""
+        """Await a call's response, but give up shortly after another leader is elected.
+
+        A paused leader keeps its connections open, so the call would otherwise hang until its
+        deadline.
+        """
         answer = asyncio.ensure_future(call)
         replaced = asyncio.ensure_future(self.controllers.wait_other_leader(leader.address))
         successor = asyncio.ensure_future(self.controllers.wait_successor(leader, SLOW_CALL_MS))
@@ -804,11 +830,11 @@ class ControllerClient:
             wait_ms: How long the request allows a controller to wait before it responds.
 
         Raises:
-            NoMetadataError: A controller has applied nothing, and all others have failed, too.
-            UnreachableError: The time is over.
+            NoMetadataError: One controller has no metadata yet, and all the others failed too.
+            UnreachableError: No controller answered within `timeout_ms`.
         """
         deadline_ms = self._clock.monotonic_ms() + timeout_ms
-        failures: dict[str, KlammError] = {}  # The last one of each address.
+        failures: dict[str, KlammError] = {}  # The most recent failure at each address.
 
         def lacks_metadata() -> bool:
             return any(isinstance(failure, NoMetadataError) for failure in failures.values())
@@ -877,13 +903,13 @@ class ControllerClient:
         return response
 
     async def _explain(self) -> str:
-        """Why a query has not succeeded at any controller.
+        """Return an explanation of why a query failed on every controller.
 
         Raises:
             WrongClusterError: Only another cluster responds.
         """
         failures = self._connections.describe()
-        # A query that waits for a leader only times out, so the reason takes another request.
+        # A query that waits for a leader just times out, so ask separately for the reason.
         status = await self._discovery.ask_why_no_leader()
         if status.verdict in (Verdict.NO_MAJORITY, Verdict.NO_LEADER):
             return self._connections.describe()
@@ -897,8 +923,12 @@ class ControllerClient:
         after_unknown: bool,
         stop: Callable[[RetryCallState], bool] = stop_never,
     ) -> AsyncRetrying:
-        """`after_unknown`: whether to retry also after an attempt with an unknown outcome. `stop`:
-        whether to give up before the deadline."""
+        """Build the retry policy for one call.
+
+        Args:
+            after_unknown: Whether to retry even after an attempt whose outcome is unknown.
+            stop: Returns True to give up before the deadline.
+        """
 
         def is_over(attempts: RetryCallState) -> bool:
             return stop(attempts) or self._clock.monotonic_ms() + RETRY_PAUSE_MS[1] >= deadline_ms
@@ -952,7 +982,7 @@ _usual_pause_s = wait_random(*(ms / 1_000 for ms in RETRY_PAUSE_MS))
 
 
 async def _next(call: "Stream[Response]", silence_ms_max: int) -> Response:
-    """The next response.
+    """Read the next response from a stream.
 
     Raises:
         KlammError: The stream ended, failed, or was silent too long.
@@ -970,8 +1000,7 @@ async def _next(call: "Stream[Response]", silence_ms_max: int) -> Response:
 
 
 async def _next_joined(call: "Stream[Watched]", silence_ms_max: int) -> Watched:
-    """The next response of a watch that is not a fragment, with the events of the fragments before
-    it. Raises the errors of `_next`."""
+    """Read a watch's next complete response, joining any fragments. Raises like `_next`."""
     response = await _next(call, silence_ms_max)
     if not response.fragment:
         return response
@@ -984,11 +1013,12 @@ async def _next_joined(call: "Stream[Watched]", silence_ms_max: int) -> Watched:
 
 
 def _checked_epoch(latest: Epoch, header: metadata.ResponseHeader) -> Epoch:
-    """The latest epoch in which a watch has seen a leader, after a response with this header. The
-    epoch of a candidate does not count, because the majority may never learn of it.
+    """Return the highest epoch in which a watch has seen a leader, given a new response header.
+
+    A candidate's epoch does not count, because the majority may never adopt it.
 
     Raises:
-        RolledBackError: The controller is in an earlier epoch, although it has caught up with a
+        RolledBackError: The controller reports a lower epoch, even though it has caught up with a
             leader that a majority confirms.
     """
     if header.epoch < latest:

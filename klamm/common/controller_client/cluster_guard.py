@@ -1,11 +1,12 @@
-"""Keeps a client with one cluster, by tracking which cluster responds at each address. Pure.
+"""Keeps a client from switching clusters, by tracking which cluster responds at each address.
 
 An application learns the cluster's identity from its bootstrap addresses, and never switches
 clusters. Its calls avoid an address that leads to another cluster, and raise WrongClusterError
 
-- immediately, if all addresses lead to other clusters;
-- at their deadline, if a bootstrap address does, and the client's own cluster responds nowhere;
-- instead of sending the first change, if the bootstrap addresses disagree.
+- immediately, if every address leads to another cluster;
+- at the deadline, if a bootstrap address leads to another cluster and the client's own cluster does
+  not respond anywhere;
+- before the first change is sent, if the bootstrap addresses lead to different clusters.
 
 A node already knows its cluster, so it only avoids such addresses.
 See docs/decisions/070-cluster-identity.md.

@@ -1,4 +1,7 @@
-"""For the console and the test fixture, which show whichever cluster is at their addresses."""
+"""Replaces a controller client when a different cluster appears at its addresses.
+
+The console and the test fixture use this, because they should show whichever cluster is running.
+"""
 
 from collections.abc import Callable
 from typing import TYPE_CHECKING

@@ -1,4 +1,4 @@
-"""Turns the error codes of single items, in the response to a change, into an exception."""
+"""Raises an exception for the per-item error codes in a controller's response."""
 
 from collections.abc import Sequence
 from typing import Any, NamedTuple, TypeVar

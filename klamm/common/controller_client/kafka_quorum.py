@@ -1,6 +1,6 @@
-"""Converts between Kafka's messages about the quorum and those of the controllers' gRPC services.
+"""Converts between Kafka's quorum messages and the controllers' gRPC messages.
 
-Brokers use it, and `kafka-metadata-quorum --bootstrap-controller`.
+Brokers and `kafka-metadata-quorum --bootstrap-controller` use these conversions.
 """
 
 from collections.abc import Iterable

@@ -1,4 +1,4 @@
-"""What a client has last seen at each address, so that its errors need not guess. Pure."""
+"""Records what a client last saw at each address, so that its error messages can be specific."""
 
 from collections.abc import Iterable
 

@@ -1,4 +1,4 @@
-"""Iterates over the pages of a list."""
+"""Iterates over the pages of a paginated gRPC response."""
 
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from copy import copy

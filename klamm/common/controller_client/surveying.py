@@ -1,8 +1,10 @@
-"""Asks each controller about itself; see `klamm.common.quorum.survey`.
+"""Asks each controller for its own state (see `klamm.common.quorum.survey`).
 
-FindController           who is there, and which leader it knows; needs no right
-FindController, waiting  only if it knows a leader: whether a majority confirms that leader
-DescribeQuorum           its role, vote and log; left out if the caller lacks the right
+Each controller gets up to three requests:
+
+1. FindController returns its id and the leader that it knows. This needs no permissions.
+2. If it knows a leader, a second FindController waits for a majority to confirm that leader.
+3. DescribeQuorum returns its role, vote and log, if the caller is authorized.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""Faults of requests: a test says which requests of clients fail, and how.
+"""Request faults, with which a test chooses which client requests fail and how.
 
 a test, or `klamm up` ──▶ FaultService ◀── one connection each ──▶ brokers
                            counts                                  match requests

@@ -1,4 +1,4 @@
-"""Time that a test adds to the age of the data that exists at that moment: `kafka.advance`. Pure.
+"""Tracks the time that `kafka.advance` adds to the age of existing data.
 
     stored            advance(days=4)      stored      advance(days=4)      now
       ├──── 1 s ────────────┼─────── 1 s ────┼──────── 1 s ────┼────── 1 s ───┤

@@ -1,4 +1,4 @@
-"""Which requests of clients fail, and how. Pure.
+"""Defines a fault: which client requests it matches, and what happens to them.
 
 Fault(api="Produce", topic="orders", then="response lost", times=1)
       which requests ───────────────┘       │              how often

@@ -1,4 +1,4 @@
-"""The reports that brokers send to a test about the requests of clients. Pure."""
+"""The reports about client requests that brokers send to a test."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass

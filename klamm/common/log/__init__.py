@@ -36,6 +36,6 @@
     page_cache     reads that refuse to wait for the disk
     ranges         a set of byte ranges of a file
 
-A log belongs to one thread; only `flush` and `checkpoint` may be called in another one. After a
-disk error, every call raises StorageError until the log is opened again.
+A log is used from one thread, although `flush`, `checkpoint` and file deletion may run in another.
+After a failed write or sync, every call raises StorageError until the log is reopened.
 """

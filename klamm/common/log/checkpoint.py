@@ -1,5 +1,4 @@
-"""Small files that are replaced atomically: after a crash, there is either the old file or the new
-one.
+"""Small files that are replaced atomically, so a crash leaves either the old or the new version.
 
     write NAME.tmp ─▶ sync it ─▶ rename it to NAME ─▶ sync the directory
 

@@ -9,10 +9,10 @@ part. Records keep their offsets and stay in their batches. One empty batch, a f
 batches that have no records left, so that there are no gaps between offsets, and the start offsets
 of leader epochs do not change.
 
-A record without a value (a tombstone) says that its key is deleted. It is purged
-`delete.retention.ms` after it was first compacted. The same applies to the marker of a transaction
-without remaining records. What is left of their batches says so (`BatchHeader.is_purged`). Records
-of aborted transactions are removed at once.
+A record with a null value (a tombstone) marks its key as deleted. The tombstone itself is purged
+`delete.retention.ms` after it is first compacted, and so is the marker of a transaction that has no
+records left. The batches they were in are flagged (`BatchHeader.is_purged`). Records from aborted
+transactions are removed immediately.
 
 Source: Kafka's Cleaner, KIP-534.
 """

@@ -1,8 +1,8 @@
-"""Damaged batches in a segment: where they begin and end, and what the file gets in their place.
+"""Finds the boundaries of damaged batches in a segment, and what to write in their place.
 
-The checksum of a batch does not cover where it begins. So a damaged header can make it seem that
-another batch is damaged, or missing. What is right follows from the index, and from the batches
-around it. For the rules, see `damaged_batch`.
+A batch's checksum does not cover its base offset or length. A damaged header can therefore make a
+different batch look damaged or missing. The true boundaries are inferred from the index and the
+neighbouring batches, using the rules in `damaged_batch`.
 """
 
 from contextlib import suppress

@@ -1,15 +1,15 @@
-"""Damaged batches in the log of a partition, and how readers get past them. Pure.
+"""The rules that let readers skip a damaged batch in a partition's log.
 
     ── batch ──┬── damaged ──┬── batch ──
                │             │
           base offset    next offset: known from the whole batches around it
 
-A damaged batch stays in the log until the log is fetched again from a complete replica. It gets a
-header with which readers can step over it, and its checksum stays wrong.
+A damaged batch stays in the log until that part is fetched again from a complete replica. Its
+header is repaired so that readers can skip it, but its checksum stays invalid.
 
-If no replica is complete, followers get a *lost* batch in its place, which has no records. Its
-checksum has all bits inverted: so replicas can tell that it is as the leader has sent it, and for
-all others it is damaged.
+If no replica has an intact copy, followers receive an empty *lost* batch in its place. A lost batch
+has its checksum inverted. Replicas can thus verify that it arrived unchanged, while every other
+reader treats it as damaged.
 """
 
 import re

@@ -1,7 +1,7 @@
 """Classifies the errors of a disk: no room, damaged data, or a failed device. Pure.
 
-Each class is a type of `StorageError`. Damaged data is a `CorruptLogError`, which the code that
-verifies the data raises. What an OSError means depends on the operation that has met it:
+Each category is a subclass of `StorageError`. The code that verifies data raises `CorruptLogError`
+for damage. The meaning of an OSError depends on the operation that failed:
 
     operation   disk full           too many open files   any other error
     READ        StorageFailedError  NoSpaceError          StorageFailedError

@@ -1,20 +1,20 @@
 """The file `leader-epoch-checkpoint`: the leader epochs of a partition's batches, with checksums.
 
-The checksum of a batch does not cover its leader epoch, and replicas truncate their logs by epochs.
-So the epoch in a batch counts only if this file confirms it.
+Replicas use leader epochs to decide where to truncate, but a batch's checksum does not cover its
+epoch. The epoch in a batch is therefore trusted only if this file confirms it.
 
     0000000000 0000000000000000000 5d27a1c4     batches from offset 0 on have epoch 0
     0000000002 0000000000000000170 0b96e3f1     batches from offset 170 on have epoch 2
          start 0000000000000000100 c47e0a52     the log begins at offset 100: retention
 
-A line is appended before the first batch of its epoch is written, and synced when the log is
-flushed. So a change of the leader needs no fsync, and the file covers every batch that was flushed,
-and after `kill -9` all others, too. A line replaces earlier lines with the same or a higher offset,
-so a truncation of the log does not change the file.
+A line is appended before the first batch of its epoch is written, and is synced when the log is
+flushed. A leader change therefore needs no fsync. The file covers every flushed batch after a power
+failure, and every batch after `kill -9`. A line supersedes earlier lines with the same or a higher
+offset, so truncating the log does not require changing the file.
 
-The lines of deleted records stay, so they also give the epoch before the log's start, and deleting
-needs no room for it. Once a `start` line is written, no later line changes the epochs before it: a
-log that gives up its past begins with an empty file.
+Lines for deleted records are kept. They provide the epoch just before the log start offset, without
+needing disk space at deletion time. Once a `start` line is written, the epochs before it never
+change. A log that discards its whole history starts again with an empty file.
 
 Kafka's file has the same purpose, but no checksum, and is replaced as a whole.
 """

@@ -1,4 +1,4 @@
-"""Start offsets of leader epochs, by which two logs are compared. Pure.
+"""Tracks where each leader epoch starts, in order to find where two logs diverge.
 
     epoch      1 1 1 3 3 | end 5        starts: (1, 0) (3, 3)
     offset     0 1 2 3 4

@@ -1,4 +1,4 @@
-"""After a failed write or fsync, a log refuses all calls until it is opened again.
+"""Makes a log reject all calls after a failed write or fsync, until it is reopened.
 
 A second fsync may report success although pages of the first one are lost ("fsyncgate"), so the
 contents of the disk are unknown. Too many open files is not such a failure: nothing was written,

@@ -1,10 +1,11 @@
-"""Reads for consumers, who do not get the fillers that compaction has left in a log.
+"""Hides fillers, the empty batches that compaction leaves in a log, from consumers.
 
     log          [ a ][ filler ][ filler ][ b ][ filler ]
     consumer     [ a ][ b ]
 
-Kafka's logs have gaps instead, and some clients fail at two empty batches in a row. A consumer that
-would get nothing else gets one filler, so that its position moves on. Followers get all of them.
+Kafka leaves gaps instead of fillers, and some clients fail on two empty batches in a row. If a
+response would otherwise be empty, the consumer gets one filler so that its position advances.
+Followers receive every filler.
 """
 
 from collections.abc import Container

@@ -1,4 +1,4 @@
-"""The state of a log that was flushed, which saves the next start from reading the log."""
+"""Describes a flushed log, so that the next startup can open it without reading it."""
 
 from collections.abc import Iterable
 from itertools import pairwise

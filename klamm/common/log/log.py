@@ -1,4 +1,4 @@
-"""A log of record batches: appends, reads, truncates, and recovers after a crash.
+"""A log of record batches, with appends, reads, truncation and crash recovery.
 
     00000000000000000000.log ┐
     00000000000000000170.log ┤ segments, named by their base offsets    leader-epoch-checkpoint
@@ -6,15 +6,16 @@
 
     log_start_offset ────────────────────────────────▶ end_offset (exclusive)
 
-`Segments` has the files, `SegmentReader` reads them, and `Log` keeps offsets, epochs and files in
-agreement.
+`Segments` manages the files, `SegmentReader` reads them, and `Log` keeps the offsets, epochs and
+files consistent. The log's *owner* is the code that uses it, such as a broker's partition, and may
+keep its own files in the same directory.
 
-A log belongs to one thread or event loop. Only `flush`, `checkpoint` and the deletion of files may
-be called in another thread during appends and reads; a truncation waits for them. An event loop
-awaits them with `between_flushes` before it detaches or replaces segments.
+A log is used from a single thread or event loop. Only `flush`, `checkpoint` and file deletion may
+run in another thread, concurrently with appends and reads. A truncation blocks until they finish.
+To avoid blocking, an event loop uses `between_flushes` before it detaches or replaces segments.
 
-After a failed write or sync, all calls raise StorageError until the log is opened again, because
-the contents of the disk are unknown. See `failure`.
+After a write or sync fails, the contents of the disk are unknown, so every call raises StorageError
+until the log is reopened (see `failure`).
 """
 
 import asyncio
@@ -44,11 +45,11 @@ from klamm.common.log.segments import Segments
 Version = tuple[int, Offset]
 
 SLICE_BYTES_MIN = 64 * 1024
-"""Smaller slices are read into memory: that is faster than sending them from the file."""
+"""Slices below this size are copied into memory, which is faster than sending from the file."""
 
 
 class Block(NamedTuple):
-    """See `Log.block`."""
+    """A coarse position of the log's end (see `Log.block`)."""
 
     changes: int
     base_offset: Offset
@@ -60,13 +61,13 @@ class Truncation(NamedTuple):
     """A truncation that is about to begin."""
 
     kept_up_to: Offset
-    """If a crash interrupts it, the log ends at or after this offset."""
+    """The lowest offset at which the log can end if a crash interrupts the truncation."""
     end_offset: Offset
     """Where the log ends afterwards."""
 
 
 class _FailedAppend(NamedTuple):
-    """An append that has lacked room, and has left something in the files."""
+    """An append that ran out of space and left partial data in the files."""
 
     segment: Segment
     """The active segment before the append."""
@@ -76,18 +77,20 @@ class _FailedAppend(NamedTuple):
 
 
 class LogStamp:
-    """A token for "unchanged since". Take `Log.stamp` before a wait, and check it later."""
+    """Detects truncation or closing. Save `Log.stamp` before waiting, and check it afterwards."""
 
     __slots__ = ("is_current",)
 
     def __init__(self) -> None:
         self.is_current = True
-        """Whether the log is still open, and was not truncated, so that no offset has passed to
-        another record. Records may have been appended, have expired, or have been compacted."""
+        """True until the log is closed or truncated, after which offsets may be reused.
+
+        Appends, retention and compaction do not affect it.
+        """
 
 
 class Log:
-    """One log. Created by `Log.open` or `Log.reopen`."""
+    """A segmented log in one directory. Create it with `Log.open` or `Log.reopen`."""
 
     def __init__(
         self, files: Files, directory: Path, config: LogConfig, recovered: Recovered
@@ -95,7 +98,7 @@ class Log:
         self.directory = directory
         self.config = config
         self.recovery = recovered.report
-        """What recovery has done."""
+        """What recovery found and repaired when the log was opened."""
         self.files = files
         segments = Segments(files, directory, recovered.segments)
         self._segments = segments
@@ -104,25 +107,27 @@ class Log:
         self._failure = Failure(lambda: segments.active.path)  # No reference cycle with `self`.
         self._closed = False
         self._disk = threading.RLock()
-        """Held while files are synced, cut or replaced. `append` and `read` do not wait for it."""
+        """Held while syncing, truncating or replacing files. Appends and reads do not take it."""
         self._failed_append: _FailedAppend | None = None
-        """Set until the append is undone, which has to wait for a flush that is under way."""
+        """A failed append that cannot be rolled back until the current flush finishes."""
         self._checkpoint = recovered.checkpoint
         self._missing_from = recovered.report.missing_from
         self._changes = 0
-        """Counts changes of files, and truncations: after these, the same end offset may belong to
-        other records."""
+        """Counts file changes and truncations, which the end offset alone would not reveal."""
         self.saved_version: Version | None = None
-        """The last version for which everything is on the disk, including the owner's files, so
-        that it does not have to be written again. The owner sets it."""
+        """The last `version` that is fully on disk, with the owner's files. Set by the owner."""
         self.derived_block: Block | None = None
-        """The block up to whose beginning the indexes and the owner's snapshot are on the disk;
-        None if that is unknown. The owner sets it."""
+        """The `block` at which indexes and the owner's snapshot were last saved, if known.
+
+        The owner sets this.
+        """
         self.snapshot_end = LOG_START
-        """The offset up to which the owner's snapshot is known to go. The owner raises it."""
+        """The offset that the owner's snapshot is known to cover. The owner advances it."""
         self.before_truncation: Callable[[Truncation], None] = lambda _: None
-        """Lets the owner durably withdraw what its files say about the records that are about to be
-        deleted. If it raises, the log is not truncated."""
+        """A hook for the owner to durably invalidate its files before records are truncated.
+
+        If the hook raises, the log is not truncated.
+        """
         self.stamp = LogStamp()
         self.rewritten_records = 0
         """How many records an earlier process may have left unflushed; see `rewrite_end`."""
@@ -140,23 +145,22 @@ class Log:
         on_checked: Callable[[int], None] = lambda _: None,
         before_cut: Callable[[Cut], None] = lambda _: None,
     ) -> "Log":
-        """Open the log in `directory`, and recover it after a crash. The directory is created if it
-        does not exist.
+        """Open or create the log in `directory`, running crash recovery if needed.
 
-        The records may be only in the page cache; they are durable after the next `flush`.
+        The recovered records may exist only in the page cache until the next `flush`.
 
         Args:
             files: The file system.
-            directory: Has only this log.
-            config: Kafka's defaults if not given.
-            recovery_point: The last result of `checkpoint`: earlier batches are not checked again,
-                as far as the indexes are intact. 0 checks every batch.
-            clean_shutdown: The log was closed by `close`, and not opened since. Only the ends of
-                segments are checked.
-            known_durable: Batches before this offset were durable. Later ones may have any gaps
-                after a power failure.
-            on_checked: Called now and then with the number of bytes that were checked since.
-            before_cut: Called before recovery removes data. If it raises OSError, that stays.
+            directory: A directory that contains only this log.
+            config: The log's settings. Defaults to Kafka's defaults.
+            recovery_point: The last result of `checkpoint`. Earlier batches are not rechecked if
+                their indexes are intact. Pass 0 to check every batch.
+            clean_shutdown: Whether the log was last closed with `close`. If so, only the end of
+                each segment is checked.
+            known_durable: The offset below which batches were durable. After a power failure, any
+                later data may have holes.
+            on_checked: Called periodically with the number of bytes checked since the last call.
+            before_cut: Called before recovery removes data. If it raises OSError, the data is kept.
 
         Raises:
             CorruptLogError: There is damage other than a torn tail, and the log is configured with
@@ -181,10 +185,10 @@ class Log:
         """Open a log without reading it.
 
         Args:
-            flushed: The result of `flushed` when the log was flushed last.
+            flushed: What `flushed` returned after the log was last flushed.
 
         Returns:
-            None: The files have changed since. Use `open`.
+            The log, or None if the files have changed since then and `open` must be used.
 
         Raises:
             OSError: The disk failed.
@@ -199,10 +203,12 @@ class Log:
         return log
 
     def flushed(self) -> FlushedLog | None:
-        """The argument for `reopen`, if everything is flushed now. None: see `describe`.
+        """Describe a fully flushed log so that `reopen` can open it without reading it.
+
+        Returns None if the log cannot be reopened that way (see `describe`).
 
         Raises:
-            OSError.
+            OSError: The files could not be examined.
         """
         if self._failed_append is not None:
             return None
@@ -219,7 +225,7 @@ class Log:
 
     @property
     def flushed_offset(self) -> Offset:
-        """All records below this offset are known to be durable, with their leader epochs."""
+        """The offset below which all records and their leader epochs are known to be durable."""
         return self._segments.durable_end
 
     @property
@@ -242,15 +248,14 @@ class Log:
 
     @property
     def damaged_from(self) -> Offset | None:
-        """Where the first segment begins, or began, that is known to be damaged or missing; None if
-        there is none."""
+        """The base offset of the first segment known to be damaged or missing, if any."""
         if self._missing_from is not None:
             return self._missing_from
         damaged = (one for one in self._segments if one.file.is_damaged and one.size_bytes)
         return next((segment.base_offset for segment in damaged), None)
 
     def note_damage(self, error: CorruptLogError) -> bool:
-        """Remember the segment that an error of this log names. Returns whether that is news."""
+        """Mark the segment named in `error` as damaged. Returns whether it is newly marked."""
         for segment in self._segments:
             if str(segment.path) == error.path and not segment.file.is_damaged:
                 segment.file.is_damaged = True
@@ -259,8 +264,10 @@ class Log:
 
     @property
     def has_unwritten_start(self) -> bool:
-        """Whether segments were deleted since the last `checkpoint`, so that `open` would take them
-        for lost."""
+        """Whether segments were deleted since the last `checkpoint`.
+
+        Until the next checkpoint, `open` would mistake those segments for lost data.
+        """
         if self._checkpoint is None or self._missing_from is not None:
             return False
         written = self._checkpoint.log_start_offset
@@ -272,14 +279,17 @@ class Log:
 
     @property
     def version(self) -> Version:
-        """Changes whenever there is something new to flush or checkpoint."""
+        """A value that changes whenever there is something new to flush or checkpoint."""
         return self._changes, self.end_offset
 
     @property
     def block(self) -> Block:
-        """Changes when the log's end passes a multiple of BLOCK_RECORDS or BLOCK_BYTES, and with
-        any change but an append. Files that are derived from the log only have to be written then:
-        a start derives the rest from a tail that stays short however often the log is reopened."""
+        """A coarse position of the log's end, which determines when to save derived files.
+
+        It changes when the end passes a multiple of BLOCK_RECORDS or BLOCK_BYTES, and on any change
+        other than an append. Indexes and snapshots need saving only then, because startup can
+        quickly rebuild them for the short tail that follows.
+        """
         active = self._segments.active
         by_records = self.end_offset // BLOCK_RECORDS
         return Block(
@@ -288,18 +298,17 @@ class Log:
 
     @property
     def is_tail_short(self) -> bool:
-        """Whether the derived files on the disk lack only a tail, so that they need no sync."""
+        """Whether the saved indexes and snapshot are recent enough that they need no sync."""
         return self.block == self.derived_block
 
     # Appends.
 
     def append(self, batches: Buffer, headers: list[BatchHeader] | None = None) -> Offset:
-        """Append whole batches, which already have their offsets and epochs. Returns the new end
-        offset.
+        """Append batches whose offsets and epochs are assigned, and return the new end offset.
 
-        They are durable after the next `flush`. Checksums are not verified. This is a single write,
-        unless a new segment begins within the batches. `headers` are the batches' headers, if the
-        caller has them.
+        The batches become durable at the next `flush`. Their checksums are not verified. The append
+        is a single write unless it starts a new segment. Pass `headers` if they are already
+        decoded.
 
         Raises:
             CorruptBatchError: The batches are incomplete or do not continue the log; nothing was
@@ -331,14 +340,14 @@ class Log:
         return self.epochs.end_offset
 
     def may_read_to_append(self, epoch: Epoch) -> bool:
-        """Whether `append` may have to read something first, for batches of this leader epoch."""
+        """Whether appending a batch with this leader epoch might require a disk read."""
         return not self._segments.active.was_just_written or epoch != self.epochs.last_epoch
 
     def rehearse_append(self) -> None:
-        """Read all that `append` reads first, and change nothing; see `page_cache`.
+        """Perform the reads that `append` will need, without writing (see `page_cache`).
 
         Raises:
-            OSError, StorageError: As `append` would.
+            OSError, StorageError: The data could not be read.
         """
         self._check()
         self._segments.active.rehearse_append()
@@ -346,7 +355,7 @@ class Log:
             self._checkpoint.rehearse_append()
 
     def append_lost(self, batch: Buffer) -> None:
-        """As `append`, for a batch that no replica has; see `damaged_batch.lost_batch`."""
+        """Append a placeholder for a batch that no replica has (`damaged_batch.lost_batch`)."""
         self.append(batch)
         active = self._segments.active
         active.file.verified.cut(active.size_bytes - len(batch))
@@ -355,7 +364,7 @@ class Log:
         """Begin a new segment, unless the active one is empty.
 
         Raises:
-            As `append`.
+            NoSpaceError, StorageError: See `append`.
         """
         self._check()
         if self._segments.active.size_bytes:
@@ -372,7 +381,7 @@ class Log:
                 self._roll()
             self._segments.active.append(batch, [header])
             position += header.size_bytes
-        self._segments.seal_closed()  # Only now: after an error, the append is taken back.
+        self._segments.seal_closed()  # Seal last, because a failed append must be rolled back.
 
     def _roll(self) -> None:
         """Begin a new segment after the active one."""
@@ -381,7 +390,8 @@ class Log:
         with suppress(CorruptLogError):
             active.indexes.save()
         if durably:
-            # A full disk is a failure here: what this sync has lost, the next one would not write.
+            # Even a full disk is fatal here: a later sync would not rewrite the pages that this one
+            # dropped.
             with self._disk, self._failure.writing("sync", Operation.SYNC):
                 self._segments.sync(active.end_offset)
         self._segments.begin(active.end_offset, self.config.index_interval_bytes)
@@ -391,14 +401,14 @@ class Log:
                 self.files.sync_directory(self.directory)
 
     def _take_back(self, failed: _FailedAppend) -> None:
-        """Undo an append now. If another thread is flushing, leave that to `_check`."""
+        """Roll back a failed append now, or leave it to `_check` if a flush is in progress."""
         active = self._segments.active
         if active is failed.segment and active.size_bytes == failed.size_bytes:
             return
         self._failed_append = failed
         self._changes += 1
         if self.config.on_corruption is OnCorruption.REFUSE:
-            self.undo_failed_append()  # A controller cannot do without reading its log.
+            self.undo_failed_append()  # Wait for the flush: a controller's log must stay readable.
         else:
             self._try_to_undo()
 
@@ -413,8 +423,9 @@ class Log:
         return True
 
     def undo_failed_append(self) -> None:
-        """Remove what an append without room has left, if anything, including new segments. Waits
-        for a flush in another thread.
+        """Remove any data and new segments left by an append that ran out of space.
+
+        Blocks while another thread is flushing.
 
         Raises:
             StorageError: The disk failed.
@@ -445,8 +456,9 @@ class Log:
     ) -> bytes:
         """Read whole batches of one segment, beginning with the one that contains `start`.
 
-        Their checksums, offsets and epochs are verified when they are first read after `open`. The
-        log of a partition returns those before the first damaged batch; the metadata log, none.
+        Checksums, offsets and epochs are verified the first time a batch is read after `open`. If a
+        batch is damaged, a partition's log returns the intact batches before it, whereas the
+        metadata log raises an error.
 
         Args:
             start: The first batch may begin earlier; the caller has to skip those records.
@@ -462,7 +474,7 @@ class Log:
         return self.reader_at(start).read(start, max_bytes, up_to, min_one_batch)
 
     def read_verified(self, start: Offset, max_bytes: int, up_to: Offset | None = None) -> bytes:
-        """As `read`, but always verifies the batches."""
+        """Read like `read`, but verify the batches even if they were verified before."""
         return self.reader_at(start).read(start, max_bytes, up_to, verify=True)
 
     def slice(
@@ -473,18 +485,18 @@ class Log:
         min_one_batch: bool = True,
         bytes_min: int = SLICE_BYTES_MIN,
     ) -> bytes | FileSlice:
-        """As `read`, but results of at least `bytes_min` bytes are not read until they are sent.
+        """Read like `read`, but return a lazy FileSlice for `bytes_min` bytes or more.
 
-        If reading fails then, the segment's batches are verified again by the next `read` or
-        `slice`, which reports the damage.
+        If sending the slice later hits a read error, the next `read` or `slice` verifies the
+        segment again and reports the damage.
         """
         return self.reader_at(start).slice(start, max_bytes, up_to, min_one_batch, bytes_min)
 
     def reader_at(self, start: Offset) -> SegmentReader:
-        """For the segment that contains `start`.
+        """Return a reader for the segment that contains `start`.
 
         Raises:
-            As `read`.
+            ApiError, StorageError: See `read`.
         """
         self._check()
         if not self.log_start_offset <= start <= self.end_offset:
@@ -493,19 +505,22 @@ class Log:
         return SegmentReader(self._segments.find(start), self.epochs, self.config)
 
     def readers(self) -> tuple[SegmentReader, ...]:
-        """For all segments, the oldest first."""
+        """Return a reader for each segment, oldest first."""
         self._check()
         return tuple(SegmentReader(segment, self.epochs, self.config) for segment in self._segments)
 
     def end_of_slice(self, start: Offset, size_bytes: int) -> Offset:
-        """The end offset of the batches that `slice` has returned for `start`, with this size."""
+        """Return the end offset of the `size_bytes` that `slice` returned for `start`."""
         segment = self._segments.find(start)
         with reading(segment):
             return segment.indexes.offset_at(segment.indexes.position_of(start) + size_bytes)
 
     def bytes_between(self, start: Offset, end: Offset) -> int | None:
-        """The size of the batches from the one that contains `start` up to `end`; None if they
-        reach the end of a closed segment. Raises as `read`."""
+        """Return the size of the batches from `start` to `end`.
+
+        Returns None if the range reaches the end of a closed segment. Raises the same errors as
+        `read`.
+        """
         segment = self._segments.find(start)
         if segment is not self._segments.active and end >= segment.end_offset:
             return None
@@ -513,11 +528,12 @@ class Log:
             return segment.indexes.position_of(end) - segment.indexes.position_of(start)
 
     def skip_damage(self, offset: Offset) -> Offset:
-        """The end offset of the damaged batch that contains `offset`; or `offset`, if the batch is
-        whole. Afterwards, the batch has a header with which readers can step over it.
+        """Return the end of the damaged batch containing `offset`, or `offset` if it is intact.
+
+        The damaged batch is given a header that lets readers skip it.
 
         Raises:
-            CorruptLogError: Nobody can tell where it ends.
+            CorruptLogError: The end of the batch cannot be determined.
             StorageError: The disk failed.
         """
         self._changes += 1
@@ -550,8 +566,9 @@ class Log:
 
     @asynccontextmanager
     async def between_flushes(self) -> AsyncIterator[None]:
-        """Await the end of a flush in another thread, and let none begin during the block, which
-        must not await anything. The log may have changed, or be closed, when the block begins.
+        """Wait for any background flush to finish, and hold off new flushes during the block.
+
+        The block must not await. By the time it starts, the log may have changed or been closed.
 
         There is no deadline, since an fsync cannot be interrupted. The caller may be cancelled.
         """
@@ -567,11 +584,11 @@ class Log:
             pass
 
     def rewrite_end(self, durable_end: Offset) -> None:
-        """Write the batches from `durable_end` on again, and their epochs, after `open`.
+        """Rewrite the batches from `durable_end` onward, and their epochs. Call after `open`.
 
-        If an fsync has failed in an earlier process, data may be only in the page cache, marked as
-        written. After this, the next `flush` really makes it durable. The index entries of these
-        batches need nothing, because recovery replaces them.
+        If an fsync failed in an earlier process, the kernel may have marked pages as clean without
+        writing them. Rewriting them ensures that the next `flush` makes them durable. Index entries
+        need no rewriting, because recovery replaces them.
 
         Raises:
             NoSpaceError: The disk is full, or too many files are open.
@@ -588,12 +605,13 @@ class Log:
                     segment.rewrite_from(start)
 
     def write_indexes(self) -> None:
-        """Write the new index entries of the active segment, so that recovery does not have to
-        begin with its first batch, and they need no memory. To be called on the event loop, before
+        """Write the active segment's new index entries to disk, and drop them from memory.
+
+        This saves recovery from scanning the whole segment. Call it on the event loop, before
         `checkpoint`.
 
         Raises:
-            As `checkpoint`.
+            UnflushedError, StorageError: See `checkpoint`.
         """
         self._check()
         active = self._segments.active
@@ -603,23 +621,25 @@ class Log:
             active.indexes.unload()
 
     def checkpoint(self) -> Offset:
-        """Flush, write down where the log begins, and sync the indexes. Returns the recovery point
-        for `open`. The metadata log is only flushed, because each start reads all of it.
+        """Flush, save the log start offset, sync the indexes, and return the recovery point.
+
+        The metadata log is only flushed, because it is read in full at every startup.
 
         Raises:
             UnflushedError: The disk is full, or too many files are open.
-            StorageError: As `flush`.
+            StorageError: The disk failed.
         """
         end = self.flush()
         with self._disk:
-            if self._closed or self._checkpoint is None:  # A topic may be deleted meanwhile.
+            if self._closed or self._checkpoint is None:  # The topic may have been deleted.
                 return end
             self._failure.check()
             with self._failure.attempting("write a checkpoint of", Operation.CHECKPOINT):
                 self._checkpoint.note_log_start(self.log_start_offset)
             with self._failure.attempting("sync", Operation.SYNC):
                 self._checkpoint.sync()
-                self._segments.remove_replaced()  # Compaction may have lacked a descriptor.
+                # Finish any cleanup for which compaction had no file descriptor.
+                self._segments.remove_replaced()
                 self._segments.sync_indexes()
             self._checkpoint.recovery_point = max(self._checkpoint.recovery_point, end)
         return end
@@ -627,8 +647,10 @@ class Log:
     # Truncations and deletions.
 
     def truncate_to(self, offset: Offset) -> Offset:
-        """Delete all records from `offset` on. Durable once it returns. If `offset` is below the
-        log's start, the log continues at its start, and the epoch before that becomes unknown.
+        """Durably delete all records at or after `offset`.
+
+        If `offset` is below the log start offset, the log becomes empty at its start offset, and
+        the epoch before that offset becomes unknown.
 
         Returns:
             The new end offset. It is less than `offset` if that is within a batch, which is deleted
@@ -670,8 +692,8 @@ class Log:
         A crash in the meantime leaves a part of the old log, or an empty one that starts at 0.
 
         Args:
-            epoch: The epoch of the record before `offset`, if it is known, for instance from a
-                snapshot's id. The log of a partition accepts only the one before its present start.
+            epoch: The epoch of the record before `offset`, if known, for example from a snapshot
+                id. A partition's log accepts only the epoch that precedes its current start.
         """
         self.undo_failed_append()
         self._check()
@@ -679,7 +701,8 @@ class Log:
             self.before_truncation(Truncation(kept_up_to=LOG_START, end_offset=offset))
             self._segments.remove_replaced()
             self._segments.remove_all()
-            if self._checkpoint is not None:  # First, or recovery would miss earlier segments.
+            # Update the checkpoint first, or recovery would report the old segments as missing.
+            if self._checkpoint is not None:
                 if epoch == NO_EPOCH:
                     self._checkpoint.clear()
                 with unless_disk_is_full():
@@ -705,10 +728,10 @@ class Log:
             self.remove_detached()
 
     def detach_before(self, offset: Offset) -> tuple[Segment, ...]:
-        """As `delete_before`, but only removes the segments from the log. Returns them.
+        """Remove and return the segments that `delete_before` would, but keep their files.
 
-        Afterwards, `remove_detached` has to be called. Until then, `flush` includes them: recovery
-        would cut the log at the end of one that is incomplete.
+        Call `remove_detached` afterwards. Until then, `flush` still covers these segments, because
+        recovery would truncate the log at the first incomplete one.
         """
         self._check()
         expired = self._segments.before(offset)
@@ -722,8 +745,7 @@ class Log:
         return expired
 
     def remove_detached(self) -> None:
-        """Delete the files of the segments that `detach_before` has returned, unless a truncation
-        has done that. May be called in another thread.
+        """Delete the remaining files of detached segments. May be called in another thread.
 
         Raises:
             StorageError: The disk failed.
@@ -734,17 +756,17 @@ class Log:
     # Compaction.
 
     def closed_segments(self, up_to: Offset) -> tuple[Segment, ...]:
-        """Segments other than the active one that end at or before `up_to`."""
+        """Return the inactive segments that end at or before `up_to`."""
         self._check()
         return self._segments.before(up_to)
 
     def replace(self, old: Sequence[Segment], new: Segment) -> bool:
-        """Replace consecutive segments by a durable one with the same offsets.
+        """Replace consecutive segments with one durable segment that covers the same offsets.
 
-        Afterwards, `remove_replaced` has to be called, in a thread.
+        Call `remove_replaced` afterwards, in a thread.
 
         Returns:
-            False: The old segments were changed or deleted in the meantime; nothing was done.
+            False if nothing was done because the old segments have since changed or been deleted.
 
         Raises:
             OSError: The disk failed.
@@ -756,8 +778,10 @@ class Log:
         return is_replaced
 
     def unless_truncated(self, stamp: LogStamp, write: Callable[[], None]) -> None:
-        """Call `write` if this stamp is still current. No truncation begins meanwhile,
-        so `before_truncation` finds what was written. May be called in another thread."""
+        """Call `write` if `stamp` is still current. May be called in another thread.
+
+        Truncation is blocked during the call, so `before_truncation` always sees what was written.
+        """
         with self._disk:
             if stamp.is_current:
                 write()
@@ -766,13 +790,13 @@ class Log:
         """Delete the files of segments that were replaced.
 
         Raises:
-            As `flush`.
+            UnflushedError, StorageError: See `flush`.
         """
         with self._disk, self._failure.writing("replace segments of", Operation.SYNC):
-            if not self._closed:  # A topic may be deleted meanwhile.
+            if not self._closed:  # The topic may have been deleted.
                 self._segments.remove_replaced()
 
-    # The end.
+    # Closing.
 
     def close(self, *, durably: bool = True) -> None:
         """Flush, write indexes and the checkpoint, and close the files.
@@ -785,7 +809,7 @@ class Log:
                 safe if `is_tail_short`.
 
         Raises:
-            StorageError: This is not a clean shutdown.
+            StorageError: The log could not be saved, so the shutdown is not clean.
         """
         if self._closed:
             return
@@ -805,14 +829,16 @@ class Log:
                 self.abandon()
 
     def abandon(self) -> None:
-        """Close the files without writing anything, because the log will be deleted. May be called
-        repeatedly. A flush in another thread is not waited for, and may fail."""
+        """Close the files without writing anything, for a log that is about to be deleted.
+
+        Safe to call more than once. It does not wait for a background flush, which may then fail.
+        """
         self._closed = True
         self.stamp.is_current = False
         self._segments.close()
 
     def _check(self) -> None:
-        """Check that the log can be used, and undo a failed append first. Not for other threads.
+        """Check that the log is usable, and roll back any failed append. Not thread-safe.
 
         Raises:
             NoSpaceError: A flush is still under way, so the append cannot be undone yet.

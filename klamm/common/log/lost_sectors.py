@@ -1,14 +1,14 @@
-"""Tells sectors that were not written before a power failure from other damage.
+"""Distinguishes sectors that a power failure left unwritten from other kinds of damage.
 
     ── batch ──┬────── batch ──────┬── batch ──        one or several writes to the page cache
                │     ┆▒▒▒▒▒▒▒┆     │                   ▒ did not reach the disk, and reads as zeros
                └─ position                             later data did
 
-File systems write unsynced pages in any order, and so do disks with their sectors. So after lost
-data at the unsynced end of a log, there may be whole batches. What distinguishes it from other
-damage are zeros: an unwritten range begins at a sector or with the batch, ends with a sector, and
-has only zeros, unlike flipped bits. A batch that really has such zeros could be mistaken for a lost
-one. So this is used only for data that is not known to have been durable.
+File systems and disks write unsynced data in any order, so the unsynced end of a log can contain a
+hole followed by intact batches. Unlike flipped bits, such a hole contains only zeros. It starts at
+a sector boundary or at the start of the batch, and ends at a sector boundary. A damaged batch that
+happens to contain such zeros would look the same, so this test is applied only to data that is not
+known to have been durable.
 
 Source: Pillai et al., All File Systems Are Not Created Equal (OSDI 2014); Alagappan et al.,
 Protocol-Aware Recovery for Consensus-Based Storage (FAST 2018), section 3.3.

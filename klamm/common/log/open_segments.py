@@ -2,8 +2,8 @@
 
     read ──▶ use(segment) ──▶ the most recently read ones stay open ──▶ the others are released
 
-A released segment opens its file again when it is read, which takes a few microseconds. So the
-limit can be small, and each log has its own: no log touches the segments of another one.
+A released segment reopens its file on the next read, which takes only a few microseconds. The limit
+can therefore be small, and it applies per log, so that logs never touch each other's segments.
 """
 
 from typing import Protocol

@@ -1,15 +1,15 @@
-"""Reads that refuse to wait for the disk.
+"""Non-blocking reads, which fail if the data is not in the page cache.
 
     with cached_only():                     the data is in the page cache ──▶ as usual
         log.read(…)  ──▶ File.read_at ──┤
                                             it is not ──▶ NotCachedError, whose `load` gets it there
 
-So an event loop can try any read of a log, load what is missing in a thread, and try again. Only
-`load` runs in that thread, and it uses nothing but a file descriptor. A read that is interrupted
-leaves the log as it was.
+The event loop can thus attempt any read, load the missing data in a thread, and try again. Only
+`load` runs in the thread, and it touches nothing but a file descriptor. A read that fails this way
+leaves the log unchanged.
 
-Linux tells what is cached through RWF_NOWAIT, on ext4, XFS and Btrfs; see preadv2(2). Where the
-system or the file system does not, reads wait for the disk as if they were outside the block.
+This relies on Linux's RWF_NOWAIT flag, which ext4, XFS and Btrfs support (see preadv2(2)). On other
+systems, reads simply block as usual.
 """
 
 import errno

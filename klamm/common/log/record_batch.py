@@ -1,8 +1,8 @@
-"""Encodes and decodes record batches with magic 2. Pure.
+"""Encodes and decodes Kafka's v2 record batches (magic 2). This module does no I/O.
 
-Batches are the unit of all transfers: a producer sends whole batches, the leader appends them with
-only two fields changed, followers copy them, and consumers receive them as a whole. Brokers check
-the header and the checksum. They decode records only if they need their contents.
+Records always travel in whole batches. A producer sends a batch, the leader changes two header
+fields and appends it, and followers and consumers receive it unchanged. Brokers check the header
+and checksum, and decode the records only when they need the contents.
 
     offset  size  field                  note
          0     8  base_offset            the leader writes it; not under the checksum
@@ -56,10 +56,13 @@ HEADER_BYTES = 61
 LENGTH_END = 12
 """The end of the field `batch_length`, which counts the bytes from here on."""
 MAGIC = 2
-"""The version of the format. A batch with another one counts as damaged: nodes that write it must
-have a higher data format (see `klamm.common.data_format`)."""
+"""The batch format version. A batch with any other value is treated as damaged.
+
+A future release that writes another version must raise the data format number (see
+`klamm.common.data_format`).
+"""
 MAGIC_AT = 16
-"""The position of this byte in a batch."""
+"""The position of the magic byte in a batch."""
 NO_PRODUCER_ID = -1
 NO_PRODUCER_EPOCH = -1
 NO_SEQUENCE = -1
@@ -78,9 +81,9 @@ _LEADER_EPOCH = struct.Struct(">i")
 _UNDER_CHECKSUM = struct.Struct(">hiqqqhii")
 _CHECKSUM_START = 21
 _FILLER_END = struct.pack(">qqhii", -1, NO_PRODUCER_ID, NO_PRODUCER_EPOCH, NO_SEQUENCE, 0)
-"""The fields of a filler from `max_timestamp` on."""
+"""The last bytes of every filler batch, starting at `max_timestamp`."""
 OFFSET_MAX = 2**63 - 1
-"""The largest offset is not used for a record, because the end offset has to be larger."""
+"""The largest possible end offset. Every record's offset must be below it."""
 _LENGTH_MIN = HEADER_BYTES - LENGTH_END
 
 _tuple = tuple.__new__
@@ -89,13 +92,14 @@ _tuple = tuple.__new__
 assert _HEADER.size == HEADER_BYTES
 
 COMPRESSED_RECORDS_PER_BYTE_MAX = 100
-"""Records differ in their offsets, so even empty ones are not compressed to that little."""
+"""An upper bound on records per compressed byte. Even empty records have distinct offsets."""
 
 
 class BatchHeader(NamedTuple):
-    """The fields of the header, in the order of the format.
+    """The fields of a batch header, in wire order.
 
-    A NamedTuple, because it is created for each batch, in a fifth of the time of a dataclass.
+    One is created for every batch, and a NamedTuple is five times faster to create than a
+    dataclass.
     """
 
     base_offset: int
@@ -127,7 +131,7 @@ class BatchHeader(NamedTuple):
 
     @property
     def compression_bits(self) -> int:
-        """0 to 7; see `Compression` for the valid ones."""
+        """The codec number, from 0 to 7. `Compression` lists the valid values."""
         return self.attributes & COMPRESSION_BITS
 
     @property
@@ -136,15 +140,16 @@ class BatchHeader(NamedTuple):
 
     @property
     def delete_horizon_ms(self) -> int | None:
-        """The time from which on tombstones of this batch may be deleted; None if it was not
-        compacted."""
+        """When this batch's tombstones may be deleted, or None if compaction has set no time."""
         return self.base_timestamp_ms if self.attributes & DELETE_HORIZON_BIT else None
 
     @property
     def is_purged(self) -> bool:
-        """Whether compaction has removed a tombstone or a transaction marker from this batch, so
-        that it no longer tells a replica what to delete or abort (decision 58). A producer cannot
-        feign that: its batches have a record for each offset."""
+        """Whether compaction removed a tombstone or transaction marker from this batch.
+
+        Such a batch no longer tells a replica what to delete or abort (decision 58). A producer
+        cannot forge one, because produced batches must have a record for every offset.
+        """
         is_compacted = self.records_count <= self.last_offset_delta
         return is_compacted and self.delete_horizon_ms == PURGED_HORIZON_MS
 
@@ -174,8 +179,8 @@ def read_header(data: bytes | bytearray | memoryview, start: int = 0) -> BatchHe
         The header, or None if the batch is truncated.
 
     Raises:
-        CorruptBatchError: There is no batch with magic 2. The checksum is not verified; see
-            `verify_checksum`.
+        CorruptBatchError: The header is not a valid v2 header. This function does not verify the
+            checksum (see `verify_checksum`).
     """
     if len(data) - start < HEADER_BYTES:
         return None
@@ -184,7 +189,7 @@ def read_header(data: bytes | bytearray | memoryview, start: int = 0) -> BatchHe
 
 
 def peek_header(data: bytes | bytearray | memoryview, start: int = 0) -> BatchHeader:
-    """As `read_header`, but `data` does not need to have all records of the batch.
+    """Decode a header like `read_header`, even if `data` does not contain the whole batch.
 
     Args:
         data: Has at least HEADER_BYTES from `start` on.
@@ -200,12 +205,12 @@ def peek_header(data: bytes | bytearray | memoryview, start: int = 0) -> BatchHe
 
 
 def read_raw_header(data: bytes) -> BatchHeader:
-    """The header at the start of `data`, which may be damaged."""
+    """Decode the header at the start of `data` without validating it."""
     return BatchHeader(*_HEADER.unpack_from(data))
 
 
 def changed_header(data: bytes, **fields: int) -> bytes:
-    """The header at the start of `data`, with other values for these fields."""
+    """Return a copy of the header at the start of `data`, with `fields` replaced."""
     return _HEADER.pack(*read_raw_header(data)._replace(**fields))
 
 
@@ -225,8 +230,7 @@ def verify_checksum(
 ) -> bool:
     """Whether the checksum of the whole batch at `start` is correct.
 
-    Takes some tens of microseconds per megabyte. `header` is the batch's, if the caller has decoded
-    it.
+    This takes tens of microseconds per megabyte. Pass `header` if it is already decoded.
     """
     if header is None:
         header = peek_header(batch, start)
@@ -237,11 +241,11 @@ def verify_checksum(
 
 
 def is_epoch_intact(header: BatchHeader) -> bool:
-    """Whether the epoch of a batch of the metadata log is undamaged.
+    """Whether the leader epoch of a metadata log batch is undamaged.
 
-    The checksum does not cover the epoch, since leaders of partitions write it into their
-    producers' batches. Batches of the metadata log have no producer, and repeat the epoch in
-    base_sequence, which the checksum covers. Batches without that field always pass.
+    The checksum does not cover the epoch, because partition leaders set it after the producer has
+    computed the checksum. Metadata batches have no producer, so they store a copy of the epoch in
+    `base_sequence`, which is covered. A batch without such a copy always passes.
     """
     has_epoch_copy = header.producer_id == NO_PRODUCER_ID and header.base_sequence != NO_SEQUENCE
     return not has_epoch_copy or header.base_sequence == header.leader_epoch
@@ -258,10 +262,10 @@ def records_fit(header: BatchHeader) -> bool:
 def iter_batches(
     data: bytes | bytearray | memoryview,
 ) -> Iterator[tuple[BatchHeader, memoryview]]:
-    """Each whole batch in `data`, as a view. A truncated batch at the end is omitted.
+    """Yield the header and a view of each batch in `data`, ignoring a truncated last batch.
 
     Raises:
-        CorruptBatchError: There is something else than a batch with magic 2.
+        CorruptBatchError: `data` contains something other than v2 batches.
     """
     view = memoryview(data)
     start = 0
@@ -278,10 +282,10 @@ def iter_batches(
 def headers_in_order(
     batches: bytes | bytearray | memoryview, offset: int, epoch: int
 ) -> list[BatchHeader]:
-    """The headers of batches that continue a log at `offset`, after a record of `epoch`.
+    """Decode the headers of batches to be appended to a log that ends at `offset` and `epoch`.
 
     Raises:
-        CorruptBatchError: The batches are truncated or do not continue it.
+        CorruptBatchError: A batch is truncated, has the wrong offset, or has an older epoch.
     """
     headers: list[BatchHeader] = []
     position = 0
@@ -350,14 +354,14 @@ def build_batch(
     """Encode a batch with at least one record.
 
     Args:
-        records: They get consecutive offsets.
+        records: The records, which receive consecutive offsets.
         base_offset: The offset of the first record.
         leader_epoch: The epoch of the leader that writes the batch.
-        timestamp_ms: For the batch, and for records without a timestamp.
-        control: The records are control records; see `control_key`.
-        transactional: They belong to the producer's open transaction.
-        producer_id: For idempotent producers and transactions.
-        producer_epoch: As above.
+        timestamp_ms: The base timestamp, also used for records that have no timestamp.
+        control: Whether these are control records (see `control_key`).
+        transactional: Whether the records belong to the producer's open transaction.
+        producer_id: The id of an idempotent or transactional producer.
+        producer_epoch: That producer's epoch.
         base_sequence: The sequence number of the first record.
         compression: The codec for the records.
     """
@@ -392,8 +396,10 @@ def _encode(base_offset: int, leader_epoch: int, fields: bytes, body: bytes | me
 def empty_batch(
     base_offset: Offset, last_offset: Offset, leader_epoch: Epoch, *, is_purged: bool = False
 ) -> bytes:
-    """A filler: the batch by which compaction replaces batches without records, so that offsets
-    have no gap. See `BatchHeader` for `is_purged`."""
+    """Build a filler, an empty batch that keeps offsets contiguous after compaction.
+
+    See `BatchHeader.is_purged` for the meaning of `is_purged`.
+    """
     attributes = DELETE_HORIZON_BIT if is_purged else 0
     base_ms = PURGED_HORIZON_MS if is_purged else -1
     producer = NO_PRODUCER_ID, NO_PRODUCER_EPOCH, NO_SEQUENCE
@@ -402,14 +408,14 @@ def empty_batch(
 
 
 def may_have_fillers(batches: bytes) -> bool:
-    """False if none of these batches is a filler. Much faster than a look at each header."""
+    """Quickly check for filler batches, without decoding. False positives are possible."""
     return _FILLER_END in batches
 
 
 def with_records(
     header: BatchHeader, records: Sequence[Record], delete_horizon_ms: int | None = None
 ) -> bytes:
-    """A copy of a batch with only some of its records. Offsets, producer and codec stay the same.
+    """Copy a batch with only some of its records, keeping its offsets, producer and codec.
 
     Args:
         header: The batch's header.
@@ -446,7 +452,7 @@ def with_records(
 
 
 def recompress(batch: memoryview, codec: Compression, level: int | None, limit: int) -> bytearray:
-    """A copy of a batch with another codec. The caller has to verify the checksum.
+    """Copy a batch using a different codec. The caller must verify the original's checksum.
 
     Args:
         batch: One whole batch.
@@ -476,8 +482,8 @@ def read_records(
 ) -> list[Record]:
     """Decode all records of a batch. The caller has to verify the checksum.
 
-    Only for batches that Klamm has written. A record may take seven bytes in a batch, and a hundred
-    times as much in memory: use `walk_records` for batches of clients.
+    Use this only for batches that Klamm wrote itself. A seven-byte record can take a hundred times
+    as much memory once decoded, so use `walk_records` for batches from clients.
 
     Args:
         batch: One whole batch, and nothing after it.
@@ -494,10 +500,10 @@ def read_records(
 def walk_records(
     batch: bytes | bytearray | memoryview, limit: int = DECOMPRESSED_BYTES_MAX
 ) -> Iterator[Record]:
-    """As `read_records`, but decodes one record at a time.
+    """Decode a batch's records lazily, one at a time (see `read_records`).
 
     Raises:
-        CorruptBatchError: As `read_records`, but only when the invalid record is reached.
+        CorruptBatchError: The iteration reached an invalid record, or the batch exceeds `limit`.
     """
     header, records = _opened(batch, limit)
     yield from _at_append_time(records, header) if header.is_log_append_time else records
@@ -519,10 +525,10 @@ def _opened(
 
 
 def decompressed(batch: memoryview, header: BatchHeader, limit: int) -> memoryview:
-    """The records of a whole batch, encoded.
+    """Return the decompressed, still encoded, records of a whole batch.
 
     Raises:
-        CorruptBatchError: They cannot be decompressed, or have more than `limit` bytes then.
+        CorruptBatchError: Decompression failed, or produced more than `limit` bytes.
     """
     body = batch[HEADER_BYTES:]
     codec = header.compression_bits

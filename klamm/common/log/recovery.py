@@ -5,24 +5,22 @@
     only the end is checked, from the last             every batch is checked: length, magic,
     index entry on                                     checksum, offsets without gaps, epochs
 
-A crash damages only what was written last (a *torn tail*). If there are whole batches after a
-damaged one, durable data was damaged, and truncating the log there would silently lose it. The
-metadata log then refuses to open (OnCorruption.REFUSE). In the log of a partition, a damaged batch
-that was durable stays, in case no other replica has what follows it (`damaged_batch`). If the end
-of a segment is missing, a damaged batch is written there. If the end of a damaged batch cannot be
-found, the log is truncated, and reports that.
+A crash can damage only the most recent writes, leaving a *torn tail*. If intact batches follow a
+damaged one, then durable data was corrupted, and truncating there would silently lose records. The
+metadata log refuses to open in that case (OnCorruption.REFUSE). A partition's log keeps the damaged
+batch, in case no other replica has the records after it (`damaged_batch`). If the end of a segment
+is missing, recovery fills the gap with a batch marked as damaged. If it cannot find the end of a
+damaged batch, it truncates the log and reports that.
 
-The leader epochs of a partition's batches come from its checkpoint (`epoch_checkpoint`), and a
-batch with another epoch is damaged. Only if the checkpoint is damaged or missing do they come from
-the batches, and the checkpoint is written anew. The epoch before the log's start comes only from
-the checkpoint.
+A partition's leader epochs are read from its checkpoint (`epoch_checkpoint`), and a batch with a
+different epoch counts as damaged. If the checkpoint itself is damaged or missing, it is rebuilt
+from the batches, and the epoch before the log start offset becomes unknown.
 
-Unsynced data reaches the disk in any order. So in the last segment, and
-after the offset up to which the log is known to be durable, missing sectors are a torn tail even if
-whole batches follow (`lost_sectors`).
+Unsynced data can reach the disk in any order. So in the last segment, past the offset known to be
+durable, unwritten sectors count as a torn tail even if intact batches follow (`lost_sectors`).
 
-If a log lost durable batches with its tail, the gap before the next segment shows it, or, in the
-quorum, the file `quorum-bounds`.
+If durable batches were lost from the end of a segment, the gap before the next segment reveals it.
+For the metadata log, so does the `quorum-bounds` file.
 
 Recovery can be interrupted at any time, and repeated with the same result.
 """

@@ -1,7 +1,7 @@
-"""Reads a segment batch by batch, and stops where something is wrong with one.
+"""Scans a segment and stops at the first invalid batch.
 
-A batch is right if its checksum matches, and its offsets continue those before it, and it has the
-leader epoch that is known for these offsets.
+A batch is valid if its checksum matches, its offsets follow on from the previous batch, and it has
+the expected leader epoch.
 """
 
 from dataclasses import dataclass

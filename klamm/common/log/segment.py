@@ -8,12 +8,12 @@
        │           ▼ reads
        └──────▶ file: SegmentFile          what is at a position
 
-`Segment` has the operations that take both parts, such as an append. For the others, callers use
-the part that they need.
+`Segment` provides the operations that involve both the file and the indexes, such as appending. For
+anything else, callers use `file` or `indexes` directly.
 
-What a segment holds does not depend on its size. Of its indexes, only the last entries stay in
-memory. Once it is sealed, because another one has become the active segment, it keeps its file open
-only while it is among those that were read last (`open_segments`).
+A segment's memory use does not grow with its size, because only the latest index entries stay in
+memory. A segment is *sealed* when a newer one becomes active. From then on, its file stays open
+only if it was read recently (`open_segments`).
 
 The log makes sure that batches are consecutive. Methods raise OSError if the disk fails, and
 CorruptLogError if data is damaged.

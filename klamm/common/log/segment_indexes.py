@@ -1,4 +1,4 @@
-"""Both indexes of a segment: finds batches with them, and loads, checks, rebuilds and saves them.
+"""Manages a segment's offset and time indexes, and uses them to find batches.
 
     not loaded ── first use ──▶ read the files ── they match the batches ──▶ loaded ──▶ save, sync
                                       │ they do not                           ▲  │ an entry is wrong

@@ -4,7 +4,8 @@
                                                          │ no: when they are first read
                                                          └──▶ checksums, offsets and epochs
 
-The log of a partition returns the batches before the first damaged one; the metadata log, none.
+If a batch is damaged, a partition's log returns the intact batches before it, whereas the metadata
+log raises an error.
 """
 
 from klamm.common.errors import CorruptLogError, LostRecordsError

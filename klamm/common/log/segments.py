@@ -1,11 +1,11 @@
-"""The segments of one log, as files: which one has an offset, and how they come and go.
+"""Manages a log's segment files: finds the segment for an offset, and adds and deletes segments.
 
     00000000000000000000.log   00000000000000000170.log   00000000000000000340.log
     └ base offset              └ find(offset 200)          └ the active one, for appends
 
-What a crash leaves must be a log without gaps. So new segments are deleted from the end, and
-expired ones from the beginning. Methods raise OSError. The log decides what follows from it, and
-holds a lock while files are synced or removed.
+A crash must never leave a gap in the log. Truncation therefore deletes the newest segment first,
+and retention deletes the oldest first. Methods raise OSError, which `Log` handles. `Log` also holds
+a lock while files are synced or removed.
 """
 
 import threading

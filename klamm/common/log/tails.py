@@ -1,4 +1,4 @@
-"""Accepts segments that were flushed before a crash, by their ends.
+"""Speeds up recovery by checking only the end of each segment that was flushed before a crash.
 
     ├── segment ──────▓▓┼── segment ──────▓▓┤
                       └ checked, from the last index entry on; the next segment has to begin there

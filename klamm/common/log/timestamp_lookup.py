@@ -1,11 +1,12 @@
 """Finds records by timestamp: first the batch, by indexes and headers, then the record in it.
 
-Leaders do not validate the records of trusted clients. So a batch with a valid header and
-checksum may have invalid records. Then the lookup fails, although the log is not damaged.
+Leaders do not validate records from trusted clients, so a batch with a valid header and checksum
+may contain invalid records. The lookup then fails, even though the log is not damaged.
 
-A compressed batch can have millions of records, which take a minute. So the functions that search
-in a batch return iterators: each step decodes some records, and belongs in a thread, which others
-can use in between. Items are None until a record is found, which is the last one.
+A compressed batch can hold millions of records, which could take a minute to decode. The functions
+that search within a batch therefore return iterators. Each step decodes a limited number of records
+and should run in a thread. The iterator yields None after each unsuccessful step, and ends by
+yielding the record if it finds one.
 """
 
 from collections.abc import Iterator

@@ -4,14 +4,15 @@
        ▲                                  │
      codec (protobuf)                  snapshot ──▶ loader (as a delta from the present image)
 
-    features       levels of features, which decide what records may be written
-    access         ACLs and passwords; access_codec: their records
-    quotas         which quota applies to a client
-    backup         reads backups
-    strays         whether the controllers know nothing of a broker's log directory
-    assignment_counts  whether the metadata have all assignments that a broker has seen
-    topic_names    which names topics can have
-    snapshot_batches  writes a snapshot's records in batches, and reads them back
+    features           feature levels, which determine the records that may be written
+    access             ACLs and SCRAM credentials
+    access_codec       encodes the records for ACLs and credentials
+    quotas             finds the quota that applies to a client
+    backup             reads backups
+    strays             detects a broker log directory that the controllers do not recognize
+    assignment_counts  detects metadata that is missing assignments that a broker has seen
+    topic_names        validates topic names
+    snapshot_batches   writes a snapshot's records in batches, and reads them back
 
 Controllers and brokers replay records with the same code. Images are immutable, so keeping an old
 one is safe.

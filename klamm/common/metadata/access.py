@@ -1,6 +1,6 @@
-"""ACLs and users' SCRAM credentials, as stored in the metadata log. Pure functions.
+"""ACLs and SCRAM credentials, as stored in the metadata log.
 
-The numbers are those of Kafka's AclOperation, ResourceType, PatternType, AclPermissionType and
+The enum values match Kafka's AclOperation, ResourceType, PatternType, AclPermissionType and
 ScramMechanism.
 """
 

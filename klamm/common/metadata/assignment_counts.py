@@ -1,12 +1,14 @@
-"""Tells a broker whether the metadata include all assignments of replicas that it has seen. Pure.
+"""Lets a broker check that the metadata includes every replica assignment that it has seen.
 
-Controllers that start from an older copy of their disks use offsets and epochs a second time. So
-each leadership of a controller has a random id, and the metadata count its decisions that assign
-replicas. A broker stores the latest count, and metadata that lack it prove no deletion.
+Controllers that restart from an older copy of their disks reuse offsets and epochs, so those cannot
+reveal the rollback. Instead, each controller leadership gets a random id, and the metadata counts
+how many times that leadership assigned replicas. A broker saves the latest count. If later metadata
+lacks that count, the broker does not treat a missing partition as deleted.
 
-Each record has all counts, not only the one that has grown. If the controllers go back while a
-broker runs, its image would otherwise keep a count that they have lost, and hide the loss.
-See docs/decisions/051-one-rule-for-deleting.md.
+Every record contains all of the counts, not just the one that increased. Otherwise, if the
+controllers were rolled back while a broker was running, the broker's image would keep a count that
+the controllers had lost, and would hide the rollback. See
+docs/decisions/051-one-rule-for-deleting.md.
 """
 
 from collections.abc import Iterable

@@ -1,4 +1,4 @@
-"""Reads backups: snapshot files with any name, whose header says where they come from.
+"""Reads backups. A backup is a snapshot file whose header records its origin.
 
     header: cluster, end offset, epoch, time, controller │ state │ footer
 

@@ -1,8 +1,7 @@
-"""Encodes metadata records as `klamm.v1.MetadataRecord`, with their cause in the headers, and
-decodes them.
+"""Converts metadata records to and from protobuf, with their cause in the record headers.
 
-If this version cannot read a record, that is an error with the record's offset. A node that skipped
-such records would have a different state than its peers.
+A record that this version cannot read raises an error that includes its offset. Skipping it would
+leave the node with a different state from its peers.
 """
 
 from collections.abc import Iterable, Sequence

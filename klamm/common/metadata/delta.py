@@ -2,9 +2,9 @@
 
     MetadataDelta(image) ── replay(record, offset) … ──▶ apply(provenance) ──▶ the next image
 
-The original image does not change. Records cannot be refused here, since the controller has checked
-each one against the same state. So a KeyError, IndexError or AssertionError means a damaged log or
-a bug. The loader then reports the offset, and the process stops. Source: KIP-631.
+The original image is never modified. The controller has already validated each record against the
+same state, so a record is never rejected here. A KeyError, IndexError or AssertionError therefore
+means a damaged log or a bug: the loader reports the offset, and the process stops. Source: KIP-631.
 """
 
 from collections.abc import Mapping
@@ -52,7 +52,7 @@ _Value = TypeVar("_Value")
 
 
 class MetadataDelta:
-    """Changes to `image`, also read by publishers. The dicts keep the order of the records."""
+    """The accumulated changes to an image, in record order. Publishers read them as well."""
 
     def __init__(self, image: MetadataImage) -> None:
         self.image = image
@@ -62,14 +62,17 @@ class MetadataDelta:
         self.topics_removed: dict[TopicId, TopicImage] = {}
         """Removed topics, with their last state."""
         self.brokers_changed: dict[NodeId, BrokerImage | None] = {}
-        """None if the broker was unregistered."""
+        """New and changed brokers. The value is None if the broker was unregistered."""
         self.unregistered: list[UnregisterBrokerRecord] = []
-        """The removals of brokers that were replayed. A snapshot has none: it may also lack a
-        broker because it is from a backup."""
+        """The UnregisterBrokerRecords that were replayed.
+
+        This is empty for a snapshot. A broker that is missing from a snapshot was not necessarily
+        unregistered, because the snapshot may come from a backup.
+        """
         self.configs_changed: dict[ConfigResource, Map[str, str]] = {}
-        """All configs of the resource after the changes."""
+        """The complete new configs of each resource that changed."""
         self.quotas_changed: dict[QuotaEntity, Map[str, float]] = {}
-        """All quotas of the entity after the changes."""
+        """The complete new quotas of each entity that changed."""
         self._names: dict[str, TopicId] = {}
         self._unchanged_since = image.unchanged_since
         self._altered: dict[str, Offset | None] = {}
@@ -131,7 +134,7 @@ class MetadataDelta:
         return name in self._features
 
     def set_other_fields(self, image: MetadataImage) -> None:
-        """Take from `image` everything that has no public dict of changes."""
+        """Copy from `image` the fields whose changes are not tracked in a public dict."""
         self._unchanged_since = image.unchanged_since
         self._features = image.features
         self._acls = image.acls
@@ -141,8 +144,7 @@ class MetadataDelta:
         self._assignment_counts = image.assignment_counts
 
     def apply(self, provenance: OffsetAndEpoch) -> MetadataImage:
-        """Return the next image, which includes the log up to `provenance`. The cost depends on the
-        changes only."""
+        """Return the new image, which ends at `provenance`, in time proportional to the changes."""
         image = copied(
             self.image,
             provenance=provenance,
@@ -320,7 +322,7 @@ class MetadataDelta:
 
 
 def _merged(before: Map[_Key, _Value], changed: Mapping[_Key, _Value | None]) -> Map[_Key, _Value]:
-    """`before` with the changes. Entries without a value are removed."""
+    """Return `before` updated with `changed`, where None or an empty value removes the key."""
     if not changed:
         return before
     kept = {key: value for key, value in changed.items() if value}
@@ -328,8 +330,10 @@ def _merged(before: Map[_Key, _Value], changed: Mapping[_Key, _Value | None]) ->
 
 
 def apply_change(partition: PartitionImage, change: PartitionChange) -> PartitionImage:
-    """Apply a change to a partition. It increments the partition epoch, and also the leader epoch
-    if `change` names a leader, even the same one."""
+    """Return a partition with `change` applied and its partition epoch incremented.
+
+    The leader epoch is also incremented if `change` sets a leader, even if it is the same leader.
+    """
     leader = partition.leader
     leader_epoch = partition.leader_epoch
     last = NO_NODE
@@ -345,7 +349,7 @@ def apply_change(partition: PartitionImage, change: PartitionChange) -> Partitio
     if leader == NO_NODE:
         last = partition.last_known_leader if partition.leader == NO_NODE else partition.leader
         recovery = partition.recovery if change.recovery is None else change.recovery
-    return PartitionImage(  # Keywords would take twice as long.
+    return PartitionImage(  # Keyword arguments would take twice as long.
         partition.partition,
         partition.replicas if change.replicas is None else change.replicas,
         partition.isr if change.isr is None else change.isr,
@@ -366,7 +370,7 @@ def apply_change(partition: PartitionImage, change: PartitionChange) -> Partitio
 def replay(
     image: MetadataImage, records: tuple[MetadataRecord, ...], end: OffsetAndEpoch
 ) -> MetadataImage:
-    """The image after `records`, which end at `end`."""
+    """Return the image that results from applying `records`, which end at `end`."""
     delta = MetadataDelta(image)
     for index, record in enumerate(records):
         delta.replay(record, Offset(end.offset - len(records) + index))

@@ -44,11 +44,11 @@ from klamm.common.persistent_map import Map
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BrokerImage:
-    """A registered broker, in its present incarnation."""
+    """A broker's current registration."""
 
     broker_id: NodeId
     broker_epoch: Offset
-    """Offset of its RegisterBrokerRecord. All requests of this incarnation contain it."""
+    """The offset of the broker's RegisterBrokerRecord, which the broker sends in its requests."""
     incarnation_id: UUID
     endpoints: tuple[Endpoint, ...]
     rack: str | None = None
@@ -57,12 +57,15 @@ class BrokerImage:
     in_controlled_shutdown: bool = False
     features: Supported = ()
     history_id: UUID
-    """Random, and the same for as long as the controllers know this log directory without
-    interruption. The broker deletes partitions only if it has followed this history before."""
+    """A random id that stays the same while the controllers remember this log directory.
+
+    The broker deletes partitions that are missing from the metadata only if it has seen this id
+    before.
+    """
 
     @property
     def active(self) -> bool:
-        """Whether it may lead partitions and be in an ISR."""
+        """Whether the broker is eligible to lead partitions and to join ISRs."""
         return not self.fenced and not self.in_controlled_shutdown
 
     def endpoint(self, listener: str) -> Endpoint | None:
@@ -93,7 +96,7 @@ class TopicsImage:
         return topic.partitions[partition]
 
     def __iter__(self) -> Iterator[TopicImage]:
-        """Iterates by name, so that every node has the same order. O(n log n)."""
+        """Iterate in name order, which is the same on every node. Takes O(n log n) time."""
         return (self.by_id[self.by_name[name]] for name in sorted(self.by_name))
 
 
@@ -104,31 +107,36 @@ ConfigResource = tuple[ResourceType, str]
 
 @dataclass(frozen=True, kw_only=True)
 class MetadataImage:
-    """The metadata at one offset. Without slots, since copies are then cheaper
-    (`klamm/common/frozen.py`), and each commit makes two."""
+    """The cluster's metadata at one log offset.
+
+    The class has no slots, which makes copying cheaper (`klamm/common/frozen.py`). Every commit
+    makes two copies.
+    """
 
     provenance: OffsetAndEpoch = _NOTHING_READ
-    """End offset (exclusive) of the included part of the log, and the epoch there."""
+    """The exclusive end offset and the epoch of the log prefix that this image reflects."""
     brokers: Map[NodeId, BrokerImage] = field(default_factory=Map)
     topics: TopicsImage = field(default_factory=TopicsImage)
     unchanged_since: Map[str, Offset] = field(default_factory=Map)
-    """For each topic, the end offset (exclusive) of its creation or its last change by an
-    administrator. It is not in `topics`, which brokers examine whenever it is replaced."""
+    """For each topic, the offset just after its creation or last administrative change.
+
+    This is kept outside `topics`, because brokers rescan `topics` whenever that object is replaced.
+    """
     configs: Map[ConfigResource, Map[str, str]] = field(default_factory=Map)
     quotas: Map[QuotaEntity, Map[str, float]] = field(default_factory=Map)
     """Client quotas; no entry is empty."""
     features: Map[str, int] = field(default_factory=Map)
     next_producer_id: int = 0
     acls: Map[AccessControlEntry, None] = field(default_factory=Map)
-    """Replaced by another object with each change."""
+    """The set of ACLs. Every change produces a new object, so `is` detects changes."""
     scram: Map[ScramUser, ScramCredential] = field(default_factory=Map)
     cluster_uid: UUID | None = None
-    """None until the first leader has written it."""
+    """The cluster's random uid, or None until the first leader has written it."""
     assignment_counts: tuple[AssignmentCount, ...] = ()
-    """From the earliest leadership to the latest."""
+    """The replica assignment counts of recent controller leaderships, oldest first."""
 
     def config(self, resource_type: ResourceType, name: str) -> Map[str, str]:
-        """The configs of the resource itself, without defaults."""
+        """Return the configs set on this resource, without defaults."""
         return self.configs.get((resource_type, name), NOTHING_SET)
 
 

@@ -1,10 +1,9 @@
-"""Client quotas: the available limits, and which of the configured ones applies to a client. Pure
-functions.
+"""Defines the client quotas, and finds the one that applies to a client.
 
-    producer_byte_rate, consumer_byte_rate   bytes a second, for each broker
-    request_percentage                       percent of the time of one processor, for each broker
-    controller_mutation_rate                 partitions created or deleted a second, for the cluster
-    connection_creation_rate                 connections a second from an address, for each broker
+    producer_byte_rate, consumer_byte_rate   bytes per second, per broker
+    request_percentage                       percent of one CPU's time, per broker
+    controller_mutation_rate                 partitions created or deleted per second, cluster-wide
+    connection_creation_rate                 connections per second from one address, per broker
 
 Only the most specific quota applies, in this order:
 

@@ -30,8 +30,7 @@ class Endpoint:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RegisterBrokerRecord:
-    """Registers a new incarnation of a broker, which is fenced at first. Its broker epoch is this
-    record's offset."""
+    """Registers a new, initially fenced, broker incarnation. Its offset is the broker epoch."""
 
     broker_id: NodeId
     incarnation_id: UUID
@@ -39,10 +38,10 @@ class RegisterBrokerRecord:
     rack: str | None = None
     log_dirs: tuple[DirectoryId, ...] = ()
     broker_epoch: Offset | None = None
-    """Only set in snapshots, whose records have other offsets."""
+    """The broker epoch. Set only in snapshots, where records lose their original offsets."""
     features: Supported = ()
     history_id: UUID
-    """See `BrokerImage`."""
+    """See `BrokerImage.history_id`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -53,7 +52,7 @@ class UnregisterBrokerRecord:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BrokerRegistrationChangeRecord:
-    """Fences or unfences a broker, or begins its controlled shutdown. None: unchanged."""
+    """Fences or unfences a broker, or starts its controlled shutdown. None means unchanged."""
 
     broker_id: NodeId
     broker_epoch: Offset
@@ -66,12 +65,12 @@ class TopicRecord:
     topic_id: TopicId
     name: str
     unchanged_since: Offset | None = None
-    """Only set in snapshots, whose records have other offsets; see `MetadataImage`."""
+    """See `MetadataImage.unchanged_since`. Set only in snapshots, which lose record offsets."""
 
 
 @dataclass(frozen=True, slots=True)
 class TopicsAlteredRecord:
-    """Says that an administrator has changed these topics, with the records before this one."""
+    """Marks these topics as changed by an administrator in the preceding records."""
 
     names: tuple[str, ...]
 
@@ -81,65 +80,72 @@ class LogEnd(NamedTuple):
 
     replica: NodeId
     broker_epoch: Offset
-    """That in which the broker has reported it. After a later start, the log may be shorter."""
+    """The broker epoch of the report. After another restart, the log may be shorter."""
     last_epoch: Epoch
     """The leader epoch of the last batch; NO_EPOCH if the log has none."""
     offset: Offset
     high_watermark: Offset
-    """The highest one that the replica knows of. It is above `offset` if records were lost."""
+    """The highest high watermark that the replica knows. It exceeds `offset` after a loss."""
     is_damaged: bool = False
-    """The log has a damaged batch, has lost flushed records, or cannot be used."""
+    """Whether the log has a damaged batch, has lost flushed records, or is unusable."""
 
 
 class UncleanRecovery(NamedTuple):
-    """What is known of the logs of a partition without a leader (KIP-966)."""
+    """What the controller knows about the replicas' logs of a leaderless partition (KIP-966)."""
 
     awaited: tuple[NodeId, ...] = ()
-    """The replicas whose ends the election needs. Empty unless a complete one has lost power."""
+    """The replicas whose log ends the election must wait for.
+
+    This is empty unless a replica that had every committed record has lost power.
+    """
     ends: tuple[LogEnd, ...] = ()
     unfit: tuple[NodeId, ...] = ()
-    """Replicas that were complete or awaited, and are back with damage or with an older or another
-    disk."""
+    """Complete or awaited replicas that returned damaged, or with an older or different disk."""
     witness: NodeId = NO_NODE
-    """The replica for which the recovery runs again: it has committed records that the leader
-    lacked."""
+    """The replica that reopened the recovery by having committed records that the leader lacked."""
 
 
 NO_RECOVERY = UncleanRecovery()
 
 
 class PartitionImage(NamedTuple):
-    """The state of a partition: in the image, in a snapshot, and when it is created."""
+    """The state of one partition, as stored in the image and in a PartitionRecord."""
 
     partition: int
     replicas: tuple[NodeId, ...]
-    """The first one is the preferred leader."""
+    """The assigned replicas, starting with the preferred leader."""
     isr: tuple[NodeId, ...]
     leader: NodeId
-    """NO_NODE if there is no leader."""
+    """The leader's broker id, or NO_NODE if there is no leader."""
     leader_epoch: Epoch = Epoch(0)
     partition_epoch: int = 0
-    """Incremented by each change; AlterPartition compares it."""
+    """A counter of all changes, which lets AlterPartition reject stale proposals."""
     elr: tuple[NodeId, ...] = ()
     """Eligible leader replicas (KIP-966): not in the ISR, but with all committed records."""
     last_known_leader: NodeId = NO_NODE
     """The last leader, if there is none now."""
     unclean_epoch: Epoch = NO_EPOCH
-    """The last leader epoch that began with an unclean election. Records that a replica has from
-    earlier epochs may be missing in the leader's log, even if they were committed."""
+    """The last leader epoch that began with an unclean election.
+
+    The leader's log may be missing records from earlier epochs, even committed ones.
+    """
     lost: tuple[NodeId, ...] = ()
-    """Replicas that have lost committed records, and were not in sync since."""
+    """The replicas that lost committed records and have not rejoined the ISR since."""
     adding: tuple[NodeId, ...] = ()
     """Replicas that are being added by a reassignment (KIP-455)."""
     removing: tuple[NodeId, ...] = ()
-    """Replicas that will be removed at the end of a reassignment. A replica in both lists was to be
-    added, until the target changed."""
+    """The replicas that will be removed when the reassignment completes.
+
+    A replica is in both `adding` and `removing` if the target changed while it was being added.
+    """
     recovery: UncleanRecovery = NO_RECOVERY
-    """NO_RECOVERY while there is a leader."""
+    """The state of an unclean recovery, or NO_RECOVERY while there is a leader."""
     recovery_epoch: Epoch = NO_EPOCH
-    """The last leader epoch that began with an unclean recovery. A replica that has not followed
-    since may have committed records that the leader lacks. NO_EPOCH again once a replica that was
-    not complete is elected in another way."""
+    """The last leader epoch that began with an unclean recovery.
+
+    A replica that has not fetched since then may have committed records that the leader lacks. This
+    is reset to NO_EPOCH when a replica outside the ISR and ELR is elected by other means.
+    """
 
     @property
     def moves(self) -> bool:
@@ -147,8 +153,11 @@ class PartitionImage(NamedTuple):
 
     @property
     def awaits_unclean_election(self) -> bool:
-        """Whether there is no leader, and it is already accepted that the next one lacks records:
-        the broker of the only replica has got another log directory."""
+        """Whether the partition is leaderless and its next election is already marked unclean.
+
+        This happens when the broker with the only replica comes back with a different log
+        directory.
+        """
         return self.leader == NO_NODE and self.unclean_epoch == self.leader_epoch
 
     @property
@@ -158,20 +167,20 @@ class PartitionImage(NamedTuple):
 
     @property
     def is_under_replicated(self) -> bool:
-        """Whether fewer replicas are in sync than existed before a reassignment began."""
+        """Whether the ISR is smaller than the replica set, not counting replicas being added."""
         return len(self.isr) < len(self.replicas) - len(self.adding)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PartitionRecord:
-    """New partitions of a topic, by number. Also used in snapshots."""
+    """Adds partitions to a topic, in partition order. Snapshots also use this record."""
 
     topic_id: TopicId
     partitions: tuple[PartitionImage, ...]
 
 
 class PartitionChange(NamedTuple):
-    """Changes of a partition. None: unchanged.
+    """A change to one partition. A field that is None stays unchanged.
 
     Each change increments the partition epoch. If `leader` is set, even to the same one, the leader
     epoch is incremented too. NO_NODE means that there is no leader.
@@ -183,15 +192,17 @@ class PartitionChange(NamedTuple):
     replicas: tuple[NodeId, ...] | None = None
     elr: tuple[NodeId, ...] | None = None
     unclean: bool = False
-    """The leader was elected uncleanly, and may lack committed records. Without a leader: see
-    `PartitionImage.awaits_unclean_election`."""
+    """Whether the new leader was elected uncleanly, and so may lack committed records.
+
+    If the change sets no leader, see `PartitionImage.awaits_unclean_election`.
+    """
     lost: tuple[NodeId, ...] | None = None
     adding: tuple[NodeId, ...] | None = None
     removing: tuple[NodeId, ...] | None = None
     recovery: UncleanRecovery | None = None
-    """If the partition has a leader after the change, this only tells readers of the log why."""
+    """The new recovery state. If the change elects a leader, it only documents the reason."""
     recovered: bool = False
-    """The leader was elected by an unclean recovery."""
+    """Whether the leader was elected by an unclean recovery."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -220,18 +231,17 @@ class ResourceType(IntEnum):
 
 
 class ConfigRecord(NamedTuple):
-    """A config key of a resource. The resource with type BROKER and name "" is the cluster-wide
-    default.
+    """Sets or deletes one config key. The BROKER resource named "" is the cluster-wide default.
 
-    A NamedTuple, since one request can change thousands of keys, and a dataclass would take twice
-    as long.
+    One request can change thousands of keys, so this is a NamedTuple, which is twice as fast to
+    create as a dataclass.
     """
 
     resource_type: ResourceType
     resource_name: str
     key: str
     value: str | None
-    """None deletes the key."""
+    """The new value, or None to delete the key."""
 
 
 class ProducerIdsRecord(NamedTuple):
@@ -243,25 +253,24 @@ class ProducerIdsRecord(NamedTuple):
 
 
 QuotaEntity = tuple[tuple[str, str], ...]
-"""What a quota applies to, as pairs of type and name, sorted by type: `(("client-id", "c"),
-("user", "u"))`."""
+"""Whom a quota applies to, as sorted (type, name) pairs: `(("client-id", "c"), ("user", "u"))`."""
 
 
 class ClientQuotaRecord(NamedTuple):
-    """A quota of an entity (KIP-546)."""
+    """Sets or removes one quota of a user, client id or IP address (KIP-546)."""
 
     entity: QuotaEntity
     key: str
     """Kafka's name, such as `producer_byte_rate`."""
     value: float | None
-    """None removes it."""
+    """The new limit, or None to remove the quota."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FeatureLevelRecord:
     name: str
     level: int
-    """0 removes the feature."""
+    """The finalized level, or 0 to remove the feature."""
 
 
 class AccessControlEntryRecord(NamedTuple):
@@ -272,7 +281,7 @@ class AccessControlEntryRecord(NamedTuple):
 class UserScramCredentialRecord(NamedTuple):
     user: ScramUser
     credential: ScramCredential | None
-    """None removes it."""
+    """The new credential, or None to remove it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -283,19 +292,19 @@ class ClusterUidRecord:
 
 
 class AssignmentCount(NamedTuple):
-    """How many decisions of one leadership of a controller have assigned replicas."""
+    """How many times a controller assigned replicas during one term as the leader."""
 
     leadership_id: int
-    """64 random bits."""
+    """A random 64-bit id for that term."""
     decisions: int
 
 
 @dataclass(frozen=True, slots=True)
 class AssignmentCountsRecord:
-    """Replaces all counts of assignments; see `assignment_counts`."""
+    """Replaces all assignment counts (see the `assignment_counts` module)."""
 
     counts: tuple[AssignmentCount, ...]
-    """From the earliest leadership to the latest."""
+    """The counts for recent leaderships, oldest first."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -326,12 +335,11 @@ MetadataRecord = (
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Cause:
-    """Who caused a decision. It is stored in the headers of the first record, so that the log is an
-    audit trail."""
+    """Who requested a change. It is stored in the first record's headers as an audit trail."""
 
     principal: str
-    """`User:ANONYMOUS`, `Broker:2`, `Controller:1`."""
+    """The requester, such as `User:ANONYMOUS`, `Broker:2` or `Controller:1`."""
     request: str
     """Name of the request, such as `CreateTopics`, `AlterPartition` or `FenceBroker`."""
     request_id: str = ""
-    """From the caller; empty if it did not send one."""
+    """The caller's request id, or empty if it sent none."""

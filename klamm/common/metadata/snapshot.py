@@ -1,5 +1,4 @@
-"""Converts an image to the records of a snapshot, and computes the difference of two images. Pure
-functions.
+"""Converts an image to snapshot records, and computes the difference between two images.
 
     image ──records──▶ …  replayed from an empty image ──▶ the same image
     old image, new image ──difference──▶ delta, for publishers after a snapshot was loaded
@@ -7,7 +6,7 @@ functions.
 `records` is a generator, so that callers can run other tasks in between. Records are ordered by
 names and ids, so that every node writes the same ones for the same image.
 
-Source: KIP-631 (snapshots contain whole partitions, no changes of them).
+Source: KIP-631. Snapshots contain each partition's full state rather than change records.
 """
 
 from collections.abc import Iterator

@@ -1,11 +1,11 @@
-"""Tells whether a broker's log directory is foreign to the controllers, so that it must stop. Pure.
+"""Detects that the controllers do not recognize a broker's log directory, so the broker must stop.
 
-Controllers that have lost their disks may begin anew with the same cluster id. They have neither
-the id of the broker's log directory nor any of its topic ids, all of which are random. If the
-broker joined them, it would set aside all its partitions, and serve an empty cluster.
+Controllers that have lost their disks may start over with the same cluster id. They then know
+neither the broker's directory id nor any of its topic ids, all of which are random. If the broker
+joined them, it would set aside all of its partitions and serve an empty cluster.
 
-`broker/replica/disk/strays.py` handles single partitions that the metadata do not assign to
-the broker. See docs/decisions/051-one-rule-for-deleting.md.
+`broker/replica/disk/strays.py` handles individual partitions that are no longer assigned to the
+broker. See docs/decisions/051-one-rule-for-deleting.md.
 """
 
 from collections import Counter

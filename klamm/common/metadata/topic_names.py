@@ -1,4 +1,4 @@
-"""Which names topics can have. Source: Kafka's Topic.validate."""
+"""Validates topic names. Source: Kafka's Topic.validate."""
 
 import re
 

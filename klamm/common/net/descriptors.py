@@ -2,10 +2,11 @@
 
     0 ── everything ──▶ - 1.5 RESERVE ── connections, files ──▶ - RESERVE ── files ──▶ soft limit
 
-Without a reserve, a flood of connections could leave no descriptor for the next segment, which
-would stop the node. So connections that get one of the last descriptors are closed. And with too
-many partitions, brokers could not connect to each other any more. So new partitions have to wait
-earlier, and brokers close idle connections for them.
+Without a reserve, a flood of connections could leave no descriptor for the next log segment, which
+would stop the node. A connection that takes one of the reserved descriptors is therefore closed.
+Likewise, too many partitions could leave brokers unable to connect to each other. New partitions
+are therefore held back at a lower threshold, and the broker closes idle connections to make room
+for them.
 """
 
 import asyncio

@@ -1,8 +1,8 @@
-"""Looks up host names in threads that nobody waits for at the end.
+"""Resolves host names in threads that do not delay the process's exit.
 
 A lookup cannot be interrupted, and takes 20 s or more if the name server does not respond. Python
-waits for the threads of its pools when an event loop is closed, and when the process exits. So a
-command would end long after its timeout.
+waits for its thread pools when an event loop closes and when the process exits, so using them would
+keep a command running long past its timeout.
 """
 
 import asyncio

@@ -1,9 +1,10 @@
 """Notices that a host name has a new IP address, as when a container or a pod was replaced.
 
-A connection does not notice that by itself. It may lead to a machine that is gone, which takes
-seconds to find out, or to another node that has the address now. And gRPC waits up to two minutes
-before it asks again for a name that did not resolve. So whoever keeps a connection to another node
-waits in `wait_moved`, and then connects anew. A process looks up each such name once a second.
+An open connection cannot detect this by itself. It may point to a machine that is gone, which takes
+seconds to notice, or to a different node that now has the address. In addition, gRPC waits up to
+two minutes before retrying a name that failed to resolve. Code that keeps a connection to another
+node therefore awaits `wait_moved`, and then reconnects. Each watched name is resolved once per
+second.
 """
 
 import asyncio

@@ -1,10 +1,11 @@
-"""Limits connections whose clients have not shown who they are, from their acceptance on.
+"""Limits the number of connections that have not yet authenticated, called *strangers*.
 
     accept ──▶ TLS handshake ──▶ login ──▶ served
     └─────────── a stranger ─────────┘
 
-When there are too many, an old one is closed and not the new one. Otherwise a few silent
-connections would keep out all clients and health checks. Each server has its own deadline.
+At the limit, an old connection is closed to make room for the new one. Otherwise a few idle
+connections could lock out all clients and health checks. Each server also enforces its own
+deadline.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""The Kafka wire protocol: bytes to messages and back. Pure: no loop, socket, clock or file.
+"""Encodes and decodes Kafka's wire protocol. This package does no I/O.
 
     frame ──▶ header ──▶ codec ──▶ messages.fetch.FetchRequest ──▶ a handler
                           │  ▲
@@ -6,14 +6,16 @@
                           │  │
        reader, writer ◀───┘  └── schema: what the fields of messages/ are on the wire
 
-`api` has the table of APIs and versions, and `messages/` one file for each API, with the class
-names of Kafka's message definitions. `results` finds the results for the elements of a request.
-`consumer_protocol` has what members of a group send each other through the broker, and
-`embedded` encodes such structs inside messages and records. `layout` has the fields of a message in
-one version, from which `source` builds the code of readers and writers. `varint` encodes varints,
-and `errors` has the error types.
+    api                the table of APIs and versions
+    messages/          one module per API, using the class names from Kafka's message definitions
+    results            matches each element of a request with its result in the response
+    consumer_protocol  the data that group members exchange through the broker
+    embedded           encodes structs that are nested inside messages and records
+    layout             the fields of a message in one version
+    source             builds the source code of the generated readers and writers
+    varint, errors     variable-length integers, and the error types
 
-The input may be any bytes from a client. The result is a complete and valid message, or
-`MalformedFrameError`. Lengths and counts are compared with the remaining bytes before memory is
-allocated for them.
+The input is untrusted. Decoding either returns a complete, valid message or raises
+`MalformedFrameError`. Lengths and counts are checked against the remaining bytes before any memory
+is allocated.
 """

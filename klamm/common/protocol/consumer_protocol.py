@@ -1,9 +1,8 @@
-"""The embedded protocol of Kafka's consumers: the bytes in JoinGroup and SyncGroup that brokers
-normally forward without reading them.
+"""The consumer protocol that is embedded as opaque bytes in JoinGroup and SyncGroup.
 
-A coordinator decodes them to find out which topics a group reads, and writes them for classic
-members of a group in the consumer protocol (KIP-848). Source: Kafka's ConsumerProtocolSubscription
-and ConsumerProtocolAssignment.
+Brokers normally just forward these bytes. The coordinator decodes them to find out which topics a
+group reads, and encodes them for the classic members of a KIP-848 group. Source: Kafka's
+ConsumerProtocolSubscription and ConsumerProtocolAssignment.
 """
 
 from collections.abc import Iterable

@@ -1,4 +1,4 @@
-"""Structs that are embedded in messages or records, with their version before them as an int16.
+"""Encodes structs that are embedded in messages or records with an int16 version prefix.
 
 ConsumerProtocolSubscription         a consumer's metadata in JoinGroup
 ConsumerGroupMemberMetadataValue     in a record of __consumer_offsets

@@ -1,4 +1,4 @@
-"""Errors of encoding and decoding."""
+"""The errors raised while encoding and decoding messages."""
 
 from klamm.common.errors import DefiniteError, KlammError
 

@@ -1,7 +1,7 @@
 """The fields of messages in one version, from which readers and writers are generated.
 
-A `StructLayout` has the fields of a dataclass in `messages/` that exist in this version, with their
-types, in the order of the protocol. Nested structs have layouts of their own.
+A `StructLayout` lists the fields that a message has in one version, with their types, in wire
+order. Nested structs have their own layouts.
 """
 
 import dataclasses

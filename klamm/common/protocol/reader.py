@@ -9,14 +9,14 @@ For `FetchPartition` of version 9, within its loop:
         s7.partition_max_bytes = unpack_from_iiqqi(data, pos)
     pos += 28
 
-Limits: `struct` and indexing fail if they read after the end. Slices do not fail, so lengths are
-compared with the remaining bytes before. Counts are compared with the remaining bytes divided by
-the smallest size of an element, before anything is allocated. So memory is limited by the size of
-the frame, and time by ELEMENTS_MAX as well.
+`struct` and indexing raise an error when they read past the end, but slicing does not, so each
+length is first checked against the remaining bytes. Before an array is allocated, its count is
+checked against the number of minimum-size elements that could fit. Memory use is therefore bounded
+by the frame size, and time is also bounded by ELEMENTS_MAX.
 
-What comes from a client is read as Kafka reads it, because a client's author cannot notice an error
-that Kafka accepts; librdkafka, for one, ends several requests with bytes too many. Responses and
-files are read strictly.
+Client requests are parsed as leniently as Kafka parses them, because client authors never notice
+mistakes that Kafka accepts. For example, librdkafka sends trailing bytes after several requests.
+Responses and files are parsed strictly.
 
                                                   from a client      otherwise
     bytes after the end                           ignored            refused
@@ -26,8 +26,8 @@ files are read strictly.
     tags that are out of order, or repeated       the last counts    refused
     a known tag whose declared length is wrong    its value counts   refused
 
-A reader does not know the name of the field that is invalid, since keeping it would take time.
-After an error, a traced reader, which does, decodes the message again.
+For speed, a reader does not track which field it is reading. After an error, a slower tracing
+reader decodes the message again to name the invalid field.
 """
 
 import struct

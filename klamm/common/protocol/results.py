@@ -1,4 +1,4 @@
-"""Finds the results for the elements of a request in its response, and their errors.
+"""Matches each element of a request with its result and error code in the response.
 
 ListOffsetsRequest   topics[].partitions[]  ◀── one result for each element
 ListOffsetsResponse  topics[].partitions[]

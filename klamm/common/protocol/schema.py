@@ -1,7 +1,7 @@
-"""The types and functions by which `messages/` describe how fields are encoded.
+"""The types and functions that the modules in `messages/` use to declare their wire format.
 
-A message is a dataclass. The annotation is the type of a field, and `wire` has what differs from
-the defaults:
+A message is a dataclass. Each annotation gives the field's wire type, and `wire` specifies anything
+else, such as the versions that include the field:
 
     @message
     class FetchPartition:

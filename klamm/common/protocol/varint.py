@@ -1,5 +1,6 @@
-"""Unsigned varints: seven bits in each byte, the lowest first. The eighth bit is set if more bytes
-follow.
+"""Encodes and decodes unsigned varints.
+
+Each byte holds seven bits, least significant first. The top bit is set if more bytes follow.
 
 Compact lengths and tags (KIP-482) have 32 bits, and so at most five bytes. Encodings that are
 longer than necessary are accepted.

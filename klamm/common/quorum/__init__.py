@@ -1,17 +1,21 @@
-"""One view of the quorum, for commands, errors, the console and the fixture. Pure.
+"""Works out and describes the quorum's state, for commands, errors, the console and the fixture.
 
     each controller ──▶ survey ──┐
                                  ├─▶ status ──▶ wording
     a local cluster's processes ─┘
 
-reasons   why a controller knows no leader, or has no vote
-survey    what the controllers say about themselves
-status    combines that: who leads, whether there is a majority, and the state of each controller
-wording   says it in words. No code decides anything by reading them
+These modules describe the current state:
 
-What has led to that state:
+    reasons        why a controller has no leader or cannot vote
+    survey         what each controller reports about itself
+    status         combines the reports to find the leader and the state of each controller
+    wording        turns a status into text, which is for display only and is never parsed
 
-events         a controller's Raft events, and the cause of an election
-event_codec    the same as messages
-event_wording  the same in words
+These describe how the quorum got there:
+
+    events         a controller's Raft events, and the cause of an election
+    event_codec    converts events to and from protobuf messages
+    event_wording  turns events into text
+
+Nothing in this package does I/O.
 """

@@ -1,6 +1,6 @@
-"""Converts the values of `events` to messages and back.
+"""Converts Raft events to and from protobuf messages.
 
-A number that only a later version knows becomes UNSPECIFIED.
+An enum value from a newer version of Klamm is decoded as UNSPECIFIED.
 """
 
 from collections.abc import Iterable
@@ -77,7 +77,7 @@ def entries_from_wire(messages: "Iterable[quorum_pb2.RaftEvent]") -> list[EventE
 
 
 def cause_of(record: "records_pb2.LeaderChangeRecord") -> ElectionCause:
-    """Why the leader of this record stood for election."""
+    """Extract from a LeaderChangeRecord why the new leader stood for election."""
     has_previous = record.HasField("previous_leader_id")
     was_heard = record.HasField("last_heard_ms_ago")
     return ElectionCause(

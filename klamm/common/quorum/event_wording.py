@@ -1,5 +1,7 @@
-"""The words for Raft events and for the causes of elections: in a controller's log, in commands,
-and in the console. They say what was observed, and never guess what has happened to a process.
+"""Describes Raft events and election causes, for controller logs, commands and the console.
+
+The text states only what a controller observed, such as a closed connection. It never guesses what
+happened to the other process.
 """
 
 from collections.abc import Callable, Mapping
@@ -46,7 +48,7 @@ _REFUSALS = {
 
 
 def describe_event(event: RaftEvent, names: Mapping[int, str] | None = None) -> str:
-    """What a controller has seen or done, as a clause without the subject: "voted for …".
+    """Describe an event as a clause without a subject, such as "voted for controller 2 …".
 
     Args:
         names: The controllers' names by id. Others are called "controller 101".
@@ -95,12 +97,12 @@ def describe_event(event: RaftEvent, names: Mapping[int, str] | None = None) -> 
 
 
 def describe_loss(reason: LossReason, leader: str) -> str:
-    """What was observed of a leader with this name, as a clause."""
+    """Describe how the leader named `leader` was lost, as a clause."""
     return _LOSSES[reason].format(leader=leader)
 
 
 def describe_cause(cause: ElectionCause, name: Callable[[int], str]) -> str:
-    """Why a leader stood for election, as a clause; empty if its record does not say.
+    """Describe why a leader stood for election, as a clause, or "" if the cause is unknown.
 
     Args:
         name: Returns the name of a controller.

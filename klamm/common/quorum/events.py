@@ -1,6 +1,6 @@
-"""What a controller has seen and done in Raft; see RaftEvent in quorum.proto.
+"""Diagnostic events that record a controller's Raft activity (see RaftEvent in quorum.proto).
 
-These values only describe. No rule of the quorum reads them.
+The events are informational. The Raft algorithm never bases a decision on them.
 """
 
 from dataclasses import dataclass
@@ -10,19 +10,18 @@ from klamm.common.ids import NO_NODE
 
 
 class LossReason(IntEnum):
-    """What a controller has observed when it lost its leader; the numbers are those of
-    klamm.v1.LossReason."""
+    """What a controller observed when it lost its leader. Values match klamm.v1.LossReason."""
 
     UNSPECIFIED = 0
     NO_EARLIER_LEADER = 1
-    """It has known no leader since it started."""
+    """The controller has not known any leader since it started."""
     CONNECTION_CLOSED = 2
     PINGS_ENDED = 3
     FETCH_TIMEOUT = 4
     FETCH_FAILED = 5
     """The response to a fetch was invalid, or came from another node."""
     NOT_LEADER = 6
-    """The leader has refused a fetch, because it no longer leads."""
+    """The former leader rejected a fetch because it no longer leads."""
     LATER_EPOCH = 7
     TRANSFER = 8
     SHUTDOWN = 9
@@ -31,7 +30,7 @@ class LossReason(IntEnum):
     SLOW_DISK = 12
     REMOVED = 13
     RESIGNED = 14
-    """The leader has resigned, and has given no reason that this version knows."""
+    """The leader resigned without giving a reason that this version recognizes."""
 
 
 RESIGNATIONS = frozenset(
@@ -45,12 +44,11 @@ RESIGNATIONS = frozenset(
         LossReason.RESIGNED,
     }
 )
-"""The reasons that a leader itself gives."""
+"""The reasons that a leader can give when it resigns."""
 
 
 class VoteRefusal(IntEnum):
-    """Why a voter has refused a vote or a pre-vote; the numbers are those of
-    klamm.v1.VoteRefusal."""
+    """Why a voter rejected a vote or pre-vote request. Values match klamm.v1.VoteRefusal."""
 
     UNSPECIFIED = 0
     OLD_EPOCH = 1
@@ -63,7 +61,7 @@ class VoteRefusal(IntEnum):
 
 
 class EventKind(IntEnum):
-    """The numbers are those of klamm.v1.RaftEventKind, which says what fields each kind has."""
+    """The type of a Raft event. klamm.v1.RaftEventKind lists the fields that each type uses."""
 
     UNSPECIFIED = 0
     LOST_LEADER = 1
@@ -79,12 +77,12 @@ class EventKind(IntEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RaftEvent:
-    """One thing that a controller has seen or done. It has no time, so repetitions are equal."""
+    """Something that a controller saw or did. It has no timestamp, so repeats compare equal."""
 
     kind: EventKind
     epoch: int
     peer_id: int = NO_NODE
-    """The leader, the candidate or the successor."""
+    """The other controller involved: the leader, the candidate or the successor."""
     pre_vote: bool = False
     loss: LossReason = LossReason.UNSPECIFIED
     refusal: VoteRefusal = VoteRefusal.UNSPECIFIED
@@ -96,8 +94,10 @@ class RaftEvent:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class EventEntry:
-    """An event and its repetitions. Times are in ms since the Unix epoch, on the clock of the
-    controller that has recorded it."""
+    """An event, how often it occurred, and when it first and last occurred.
+
+    Times are in milliseconds since the Unix epoch, by the clock of the controller that recorded it.
+    """
 
     event: RaftEvent
     count: int
@@ -111,6 +111,6 @@ class ElectionCause:
 
     reason: LossReason
     previous_leader: int = NO_NODE
-    """The last leader that it has known, which may be itself."""
+    """The last leader that the new leader knew of, which may be the same controller."""
     last_heard_ms_ago: int | None = None
-    """The time from that leader's last message to the election; None if it has had none."""
+    """The time from the previous leader's last message to the election, if there was a message."""

@@ -1,4 +1,4 @@
-"""Why a controller knows no leader, or has no vote; see NoLeader and NoVote in quorum.proto."""
+"""Why a controller has no leader or cannot vote (see NoLeader and NoVote in quorum.proto)."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -10,34 +10,37 @@ if TYPE_CHECKING:  # Generated code takes a tenth of a second to import.
 
 
 class NoLeaderReason(Enum):
-    """Each member says which controllers `NoLeader.concerned` has."""
+    """Why a controller has no leader. The reason determines what `NoLeader.concerned` lists."""
 
     ELECTING = auto()
-    """It may reach a majority, but no leader yet. Concerned: the voters that it cannot reach."""
+    """An election may still succeed. `concerned` lists the unreachable voters."""
     NO_MAJORITY = auto()
-    """It reaches too few voters for an election. Concerned: the voters that it cannot reach."""
+    """Too few voters are reachable for an election. `concerned` lists the unreachable ones."""
     EMPTY_LOG = auto()
-    """It votes only if all logs are empty. Concerned: the voters that it cannot reach."""
+    """The controller's log is empty, so it votes only if every other log is empty too.
+
+    `concerned` lists the unreachable voters.
+    """
     NOT_ACCEPTED = auto()
-    """The others follow a leader of an earlier epoch, and ignore it. Concerned: that leader."""
+    """The others ignore this controller and follow an earlier epoch's leader (in `concerned`)."""
     QUORUM_NOT_FOUND = auto()
-    """It joins a quorum of which it knows no voter yet."""
+    """The controller is joining a quorum, but has not found any of its voters yet."""
     OTHER_CLUSTER = auto()
-    """Concerned: the voters at whose addresses it finds another cluster id."""
+    """A different cluster responds at the addresses of the voters listed in `concerned`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NoLeader:
-    """Why one controller knows no leader."""
+    """One controller's explanation of why it has no leader."""
 
     reason: NoLeaderReason
     concerned: Mapping[int, str] = field(default_factory=dict)
-    """The `host:port` of controllers, by node id; empty where it is unknown."""
+    """The `host:port` (or "" if unknown) of each controller that `reason` refers to, by id."""
     voter_count: int = 0
     has_log: bool = True
-    """Whether its log has ever had a record."""
+    """Whether the controller's log has ever contained a record."""
     earlier_epoch: int = 0
-    """For NOT_ACCEPTED: the epoch of the others."""
+    """For NOT_ACCEPTED, the epoch that the other controllers are in."""
 
     def to_wire(self) -> "pb.NoLeader":
         from klamm.v1 import quorum_pb2 as pb
@@ -52,7 +55,7 @@ class NoLeader:
 
     @classmethod
     def from_wire(cls, message: "pb.NoLeader") -> "NoLeader | None":
-        """None if the message has no reason, or one that only a later version knows."""
+        """Decode a message. Returns None if its reason is unset or unknown to this version."""
         from klamm.v1 import quorum_pb2 as pb
 
         if not message.reason or message.reason not in pb.NoLeaderReason.values():
@@ -69,35 +72,35 @@ class NoLeader:
 
 class NoVoteReason(Enum):
     RECOVERING = auto()
-    """Its log may lack records that it has acknowledged."""
+    """The controller's log may be missing records that it acknowledged."""
     DISK_NOT_COMMITTED = auto()
-    """The record that names its directory id is not committed yet."""
+    """The record that contains the controller's directory id is not committed yet."""
     JOINING = auto()
-    """Auto-join has not made it a voter yet."""
+    """Auto-join has not added the controller to the voter set yet."""
     NEW_DISK = auto()
-    """The voter with its node id has another directory id."""
+    """The voter set lists the controller's node id with a different directory id."""
     REMOVED = auto()
-    """Its directory id was removed from the voters."""
+    """The controller's directory id was removed from the voter set."""
     OBSERVER = auto()
-    """No voter has its node id."""
+    """The controller's node id is not in the voter set."""
     DISK_FULL = auto()
-    """It is one of several voters, and has just failed to write, so no commit can rely on it."""
+    """The controller is one of several voters, and cannot help commit because its disk is full."""
 
     @property
     def needs_administrator(self) -> bool:
-        """Whether the controller gets a vote only by a command."""
+        """Whether an administrator must run a command before the controller can vote."""
         return self in (NoVoteReason.NEW_DISK, NoVoteReason.REMOVED, NoVoteReason.OBSERVER)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NoVote:
-    """Why one controller has no vote."""
+    """Why one controller cannot vote."""
 
     reason: NoVoteReason
     detail: str = ""
-    """For people. RECOVERING: how records were lost. JOINING: why the last attempt has failed."""
+    """Display text: how records were lost (RECOVERING), or why joining last failed (JOINING)."""
     is_id_taken: bool = False
-    """For REMOVED: whether a voter with another directory id has its node id."""
+    """For REMOVED, whether a voter with a different directory id now uses the same node id."""
 
     def to_wire(self) -> "pb.NoVote":
         from klamm.v1 import quorum_pb2 as pb
@@ -110,7 +113,7 @@ class NoVote:
 
     @classmethod
     def from_wire(cls, message: "pb.NoVote") -> "NoVote | None":
-        """None if the message has no reason, or one that only a later version knows."""
+        """Decode a message. Returns None if its reason is unset or unknown to this version."""
         from klamm.v1 import quorum_pb2 as pb
 
         if not message.reason or message.reason not in pb.NoVoteReason.values():

@@ -1,13 +1,13 @@
-"""The state of the quorum, from a survey of the controllers and from a local cluster's processes.
+"""Derives the quorum's state from the controllers' reports and any local process information.
 
-The first of these that applies is the verdict:
+The verdict is the first of these that applies:
 
-    LEADER              any controller names a leader that a majority has just confirmed
-    NO_MAJORITY         no voter can reach a majority, by what is known of processes, cuts and
-                        votes; or none of those that respond reaches enough voters with a vote
+    LEADER              some controller names a leader that a majority has just confirmed
+    NO_MAJORITY         stopped processes, network cuts or lost votes rule out any majority
     NO_RESPONSE         no controller responds
-    UNCONFIRMED_LEADER  a controller still names a leader
-    NO_LEADER           an election may succeed, or something else is wrong; see `explainer`
+    UNCONFIRMED_LEADER  a controller still names a leader, but no majority confirms it
+    NO_MAJORITY         every responding controller reaches too few voters that can vote
+    NO_LEADER           an election may still succeed, or something else is wrong (see `explainer`)
 """
 
 from collections.abc import Collection, Container, Iterable, Mapping
@@ -47,13 +47,13 @@ class LocalControllers:
     cut_links: frozenset[frozenset[str]] = frozenset()
     """The pairs of nodes, by name, that cannot reach each other."""
     cuts: tuple[str, ...] = ()
-    """For people: the network partitions that interrupt these links."""
+    """Descriptions of the network partitions that cut these links, for display."""
     removed: Mapping[int, str] = field(default_factory=dict)
     """The names of the controllers that were removed from the cluster and stopped, by id."""
 
 
 class Verdict(Enum):
-    """See the module's docstring."""
+    """The overall state of the quorum. The module docstring defines each value."""
 
     LEADER = auto()
     NO_MAJORITY = auto()
@@ -66,17 +66,17 @@ class Standing(StrEnum):
     """The state of one controller. The values are shown to users."""
 
     ACTIVE = "active"
-    """It is the leader, and a majority confirms that."""
+    """The controller is the leader, as confirmed by a majority."""
     STANDBY = "standby"
-    """It is a voter, and fetches from the active controller."""
+    """The controller is a voter that fetches from the active controller."""
     NO_VOTE = "no vote"
-    """Its id is that of a voter, but it may not vote."""
+    """The controller's id is in the voter set, but it cannot currently vote."""
     OBSERVER = "observer"
-    """It runs, and its id is not that of a voter."""
+    """The controller is running, but is not in the voter set."""
     LEADERLESS = "leaderless"
-    """It responds, but does not follow an active controller."""
+    """The controller responds, but is not following an active controller."""
     UNREACHABLE = "unreachable"
-    """The active controller cannot hear it. Without an active controller: it does not respond."""
+    """The leader does not hear from the controller or, if none leads, it does not respond."""
     PAUSED = "paused"
     DOWN = "down"
 
@@ -87,16 +87,16 @@ class ControllerStatus:
     name: str
     address: str
     is_voter: bool
-    """Whether a voter has its id."""
+    """Whether the controller's id is in the voter set."""
     standing: Standing
     view: OwnView | None
-    """None if it has not responded."""
+    """The controller's own report, or None if it did not respond."""
     no_vote: NoVote | None
-    """Why it has no vote, by its own word or else by the leader's."""
+    """Why the controller cannot vote, according to its own report or else the leader's."""
 
     @property
     def is_absent(self) -> bool:
-        """Whether it is down, paused or unreachable."""
+        """Whether the controller is down, paused or unreachable."""
         return self.standing in (Standing.DOWN, Standing.PAUSED, Standing.UNREACHABLE)
 
     @property
@@ -104,7 +104,7 @@ class ControllerStatus:
         return self.no_vote is not None and self.no_vote.reason is NoVoteReason.DISK_FULL
 
     def to_json(self) -> dict[str, Any]:
-        """Its state, and what it says about itself. Null stands for unknown, and -1 for none."""
+        """Return the status as JSON, where null means unknown and a node id of -1 means none."""
         own = None if self.view is None else self.view.description
         return {
             "name": self.name,
@@ -123,14 +123,13 @@ class ControllerStatus:
 class QuorumStatus:
     verdict: Verdict
     controllers: tuple[ControllerStatus, ...]
-    """All voters, observers and local controllers, by id."""
+    """All voters, observers and local controllers, sorted by id."""
     epoch: int | None
     """The epoch of the leader; None unless the verdict is LEADER."""
     leader_description: "DescribeQuorumResponse | None"
-    """The quorum as the leader sees it; None without a leader, or without the right."""
+    """The leader's view of the quorum. None if there is no leader or access was denied."""
     electable: tuple[str, ...]
-    """The names of the voters that may reach a majority, by what is known of processes, cuts and
-    votes."""
+    """The voters that could win an election, given the known outages, cuts and lost votes."""
     survey: Survey
     local: LocalControllers | None
 
@@ -141,7 +140,7 @@ class QuorumStatus:
 
     @property
     def names(self) -> dict[int, str]:
-        """The names of its controllers, and of a local cluster's former ones, by id."""
+        """The controllers' names by id, including those removed from a local cluster."""
         removed = {} if self.local is None else self.local.removed
         return {**removed, **{row.id: row.name for row in self.controllers}}
 
@@ -156,8 +155,11 @@ class QuorumStatus:
 
     @property
     def can_lose(self) -> int | None:
-        """How many more voters may fail. None if that is unknown: without the leader's description,
-        or if a new leader has not had a fetch of enough voters yet."""
+        """How many more voters can fail without losing the majority, or None if unknown.
+
+        It is unknown without the leader's description, and until enough voters have fetched from a
+        new leader.
+        """
         spare_count = self.healthy_count - majority_of(len(self.voters))
         return None if self.leader_description is None or spare_count < 0 else spare_count
 
@@ -168,8 +170,11 @@ class QuorumStatus:
 
     @property
     def explainer(self) -> OwnView | None:
-        """The controller whose reason for knowing no leader says most about the quorum. One that
-        reaches no majority comes last, because it may be cut off while the others elect."""
+        """The controller whose report best explains why the quorum has no leader.
+
+        A controller that cannot reach a majority is the last choice, because it may simply be
+        partitioned while the others hold an election.
+        """
 
         def rank(view: OwnView) -> tuple[bool, ...]:
             return _lacks_majority(view), not _has_log(view), view.no_vote is not None
@@ -185,7 +190,7 @@ def majority_of(voter_count: int) -> int:
 def electable(
     voters: Collection[str], missing: Container[str], cut_links: Container[frozenset[str]] = ()
 ) -> tuple[str, ...]:
-    """The voters that reach a majority, by name.
+    """Return the names of the voters that can reach a majority.
 
     Args:
         voters: All voters.
@@ -202,14 +207,14 @@ def electable(
 
 
 def combine(survey: Survey, local: LocalControllers | None = None) -> QuorumStatus:
-    """The state of the quorum.
+    """Combine the controllers' reports into the state of the whole quorum.
 
     Args:
-        survey: What the controllers have said. A response counts for more than the state of a
-            local process, because a controller may have been started by hand.
-        local: The processes, if it is a local cluster.
+        survey: The controllers' reports. A response overrides a local process state of "down",
+            because someone may have started the controller by hand.
+        local: The state of the processes, if this is a local cluster.
     """
-    # Of two disks with the same id, the one with the vote comes last, and so it is kept.
+    # If two controllers report the same id, keep the one that can vote, which sorts last.
     views = {view.id: view for view in sorted(survey.views, key=lambda view: not view.no_vote)}
     processes = {} if local is None else {row.id: row for row in local.controllers}
     stopped = {
@@ -230,7 +235,8 @@ def combine(survey: Survey, local: LocalControllers | None = None) -> QuorumStat
         **{view.id: view.address for view in views.values()},
     }
     if witness is not None and witness.leader_id is not None:
-        addresses.setdefault(witness.leader_id, "")  # A leader that is being removed is no voter.
+        # A leader that is being removed is not in the voter set.
+        addresses.setdefault(witness.leader_id, "")
     controllers = []
     for node_id, address in sorted(addresses.items()):
         view = views.get(node_id)
@@ -279,8 +285,10 @@ def _verdict(
 
 
 def _voteless(controllers: Iterable[ControllerStatus], survey: Survey) -> set[int]:
-    """The ids of the voters that cannot take part in the next election, although they run. A
-    lost vote does not come back by itself, unless all logs are empty, as in a new cluster."""
+    """Return the ids of the running voters that cannot vote in the next election.
+
+    Without a leader they cannot regain their votes, unless every log is empty, as in a new cluster.
+    """
     knows_leader = any(view.leader_id is not None for view in survey.views)
     if knows_leader or not any(_has_log(view) for view in survey.views):
         return set()
@@ -309,7 +317,7 @@ def _electable(
 def _voters(
     survey: Survey, witness: OwnView | None, local: Iterable[LocalController]
 ) -> Mapping[int, str]:
-    """The voters' addresses by id, from the source that is most likely to be up to date."""
+    """Return the voters' addresses by id, from the most up-to-date source available."""
     if witness is not None:
         own = (view for view in survey.views if view.id == witness.leader_id)
         return next(own, witness).voters
@@ -322,7 +330,7 @@ def _voters(
 def _observers(
     description: "DescribeQuorumResponse | None", local: LocalControllers | None
 ) -> dict[int, str]:
-    """The observers' addresses by id. The leader needs seconds to miss one that was stopped."""
+    """Return the observers' addresses by id, omitting local controllers that were just removed."""
     removed = {} if local is None else local.removed
     observers = observer_addresses(description)
     return {node_id: address for node_id, address in observers.items() if node_id not in removed}
@@ -364,7 +372,12 @@ def _standing(
     *,
     is_voter: bool,
 ) -> Standing:
-    """`witness`: a view with a confirmed leader. `description`: that leader's."""
+    """Classify one controller.
+
+    Args:
+        witness: A report that names a confirmed leader, if there is one.
+        description: That leader's description of the quorum, if available.
+    """
     if witness is not None and node_id == witness.leader_id:
         return Standing.ACTIVE
     if _no_vote(node_id, view, description) is not None:
@@ -379,8 +392,11 @@ def _standing(
 
 
 def name_of(node_id: int, local: LocalControllers | None) -> str:
-    """`controller-ID`, as in the Compose file. In a local cluster, where `controller-1` has the id
-    101, a controller that has joined from elsewhere is `controller ID`."""
+    """Return a controller's display name, normally `controller-ID` as in the Compose file.
+
+    A local cluster has its own names (`controller-1` has the id 101). To avoid confusion, a
+    controller that joined it from elsewhere is called `controller ID`.
+    """
     if local is None:
         return f"controller-{node_id}"
     names = {**local.removed, **{row.id: row.name for row in local.controllers}}
@@ -407,8 +423,7 @@ def _has_log(view: OwnView) -> bool:
 
 
 def observer_addresses(description: "DescribeQuorumResponse | None") -> dict[int, str]:
-    """Return the address of each non-voting controller that a leader hears, by id. An address is
-    empty if the leader does not know it."""
+    """Return the address (or "" if unknown) of each observer that the leader hears from, by id."""
     if description is None:
         return {}
     return {

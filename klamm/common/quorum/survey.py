@@ -1,7 +1,7 @@
-"""What the controllers say about themselves.
+"""The state that each controller reports about itself.
 
-No majority is needed for that, so they may disagree: one that is cut off stays in its epoch while
-the others elect a leader.
+A controller can answer without a majority, so the reports may disagree. For example, a partitioned
+controller stays in its old epoch while the others elect a new leader.
 """
 
 from collections.abc import Collection, Mapping
@@ -21,26 +21,26 @@ SURVEY_TIMEOUT_MS = 1_500
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OwnView:
-    """What one controller says about itself."""
+    """One controller's report of its own state."""
 
     id: int
     address: str
-    """The `host:port` at which it has responded."""
+    """The `host:port` at which the controller responded."""
     cluster_id: str = ""
     epoch: int
     leader_id: int | None
-    """The leader that it knows."""
+    """The leader according to this controller, or None if it knows of none."""
     is_confirmed: bool = False
-    """Whether a majority has confirmed that leader since the request."""
+    """Whether a majority confirmed that leader after the request was sent."""
     voters: Mapping[int, str] = field(default_factory=dict)
-    """The advertised addresses of the voters that it knows, by node id."""
+    """The voters' advertised addresses by node id, according to this controller."""
     no_leader: NoLeader | None = None
     description: "DescribeQuorumResponse | None" = None
-    """Its role, vote and log; None if they were not requested, or the caller lacks the right."""
+    """The controller's role, vote and log. None if not requested or if access was denied."""
 
     @classmethod
     def of(cls, address: str, response: "FindControllerResponse") -> "OwnView":
-        """The view in a response from `address`. Its leader does not count as confirmed."""
+        """Build a view from a FindController response, treating its leader as unconfirmed."""
         header = response.header
         return cls(
             id=header.responder_id,
@@ -54,7 +54,7 @@ class OwnView:
 
     @property
     def no_vote(self) -> NoVote | None:
-        """None if it has a vote, or that is unknown."""
+        """Why the controller cannot vote. None if it can vote, or if that is unknown."""
         if self.description is None:
             return None
         return NoVote.from_wire(self.description.responder_no_vote)
@@ -68,10 +68,10 @@ class Survey:
     failures: Mapping[str, str] = field(default_factory=dict)
     """For each address without a response, a phrase such as "connection refused"."""
     forwarded: "DescribeQuorumResponse | None" = None
-    """The description of a leader that the caller cannot reach, which a standby has passed on."""
+    """The leader's description, relayed by a standby when the caller cannot reach the leader."""
     last_known_voters: Mapping[int, str] = field(default_factory=dict)
-    """The voters' addresses by id, from an earlier survey. They count if nobody responds."""
+    """The voters' addresses by id from an earlier survey, used if no controller responds."""
 
     def without(self, ids: Collection[int]) -> "Survey":
-        """The survey without the views of controllers that are known to have failed since."""
+        """Return a copy without the reports of these controllers, which have since failed."""
         return replace(self, views=tuple(view for view in self.views if view.id not in ids))

@@ -1,7 +1,8 @@
-"""The words for the state of the quorum, in errors, `/readyz`, commands and the console.
+"""Describes the quorum's state in words, for errors, `/readyz`, commands and the console.
 
-The results are clauses: `sentence` makes a sentence of one. `names` has the controllers' names by
-id. Nodes and libraries know none, so they speak of ids.
+The functions return clauses, which `sentence` turns into sentences. The `names` argument maps
+controller ids to display names. Nodes and libraries do not know any names, so their messages use
+ids.
 """
 
 from collections.abc import Mapping
@@ -28,7 +29,7 @@ NOT_BEGUN = (
     "a controller with an empty log votes only when all other voters have responded, so start "
     "them all, and check that their host names resolve"
 )
-"""For a controller with an empty log that misses other voters, as while a new cluster starts."""
+"""Advice for a controller that has an empty log and cannot reach some voters."""
 
 LOGS_LOST = (
     "this controller's log is empty, and it votes only if all voters began with empty logs "
@@ -36,8 +37,11 @@ LOGS_LOST = (
     f"its log, keep that disk, and {SEE_RECOVER}. If none has, restore a backup with `klamm "
     "metadata restore`, or restart all controllers to begin a new cluster without topics"
 )
-"""For a controller with an empty log that reaches all other voters. It takes a restart to begin
-anew, because until then each remembers the first disk that it has seen of every other voter."""
+"""Advice for a controller that has an empty log and can reach every voter.
+
+Starting a new cluster requires a restart, because each running controller remembers the first
+directory id that it saw for every other voter.
+"""
 
 _START_THEM = "Start them or repair the network"
 _IF_LOST = f"if they are lost permanently, {SEE_RECOVER}"
@@ -47,18 +51,18 @@ _MISSING = {
     Standing.PAUSED: ("is paused", "are paused"),
     Standing.NO_VOTE: ("has no vote", "have no vote"),
 }
-"""What is said of one voter that cannot vote, and of several."""
+"""The singular and plural phrases for voters that cannot vote."""
 _FULL = ("has a full disk", "have full disks")
 
 
 def sentence(clause: str) -> str:
-    """The clause with a full stop, and a capital letter unless it begins with a node's name."""
+    """Add a full stop to a clause, and capitalize it unless it starts with a node's name."""
     is_name = "-" in clause.partition(" ")[0]
     return f"{clause if is_name else clause[0].upper() + clause[1:]}."
 
 
 def problem(status: QuorumStatus, names: Names = NO_NAMES) -> str:
-    """Why the quorum has no active controller; empty if it has one."""
+    """Explain why the quorum has no active controller, or return "" if it has one."""
     explainer = status.explainer
     match status.verdict:
         case Verdict.LEADER:
@@ -83,7 +87,7 @@ def problem(status: QuorumStatus, names: Names = NO_NAMES) -> str:
 
 
 def failures(status: QuorumStatus) -> str:
-    """What has happened at each address without a response."""
+    """Describe the failure at each address that did not respond."""
     return "; ".join(f"{address}: {what}" for address, what in status.survey.failures.items())
 
 
@@ -118,7 +122,7 @@ def _too_few(status: QuorumStatus) -> str:
 
 
 def no_leader(node_id: int, why: NoLeader, names: Names = NO_NAMES) -> str:
-    """Why one controller knows no leader, and what to do."""
+    """Explain why one controller has no leader, and what to do about it."""
     me = _name(node_id, names)
     concerned = _concerned(why, names)
     match why.reason:
@@ -165,7 +169,7 @@ def no_leader(node_id: int, why: NoLeader, names: Names = NO_NAMES) -> str:
 
 
 def no_vote(node_id: int, why: NoVote, names: Names = NO_NAMES) -> str:
-    """Why one controller has no vote, and how it gets one."""
+    """Explain why one controller cannot vote, and how to fix that."""
     me = names.get(node_id, "this controller")
     option = f"--id {me if me.partition('-')[2].isdigit() else node_id}"
     match why.reason:
@@ -201,8 +205,7 @@ def no_vote(node_id: int, why: NoVote, names: Names = NO_NAMES) -> str:
 
 
 def notes(status: QuorumStatus) -> list[str]:
-    """Return what a user must know besides the `problem`: the network cuts, and why each controller
-    that responded has no vote or no leader."""
+    """List details to show after `problem`: network cuts, and who has no vote or no leader."""
     names = status.names
     found = []
     if status.local is not None and status.local.cuts and status.electable:
@@ -236,7 +239,7 @@ def _own_view(node_id: int, why: NoLeader, names: Names) -> str:
 
 
 def role(controller: ControllerStatus) -> str:
-    """A controller's own role in Raft, with what the role alone would hide."""
+    """Return a controller's Raft role, qualified with "(no vote)" or "(unconfirmed)" if needed."""
     if controller.view is None or controller.view.description is None:
         return controller.standing if controller.is_absent else "unknown"
     own = controller.view.description
@@ -245,12 +248,13 @@ def role(controller: ControllerStatus) -> str:
     if controller.standing is Standing.NO_VOTE:
         return f"{own.responder_role} (no vote)"
     if own.leader_id == controller.id and controller.standing is not Standing.ACTIVE:
-        return f"{own.responder_role} (unconfirmed)"  # It has not noticed that it has no majority.
+        # This leader has not yet noticed that it lost its majority.
+        return f"{own.responder_role} (unconfirmed)"
     return own.responder_role
 
 
 def tolerance(voter_count: int, healthy_count: int) -> str:
-    """How many more voters may fail."""
+    """Describe how many more voters can fail, as in "3 voters, 3 healthy: 1 more can fail"."""
     can_lose = healthy_count - majority_of(voter_count)
     counts = f"{voter_count} voter{'' if voter_count == 1 else 's'}, {healthy_count} healthy"
     return f"{counts}: no majority" if can_lose < 0 else f"{counts}: {can_lose} more can fail"

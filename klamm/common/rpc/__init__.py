@@ -1,4 +1,4 @@
-"""What all gRPC channels, servers and calls of Klamm have in common.
+"""The code shared by all of Klamm's gRPC channels, servers and calls.
 
     channel      host:port → calls         options of the transport, both ends
     transport    plain text or TLS         certificates, renewed while the node runs

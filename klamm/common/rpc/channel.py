@@ -1,9 +1,9 @@
-"""Opens channels to other nodes, and has the transport options of clients and servers.
+"""Opens gRPC channels to other nodes, and defines the client and server transport options.
 
-gRPC's defaults are made for the internet: they retry an unreachable address after up to two
-minutes. With these options a node that is back is found within RECONNECT_MS. If a node fails
-without closing its connections, keepalive pings notice it within about a minute; the
-connections of `liveness` do so within a second.
+gRPC's defaults are designed for the internet, and wait up to two minutes before retrying an
+unreachable address. With these options, a restarted node is found within RECONNECT_MS. If a node
+fails without closing its connections, keepalive pings detect that in about a minute. The dedicated
+connections in `liveness` detect it within a second.
 
 Source: https://grpc.github.io/grpc/core/group__grpc__arg__keys.html
 """

@@ -1,9 +1,9 @@
-"""Pings between nodes, which tell a lost machine from a busy one, and all timings of detection.
+"""Uses gRPC pings to tell a lost machine from a busy one, and defines the detection timeouts.
 
-A machine that is frozen, or has lost its power or its network, closes no connection. Short
-heartbeats would notice that, but also every pause of a busy event loop. gRPC's own threads respond
-to pings whatever Python is doing. So nodes keep an extra connection with frequent pings, which gRPC
-closes as soon as one response is late.
+A machine that freezes, or loses power or its network, does not close its connections. A short
+heartbeat timeout would detect that, but would also fire whenever the event loop was busy. gRPC's
+own threads answer pings regardless of what Python is doing. Nodes therefore keep an extra
+connection with frequent pings, which gRPC closes as soon as one reply is late.
 
     controller ──▶ the liveness port of each other controller
     broker     ──▶ the liveness port of each controller

@@ -1,7 +1,8 @@
 """The messages of gRPC's error model, health checks and reflection, from `proto/standard`.
 
-They are in a descriptor pool of their own, because a project may also import Google's packages with
-the same messages. docs/decisions/039-no-grpc-add-ons.md says why Klamm does not.
+They use a private descriptor pool, to avoid conflicts if an application also imports Google's
+packages for the same messages. docs/decisions/039-no-grpc-add-ons.md explains why Klamm does not
+depend on those packages.
 """
 
 from importlib.resources import files

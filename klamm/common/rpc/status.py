@@ -1,4 +1,4 @@
-"""Converts between errors of whole calls and `google.rpc.Status`.
+"""Converts call-level errors to and from `google.rpc.Status`.
 
     error                reason (ErrorInfo)   gRPC code
     NotControllerError   NOT_CONTROLLER       FAILED_PRECONDITION   leader_id, leader_address, epoch

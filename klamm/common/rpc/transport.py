@@ -6,9 +6,9 @@
                             ├─ pinged, wait_lost    a connection that notices a lost node
                             └─ explain              why there is no connection, as a message
 
-grpcio implements TLS. It always checks that a server's certificate has the host's name, and it
-cannot request clients' certificates without requiring them. A node refuses to start with keys that
-would need either (`klamm/common/config/security.py`).
+grpcio's TLS has two limitations: hostname verification cannot be turned off, and client
+certificates cannot be optional. A node refuses to start if its configuration asks for either
+(`klamm/common/config/security.py`).
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""Authorization by the ACLs in the metadata log.
+"""Authorizes operations using the ACLs in the metadata. The first rule that applies wins:
 
     1. super users may do everything
     2. a matching DENY forbids it

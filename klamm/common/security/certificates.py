@@ -4,9 +4,9 @@
       checked for changes   ├─ client_context   connections to other brokers
                             └─ material         gRPC
 
-All connections with the same `ssl.*` settings share one `Certificates`, and so use the last files
-that were good. A renewal affects only new connections. If changed files cannot be used, an error is
-logged once, and nothing changes.
+All connections with the same `ssl.*` settings share one `Certificates` object, which holds the most
+recent valid files. A renewal affects only new connections. If the changed files are invalid, an
+error is logged once and the old certificates stay in use.
 """
 
 import asyncio

@@ -1,5 +1,7 @@
-"""SCRAM authentication: the client proves that it knows the password without sending it, and the
-server stores nothing that could be used to log in. Pure.
+"""SCRAM authentication, without any I/O.
+
+The client proves that it knows the password without sending it, and the server stores nothing that
+could be used to log in.
 
     client ── n,,n=alice,r=NONCE ──▶ server              ServerSession.challenge
            ◀── r=NONCE…,s=SALT,i=4096 ──

@@ -1,9 +1,8 @@
-"""Verifies OAUTHBEARER tokens: they must be signed with a known key of the issuer, be for this
-audience, and not have expired.
+"""Verifies an OAUTHBEARER token's signature, audience and expiry.
 
-The keys come from `sasl.oauthbearer.jwks.endpoint.url`. They are fetched again periodically, and
-when a token names an unknown key; the latter only now and then, because anybody can send such a
-token. Source: RFC 7628, RFC 7519, KIP-768.
+The signing keys come from `sasl.oauthbearer.jwks.endpoint.url`. They are refreshed periodically,
+and also when a token names an unknown key. That second kind of refresh is rate-limited, because
+anyone can send such a token. Source: RFC 7628, RFC 7519, KIP-768.
 """
 
 import asyncio

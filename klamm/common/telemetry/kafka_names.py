@@ -1,8 +1,8 @@
-"""Shows metrics also under the names that dashboards and alerts for Kafka use.
+"""Also exports metrics under the names that Kafka dashboards and alerts expect.
 
-These are the names that Prometheus' JMX exporter produces with the rules of Strimzi's examples.
-Most dashboards for Kafka on Kubernetes use them. Kafka computes rates and averages itself; here
-they are over the last WINDOW_S seconds, or since the previous scrape if that is longer ago.
+These are the names that the Prometheus JMX exporter produces with Strimzi's example rules, which
+most dashboards for Kafka on Kubernetes use. Some of Kafka's metrics are rates and averages. Klamm
+computes them over the last WINDOW_S seconds, or since the previous scrape if that was longer ago.
 """
 
 import os

@@ -1,8 +1,8 @@
-"""The table of all metrics, with Kafka's meaning and Prometheus' naming.
+"""Defines all metrics. They mean the same as Kafka's, but follow Prometheus naming conventions.
 
-Names contain base units, and counters end with `_total`. Labels have few fixed values, except for
-node ids, the lag of groups and throttled clients, whose numbers are limited. The second argument is
-Kafka's name of the metric; empty if Kafka has none.
+Names include their base unit, and counters end in `_total`. Most labels have a small fixed set of
+values, and the number of series for nodes, group lag and throttled clients is bounded. The second
+argument of each definition is Kafka's name for the metric, or "" if Kafka has no equivalent.
 
     from klamm.common.telemetry import metrics
     metrics.RAFT_CURRENT_EPOCH.set(7)

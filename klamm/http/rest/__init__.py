@@ -1,4 +1,4 @@
-"""Topics, configs, groups and records, with paths and bodies of Confluent's REST API, version 3.
+"""A REST API for topics, configs, groups and records, modelled on Confluent's REST API v3.
 
     curl localhost:9099/v3/clusters/-/topics
     curl 'localhost:9099/v3/clusters/-/topics/orders/records?from=-10'
@@ -11,9 +11,8 @@
     records        reads and produces records        │
     version_2      produces records as version 2     ╯
 
-Confluent's API cannot read records, delete consumer groups, change their offsets, or tell the lags
-of share groups: these routes are Klamm's own, and so is `-` in place of the cluster's id. There are
-no schemas, and no ACLs.
+Klamm adds its own routes to read records, delete consumer groups, change their offsets, and report
+share group lag. It also accepts `-` in place of the cluster id. Schemas and ACLs are not supported.
 
 Source: https://docs.confluent.io/platform/current/kafka-rest/api.html
 """

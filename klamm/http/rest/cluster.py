@@ -1,4 +1,4 @@
-"""The cluster of a request, the form of all answers, and errors."""
+"""Shared code for the REST routes: finding the cluster, and formatting responses and errors."""
 
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable
 from contextlib import asynccontextmanager

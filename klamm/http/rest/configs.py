@@ -1,4 +1,4 @@
-"""The configs of a topic, of one broker, and of all brokers."""
+"""The REST routes for topic configs, broker configs and cluster-wide broker defaults."""
 
 from collections.abc import Callable
 from typing import Literal, NamedTuple

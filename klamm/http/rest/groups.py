@@ -1,4 +1,4 @@
-"""Consumer groups, their members and lags."""
+"""The REST routes for consumer groups, their members and their lag."""
 
 import re
 from typing import Annotated

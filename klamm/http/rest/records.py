@@ -1,4 +1,4 @@
-"""Reads and produces records."""
+"""The REST routes that read and produce records."""
 
 import asyncio
 import base64

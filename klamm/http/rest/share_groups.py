@@ -1,4 +1,4 @@
-"""Share groups, their members and lags."""
+"""The REST routes for share groups, their members and their lag."""
 
 from typing import Annotated
 

@@ -1,4 +1,4 @@
-"""Topics and their partitions."""
+"""The REST routes for topics and partitions."""
 
 from fastapi import APIRouter
 

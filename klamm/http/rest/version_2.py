@@ -1,4 +1,4 @@
-"""Produces records with the paths and bodies of version 2 of Confluent's API.
+"""The routes for producing records that are compatible with Confluent's REST API v2.
 
     POST /topics/orders    {"records": [{"key": …, "value": …, "partition": 0}]}
 

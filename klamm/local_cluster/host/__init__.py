@@ -1,11 +1,12 @@
-"""The host: the process that runs the clusters of a test process, and their operations.
+"""The *host*, a helper process that runs clusters and their operations for a test process.
 
     the test's process                          the host
     Cluster ──▶ Remote ── function, arguments ──▶ Server ──▶ operation ──▶ Harness ──▶ nodes
                        ◀──── result or error ────
 
-Tests freeze clocks, replace `asyncio.sleep`, and install other event loops. None of that reaches
-another process, and the test's side of a call needs only a socket (decision 60).
+Tests may freeze the clock, patch `asyncio.sleep`, or install a different event loop. Running the
+cluster in a separate process isolates it from all of that, and the test needs only a socket to call
+it (decision 60).
 
     process   starts the host, once for each test process; `__main__` is the host's main function
     remote    the test's side of a call

@@ -1,7 +1,8 @@
 """Rewrites error messages for the author of a test.
 
-Nodes, clients and `LocalCluster` word their advice for the command line. But `klamm` commands do
-not find a test's cluster, and its logs are usually deleted by the time that the message is read.
+Errors from nodes, clients and `LocalCluster` suggest running `klamm` commands or reading log files.
+That advice is useless in a test, because those commands cannot find the test's cluster, and its
+logs are usually deleted before anyone reads the message.
 """
 
 import re

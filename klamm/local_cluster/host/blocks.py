@@ -1,4 +1,4 @@
-"""An operation that is a context manager, for a `with` block in the test's process.
+"""Lets a `with` block in the test process drive a context manager that runs in the host.
 
     block = remote.keep(Block.of)
     try:
@@ -7,8 +7,8 @@
     finally:
         block.run(Block.leave)
 
-The caller has the block before it is entered. So it can also leave the block if it was interrupted
-or cancelled just as the host had entered it.
+The caller obtains the block before entering it. It can therefore always leave the block, even if it
+is interrupted or cancelled just as the host enters it.
 """
 
 from collections.abc import Callable

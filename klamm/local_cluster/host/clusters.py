@@ -1,4 +1,4 @@
-"""Opens the clusters of the host, and closes those that are left at its end."""
+"""Opens clusters in the host process, and closes any that remain when the host exits."""
 
 import asyncio
 import tempfile

@@ -1,4 +1,4 @@
-"""Starts the host of this process, and ends it when this process exits."""
+"""Starts the host for this test process, and stops it when this process exits."""
 
 import _socket
 import atexit

@@ -4,9 +4,9 @@
     fault = harness.keep(faults.refuse, …)      likewise, but the result stays in the host
     fault.read("hits")
 
-This code must work whatever a test has patched. So it has no event loop, does not sleep, and reads
-no clock: its only timeouts are those of system calls, which go by the real clock. Its sockets are
-those of `_socket`, because mocks, pytest-socket and gevent replace the ones of `socket`.
+This code must work no matter what a test has patched. It therefore uses no event loop, never sleeps
+and reads no clock, relying only on system call timeouts. It uses `_socket` directly, because mocks,
+pytest-socket and gevent all patch `socket`.
 """
 
 import _socket

@@ -1,4 +1,4 @@
-"""Runs the code under test as a process, and starts it again as a supervisor in production does.
+"""Runs the code under test as a process, and restarts it as a production supervisor would.
 
     start ─▶ runs ─┬─ fails, or a fault ends it ─▶ its sessions are ended ─▶ start
                    └─ exit status 0, or the test ends it ─▶ its sessions are ended ─▶ waits

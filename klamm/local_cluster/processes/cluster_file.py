@@ -1,5 +1,4 @@
-"""Reads and writes DIR/cluster.json, which has the addresses and process ids of a local cluster's
-nodes."""
+"""Reads and writes DIR/cluster.json, which lists a local cluster's addresses and process ids."""
 
 import json
 import os

@@ -1,8 +1,8 @@
-"""The environment variables of the processes that a local cluster starts for itself.
+"""Filters the environment variables that a local cluster's own processes inherit.
 
-The variables of a user's shell or test are meant for the user's own program. Some of them are also
-read by Python, or by a library that Klamm uses. There they would stop a node, slow it down, or make
-it write to the program's files. A broker in a container does not see them either.
+The variables in a user's shell or test are meant for the user's program, but Python and Klamm's
+dependencies read some of them too. They could crash a node, slow it down, or make it write to the
+program's files. A broker in a container would not see them either.
 """
 
 import os

@@ -1,8 +1,7 @@
-"""Tells brokers which faults are in force, and counts how often each has happened. Also tells
-brokers how much time a test has added.
+"""Tells brokers about active faults and added time, and counts how often each fault fires.
 
-Runs in the process that started the brokers. Each broker keeps a connection to the service's Unix
-socket; `klamm.common.faults.messages` has the messages.
+The service runs in the process that started the brokers. Each broker stays connected to its Unix
+socket, and exchanges the messages defined in `klamm.common.faults.messages`.
 """
 
 import asyncio

@@ -3,13 +3,12 @@
     this process ── command, environment; stdin, output, directory ──▶ fork server ── fork ──▶ node
                  ◀───────────────────────────── process id, pidfd ─────────────────────────────┘
 
-A node that imports everything itself needs half a second more of CPU time for its start, and
-15 MB more memory.
+Forking saves each node half a second of CPU time at startup, and 15 MB of memory.
 
-It consists of two processes, for controllers and for brokers, which import their code at the same
-time. Both end with this process. Nodes do not need them: if one is killed, they continue, and the
-next node starts both again. Threads and gRPC's connections do not survive a fork, so the fork
-server must never have any.
+There are two server processes, one for controllers and one for brokers, so that their imports run
+in parallel. Both exit when this process does. If one is killed, running nodes are unaffected, and
+both servers are restarted when the next node starts. Threads and gRPC connections do not survive a
+fork, so a fork server must never create any.
 
 This module imports little, so that `klamm up` can start the fork server before anything else.
 """

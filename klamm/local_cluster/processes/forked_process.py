@@ -1,4 +1,4 @@
-"""A node that `fork_server` has started, as a process that an event loop can wait for."""
+"""Wraps a node started by `fork_server` in a process object that asyncio code can wait for."""
 
 import asyncio
 import os

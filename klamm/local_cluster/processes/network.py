@@ -1,7 +1,8 @@
 """Simulates network partitions between nodes of a local cluster, and between brokers and clients.
 
-Messages to and from controllers pass through a relay. Brokers themselves do not respond to other
-brokers and clients from which they are cut off. What was sent arrives after the partition.
+Traffic to and from controllers passes through a relay, which holds it during a partition. Brokers
+need no relay, because they hold requests from the brokers and clients that they are cut off from.
+Held traffic is delivered when the partition heals.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""A node of a local cluster as a process.
+"""Manages the process of one node in a local cluster.
 
 down ──start──▶ running ──kill, stop──▶ down
                  │  ▲

@@ -1,9 +1,8 @@
 """Chooses free ports for a local cluster.
 
-The range from which the system takes ports for outgoing connections is avoided, because such a
-connection could take the port of a node that is down for a moment. Nodes listen on TCP ports only.
-While a cluster exists, its process holds the UDP ports with the same numbers as locks, so that two
-clusters that start at the same time do not choose the same port.
+The ephemeral port range is avoided, because an outgoing connection could take the port of a node
+that is briefly down. Nodes use only TCP, so a cluster binds the UDP ports with the same numbers as
+locks. This keeps two clusters that start at the same time from choosing the same port.
 """
 
 import random

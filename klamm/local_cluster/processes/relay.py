@@ -12,8 +12,8 @@ input as lines of JSON, and confirms each with a line:
     {"names": {"127.0.0.1:9093": "controller-1"}}     the names of the controllers' addresses
     {"cut": [["broker-2", "controller-1"]]}           all pairs that are cut off from now on
 
-Its first line of output has its port and a random password. It serves only callers with this
-password, or every user of the machine could make connections in the name of the cluster's owner.
+The relay's first line of output contains its port and a random password. It requires that password,
+because otherwise any user on the machine could open connections as the cluster's owner.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""A timeout whose error says what was awaited. That of `asyncio.timeout` has no text."""
+"""A timeout whose error says what it was waiting for, unlike `asyncio.timeout`."""
 
 import asyncio
 from collections.abc import AsyncIterator

@@ -1,5 +1,4 @@
-"""AlterReplicaLogDirs (key 34), versions 1-2: moves replicas between a broker's log directories
-(KIP-113)."""
+"""AlterReplicaLogDirs (key 34), versions 1-2: moves replicas between log directories (KIP-113)."""
 
 from klamm.common.protocol.schema import Int16, Int32, String, array, message
 

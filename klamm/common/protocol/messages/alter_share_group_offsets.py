@@ -1,6 +1,4 @@
-"""AlterShareGroupOffsets (key 91), version 0: sets the start offsets of an empty share group
-(KIP-932).
-"""
+"""AlterShareGroupOffsets (key 91), version 0: resets an empty share group's offsets (KIP-932)."""
 
 from klamm.common.protocol.schema import (
     ZERO_UUID,

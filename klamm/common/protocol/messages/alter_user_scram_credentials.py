@@ -1,4 +1,4 @@
-"""AlterUserScramCredentials (key 51), version 0: passwords, hashed by the client (KIP-554)."""
+"""AlterUserScramCredentials (key 51), version 0: sets or deletes SCRAM credentials (KIP-554)."""
 
 from klamm.common.protocol.schema import Bytes, Int8, Int16, Int32, String, array, message
 

@@ -1,7 +1,6 @@
-"""ConsumerGroupHeartbeat (key 68), versions 0-1: the requests of members in the consumer protocol
-(KIP-848).
+"""ConsumerGroupHeartbeat (key 68), versions 0-1: joins, stays in or leaves a group (KIP-848).
 
-Null fields have not changed since the last heartbeat.
+A null field means that the value has not changed since the last heartbeat.
 """
 
 from klamm.common.protocol.schema import ZERO_UUID, Int16, Int32, String, Uuid, array, message, wire

@@ -1,4 +1,4 @@
-"""CreatePartitions (key 37), versions 0-3: more partitions for topics that exist (KIP-195)."""
+"""CreatePartitions (key 37), versions 0-3: adds partitions to existing topics (KIP-195)."""
 
 from klamm.common.protocol.schema import Bool, Int16, Int32, String, array, message
 

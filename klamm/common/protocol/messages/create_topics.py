@@ -1,4 +1,7 @@
-"""CreateTopics (key 19), versions 2-7: new topics; from 5 the answer describes them (KIP-525)."""
+"""CreateTopics (key 19), versions 2-7: creates topics.
+
+From version 5, the response also describes the new topics (KIP-525).
+"""
 
 from klamm.common.protocol.schema import (
     ZERO_UUID,

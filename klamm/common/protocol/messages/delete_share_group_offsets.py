@@ -1,6 +1,4 @@
-"""DeleteShareGroupOffsets (key 92), version 0: removes topics from an empty share group
-(KIP-932).
-"""
+"""DeleteShareGroupOffsets (key 92), version 0: deletes an empty share group's offsets (KIP-932)."""
 
 from klamm.common.protocol.schema import ZERO_UUID, Int16, Int32, String, Uuid, array, message
 

@@ -1,4 +1,4 @@
-"""DeleteTopics (key 20), versions 1-6: topics by name; from 6 in `topics`, also by id (KIP-516)."""
+"""DeleteTopics (key 20), versions 1-6: deletes topics by name or, in version 6, by id (KIP-516)."""
 
 from klamm.common.protocol.schema import ZERO_UUID, Int16, Int32, String, Uuid, array, message, wire
 

@@ -1,5 +1,4 @@
-"""DescribeLogDirs (key 35), versions 1-5: the partitions in a broker's log directories
-(KIP-113)."""
+"""DescribeLogDirs (key 35), versions 1-5: lists the partitions in each log directory (KIP-113)."""
 
 from klamm.common.protocol.schema import Bool, Int16, Int32, Int64, String, array, message, wire
 

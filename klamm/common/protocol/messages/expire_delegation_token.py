@@ -1,4 +1,4 @@
-"""ExpireDelegationToken (key 40), versions 1-2: ends the life of a token (KIP-48)."""
+"""ExpireDelegationToken (key 40), versions 1-2: expires a delegation token (KIP-48)."""
 
 from klamm.common.protocol.schema import Bytes, Int16, Int32, Int64, message
 

@@ -1,10 +1,16 @@
-"""Fetch (key 1), versions 4-18: record batches from a leader to a consumer or a follower.
+"""Fetch (key 1), versions 4-18: reads record batches, for a consumer or a follower.
 
-A follower says who it is in `replica_id`, and from version 15 in `replica_state` (KIP-903).
-Versions: 7 fetch sessions (KIP-227); 9 leader epochs (KIP-320); 11 racks (KIP-392); 12 is flexible,
-and tells where logs diverge (KIP-595); 13 topic ids in place of names (KIP-516); 16 node endpoints
-(KIP-951); 17 directory ids (KIP-853); 18 what the follower knows to be
-committed (KIP-1166).
+A follower identifies itself in `replica_id` or, from version 15, in `replica_state` (KIP-903).
+Other versions added:
+
+     7  fetch sessions (KIP-227)
+     9  leader epochs (KIP-320)
+    11  the consumer's rack (KIP-392)
+    12  flexible encoding, and detection of diverging logs (KIP-595)
+    13  topic ids instead of names (KIP-516)
+    16  the endpoints of new leaders (KIP-951)
+    17  directory ids (KIP-853)
+    18  the follower's high watermark (KIP-1166)
 """
 
 from klamm.common.protocol.schema import (

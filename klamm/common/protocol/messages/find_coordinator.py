@@ -1,7 +1,8 @@
 """FindCoordinator (key 10), versions 0-6: which broker coordinates a group or a transaction.
 
-One key up to version 3, several in `coordinator_keys` and `coordinators` from 4 (KIP-699).
-`key_type` is 0 for a group, 1 for a transactional id, 2 for a share group (6, KIP-932).
+Up to version 3, a request has one key. From version 4, it can have several, in `coordinator_keys`
+(KIP-699). `key_type` is 0 for a group, 1 for a transactional id, and, from version 6, 2 for a share
+group (KIP-932).
 """
 
 from klamm.common.protocol.schema import Int8, Int16, Int32, String, array, message, wire

@@ -1,4 +1,4 @@
-"""IncrementalAlterConfigs (key 44), versions 0-1: set, delete, append, subtract (KIP-339)."""
+"""IncrementalAlterConfigs (key 44), versions 0-1: changes individual config keys (KIP-339)."""
 
 from klamm.common.protocol.schema import Bool, Int8, Int16, Int32, String, array, message
 

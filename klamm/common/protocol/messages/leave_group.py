@@ -1,4 +1,4 @@
-"""LeaveGroup (key 13), versions 0-5: members leave; from version 3 several at once (KIP-345)."""
+"""LeaveGroup (key 13), versions 0-5: removes a member or, from version 3, several (KIP-345)."""
 
 from klamm.common.protocol.schema import Int16, Int32, String, array, message, wire
 

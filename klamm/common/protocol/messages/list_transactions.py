@@ -1,6 +1,7 @@
 """ListTransactions (key 66), versions 0-2: transactional ids of one coordinator (KIP-664).
 
-Version 1 filters by how long they are open (KIP-994), 2 by a pattern of the id (KIP-1152).
+Version 1 adds a filter on a transaction's duration (KIP-994), and version 2 adds a pattern for the
+transactional id (KIP-1152).
 """
 
 from klamm.common.protocol.schema import Int16, Int32, Int64, String, array, message, wire

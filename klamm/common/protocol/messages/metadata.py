@@ -1,7 +1,8 @@
 """Metadata (key 3), versions 0-13: brokers, topics, and who leads which partition.
 
-`topics` null asks for all topics; empty asks for none, but in version 0 for all. Versions: 9 is
-flexible; 10 topic ids (KIP-516), by which 12 may ask; 13 a top-level error code (KIP-1102).
+A null `topics` requests all topics. An empty list requests none, except in version 0, where it also
+means all. Version 9 adds flexible encoding, 10 adds topic ids (KIP-516), 12 allows requesting
+topics by id, and 13 adds a top-level error code (KIP-1102).
 """
 
 from klamm.common.protocol.schema import (

@@ -1,5 +1,4 @@
-"""OffsetForLeaderEpoch (key 23), versions 2-4: the end offset of a leader epoch (KIP-101,
-KIP-320)."""
+"""OffsetForLeaderEpoch (key 23), versions 2-4: finds where an epoch ends (KIP-101, KIP-320)."""
 
 from klamm.common.protocol.schema import Int16, Int32, Int64, String, array, message, wire
 

@@ -1,9 +1,13 @@
 """Produce (key 0), versions 0-13: record batches from a producer to a leader.
 
-No response is sent for `acks` 0. Versions: 3 is the first with record batches of magic 2, and those
-before it are read only to be refused; 9 is flexible; 10 tells the
-current leader (KIP-951); 11 may answer TRANSACTION_ABORTABLE, 12 adds
-partitions to the transaction (KIP-890); 13 has topic ids in place of names (KIP-516).
+With acks=0, no response is sent. Versions before 3 use an older record format, and are decoded only
+so that they can be rejected. Later versions added:
+
+     9  flexible encoding
+    10  the current leader in error responses (KIP-951)
+    11  the TRANSACTION_ABORTABLE error (KIP-890)
+    12  implicitly adding partitions to the transaction (KIP-890)
+    13  topic ids instead of names (KIP-516)
 """
 
 from klamm.common.protocol.schema import (

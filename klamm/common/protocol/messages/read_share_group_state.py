@@ -1,6 +1,4 @@
-"""ReadShareGroupState (key 84), version 0: a partition's new leader asks the share coordinator for
-the state of its records (KIP-932).
-"""
+"""ReadShareGroupState (key 84), version 0: loads a share partition's delivery state (KIP-932)."""
 
 from klamm.common.protocol.messages.write_share_group_state import StateBatch
 from klamm.common.protocol.schema import (

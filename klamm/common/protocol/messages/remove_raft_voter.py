@@ -1,4 +1,4 @@
-"""RemoveRaftVoter (key 81), version 0: lets a controller continue as an observer (KIP-853)."""
+"""RemoveRaftVoter (key 81), version 0: removes a controller from the voter set (KIP-853)."""
 
 from klamm.common.protocol.schema import ZERO_UUID, Int16, Int32, String, Uuid, message
 

@@ -1,4 +1,4 @@
-"""ShareAcknowledge (key 79), versions 1-2: what became of acquired records (KIP-932).
+"""ShareAcknowledge (key 79), versions 1-2: accepts, releases or rejects records (KIP-932).
 
 From version 2 on, a member can renew its locks (KIP-1222).
 """

@@ -1,4 +1,4 @@
-"""ShareGroupHeartbeat (key 76), version 1: the requests of members of share groups (KIP-932).
+"""ShareGroupHeartbeat (key 76), version 1: joins, stays in or leaves a share group (KIP-932).
 
 The member chooses its own id. Null fields have not changed since the last heartbeat.
 """

@@ -1,5 +1,4 @@
-"""TxnOffsetCommit (key 28), versions 0-6: commits a group's offsets in a transaction (KIP-98,
-KIP-447).
+"""TxnOffsetCommit (key 28), versions 0-6: commits offsets in a transaction (KIP-98, KIP-447).
 
 From version 5 on, it also adds the group to the transaction (KIP-890). Version 6 has topic ids
 (KIP-1319).

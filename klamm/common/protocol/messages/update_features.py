@@ -1,6 +1,6 @@
 """UpdateFeatures (key 57), versions 0-2: changes the finalized feature levels (KIP-584, KIP-778).
 
-Until version 1, each feature has a result. All results are the same.
+Versions 0 and 1 return a result per feature. The update is atomic, so they are all the same.
 """
 
 from klamm.common.protocol.schema import Bool, Int8, Int16, Int32, String, array, message, wire

@@ -1,7 +1,6 @@
-"""WriteShareGroupState (key 85), versions 0-1: a partition's leader gives the share coordinator the
-state of records that has changed (KIP-932).
+"""WriteShareGroupState (key 85), versions 0-1: saves a share partition's delivery state (KIP-932).
 
-From version 1 on, with the number of records that are complete (KIP-1226).
+Version 1 adds the number of records whose delivery is complete (KIP-1226).
 """
 
 from klamm.common.protocol.schema import (
