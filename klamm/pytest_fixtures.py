@@ -375,8 +375,8 @@ def _port(config: pytest.Config) -> int:
 def _start_cluster(pytest_config: pytest.Config, **asked: Any) -> "Cluster":
     if not os.path.exists(__file__):
         _fail(
-            "A cluster cannot start while the file system is faked, as by pyfakefs. Request the "
-            "Klamm fixture before the fixture `fs`."
+            "A cluster cannot start while the file system is faked, for example by pyfakefs. "
+            "Request the Klamm fixture before the fixture `fs`."
         )
     from klamm.common.errors import StartError
     from klamm.sweep.watch import notice_reads

@@ -68,7 +68,10 @@ async def create(
                     await asyncio.sleep(RETRY_S)
                 active = sum(broker.active for broker in metadata.image.brokers.values())
                 if active < min_brokers:
-                    reason = f"{MIN_BROKERS_KEY} is {min_brokers}, but only {active} are unfenced"
+                    reason = (
+                        f"{MIN_BROKERS_KEY} is {min_brokers}, but the number of unfenced brokers "
+                        f"is {active}"
+                    )
                 else:
                     reason = await _create(missing, controllers, metadata)
                 if reason and reason != reported:

@@ -33,5 +33,5 @@ def check_not_older(
         if place not in offsets or topic.is_deleted(image):
             continue
         if topic.topic_id not in image.topics.by_id:
-            why = f"{place[0]!r} was created again, and this broker's metadata do not have it yet"
+            why = f"{place[0]!r} was recreated, and this broker's metadata does not include it yet"
             raise ApiError(ErrorCode.COORDINATOR_LOAD_IN_PROGRESS, why)

@@ -92,9 +92,11 @@ class ColdReads:
         silent_ms = self._clock.monotonic_ms() - self._progress_ms
         is_hanging = self._running > 0 and silent_ms >= HANG_MS
         if is_hanging and not self._was_hanging:
-            _log.error("the disk hangs: asking to be fenced until it responds", for_ms=silent_ms)
+            _log.error(
+                "the disk is hanging: asking to be fenced until it responds", for_ms=silent_ms
+            )
         elif self._was_hanging and not is_hanging:
-            _log.info("the disk responds again")
+            _log.info("the disk is responding again")
         self._was_hanging = is_hanging
         return is_hanging
 

@@ -79,7 +79,7 @@ class _Progress:
         self._reads = 1 if offset > self._offset else self._reads + 1
         self._offset = max(self._offset, offset)
         if self._reads > READS_MAX:
-            raise RuntimeError(f"reads do not get beyond offset {offset}")
+            raise RuntimeError(f"reads are stuck at offset {offset}")
 
 
 class DirtyPart(NamedTuple):

@@ -184,7 +184,7 @@ def _check(
         # Replicas compare their logs by epochs, and recovery takes a lower one for damage.
         reason = (
             f"its log has leader epoch {last_epoch}, but the controllers have only reached "
-            f"{partition.leader_epoch}: they seem to run on an old copy of their disks"
+            f"{partition.leader_epoch}: they seem to be running on an old copy of their disks"
         )
         return Verdict(Action.WAIT, reason)
     if NO_EPOCH < last_epoch < partition.unclean_epoch and not is_history_followed:

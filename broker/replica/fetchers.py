@@ -121,7 +121,7 @@ class Fetchers:
             if leader in image.brokers and leader not in self._without_listener:
                 self._without_listener.add(leader)
                 _log.warning(
-                    "cannot reach a leader, because it does not advertise the listener of "
+                    "cannot reach a leader, because it does not advertise the listener named by "
                     "inter.broker.listener.name",
                     leader=leader,
                     listener=listener,
@@ -129,7 +129,7 @@ class Fetchers:
             return None
         if leader in self._without_listener:
             self._without_listener.remove(leader)
-            _log.info("a leader advertises the listener now", leader=leader, listener=listener)
+            _log.info("a leader now advertises the listener", leader=leader, listener=listener)
         fetcher = self._fetchers[leader] = Fetcher(
             leader,
             endpoint.host,

@@ -138,4 +138,4 @@ class OldData:
         return lambda: rehearse() if self._is_readable else None
 
     def _changed(self) -> ApiError:
-        return ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, f"{self._name} has changed during a read")
+        return ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, f"{self._name} changed during a read")

@@ -47,14 +47,14 @@ def guarded(partition: MaintainedPartition, work: Work) -> Iterator[None]:
     except _InterruptedChangeError as error:
         _log.exception(f"partition offline after an error in {work}", partition=partition.name)
         partition.failed_upkeep |= {work}
-        partition.take_offline(f"{work} has failed while it changed the log: {error}")
+        partition.take_offline(f"{work} failed while modifying the log: {error}")
     except Exception:
         if work not in partition.failed_upkeep:
             _log.exception(f"{work} failed, will retry", partition=partition.name)
         partition.failed_upkeep |= {work}
     else:
         if work in partition.failed_upkeep:
-            _log.info(f"{work} works again", partition=partition.name)
+            _log.info(f"{work} is working again", partition=partition.name)
             partition.failed_upkeep -= {work}
 
 

@@ -77,7 +77,10 @@ def _writes(writes: Writes, metadata: Metadata) -> Iterator[str]:
     if partitions is None and metadata.answer is Answer.YES:
         yield "The active controller has not described the partitions."
     elif partitions is None:
-        yield "Writes continue where all in-sync replicas still run, but no controller can check."
+        yield (
+            "Writes continue on partitions whose in-sync replicas are all running, but no "
+            "controller can confirm this."
+        )
     elif partitions.rejecting:
         yield f"Writes with acks=all fail on {_share(partitions.rejecting, partitions.total)}:"
         causes = {

@@ -127,7 +127,7 @@ def _check_has_leader(response: DescribeQuorumResponse) -> None:
         return
     why = response.error_message
     if TimeoutCause.NO_MAJORITY not in timeout_causes(why):
-        why = f"The broker reaches no controller that has a majority: {why}"
+        why = f"The broker cannot reach a controller that has a majority: {why}"
     raise UnreachableError(why)
 
 

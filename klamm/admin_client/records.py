@@ -152,8 +152,8 @@ async def _fetch_rows(
         if len(left_out) == len(places):
             raise ApiError(
                 ErrorCode.REQUEST_TIMED_OUT,
-                f"the leader of {topic}-{places[0][1]} has not loaded the records from its disk in "
-                "time. Try again",
+                f"the leader of {topic}-{places[0][1]} did not load the records from disk in time. "
+                "Try again",
             )
         places = left_out
     return rows

@@ -75,8 +75,8 @@ HttpOption = Annotated[
     typer.Option(
         "--http/--no-http",
         help=(
-            "Serve the web console and the HTTP API for fault injection. [default: as at the "
-            "cluster's last start, or else --no-http]"
+            "Serve the web console and the HTTP API for fault injection. [default: the cluster's "
+            "previous setting, or --no-http]"
         ),
     ),
 ]

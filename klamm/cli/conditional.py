@@ -19,8 +19,9 @@ OPTION = typer.Option(
     metavar="OFFSET",
     min=0,
     max=2**63 - 1,
-    help="Refuse the change for a topic that an administrator has created or changed since this "
-    "metadata offset, which `klamm topics describe` shows. Not with --bootstrap-server.",
+    help="Reject the change if an administrator has created or changed the topic since this "
+    "metadata offset, which `klamm topics describe` shows. Cannot be used with "
+    "--bootstrap-server.",
 )
 ConditionOption = Annotated[int | None, OPTION]
 
@@ -34,7 +35,7 @@ def check_target(connection: Connection) -> None:
     if connection.bootstrap_server is not None:
         raise typer.BadParameter(
             "--if-unchanged-since cannot be combined with --bootstrap-server, because Kafka's "
-            "protocol has no conditions: use --controller or --dir"
+            "protocol has no conditional requests: use --controller or --dir"
         )
 
 

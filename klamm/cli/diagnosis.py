@@ -134,9 +134,9 @@ def _local_advice(status: QuorumStatus, directory: Path) -> str:
     if status.local is not None and status.local.cuts:
         advice.append(f"To heal the network, run `klamm cut --heal --dir {directory}`.")
     if resume := command("resume", Standing.PAUSED):
-        advice.append(f"To resume what is paused, run {resume}.")
+        advice.append(f"To resume the paused nodes, run {resume}.")
     if start := command("start", Standing.DOWN):
-        advice.append(f"To start what is down, run {start}.")
+        advice.append(f"To start the stopped nodes, run {start}.")
     if _may_be_lost(status):
         advice.append(_LOST)
     return " ".join(advice) or f"The logs may show why: {directory / 'logs'}."

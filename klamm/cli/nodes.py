@@ -113,7 +113,7 @@ def _find_all(directory: Path, names: list[str]) -> list[cluster_file.RunningNod
 
 
 def restart(nodes: NodesArgument, directory: DirOption = None) -> None:
-    """Shut down nodes gracefully and start them again, each after the one before is ready.
+    """Restart nodes gracefully, waiting for each to be ready before stopping the next.
 
     \b
     klamm restart broker-1
@@ -139,7 +139,7 @@ def cut(
         list[str] | None,
         typer.Argument(
             metavar="[NODE]...",
-            help="The nodes to cut off. They still reach each other.",
+            help="The nodes to cut off. They can still reach each other.",
             autocompletion=_node_names,
         ),
     ] = None,
@@ -153,7 +153,9 @@ def cut(
     ] = None,
     heal: Annotated[
         bool,
-        typer.Option("--heal", help="End the cuts that name a NODE, or all cuts without NODE."),
+        typer.Option(
+            "--heal", help="Heal the cuts that name a NODE, or all cuts if no NODE is given."
+        ),
     ] = False,
     directory: DirOption = None,
     format_: OutputOption = Output.TABLE,

@@ -189,7 +189,7 @@ class _SegmentFile:
         except OSError as error:
             raise CommandError(
                 f"Cannot read {self.path}: {error.strerror}. Check its permissions and the disk. "
-                "To do without its records, move it out of the directory."
+                "To skip its records, move it out of the directory."
             ) from error
 
 
@@ -245,7 +245,7 @@ def _find_segments(directory: Path) -> list[_SegmentFile]:
     ]
     if not segments:
         raise CommandError(
-            f"{directory} contains no log segments. Give the directory of one partition."
+            f"{directory} contains no log segments. Specify the directory of one partition."
         )
     return segments
 
@@ -255,8 +255,8 @@ def _list(directory: Path) -> list[str]:
         return sorted(path.name for path in directory.iterdir())
     except OSError as error:
         raise CommandError(
-            f"Cannot read {directory}: {error.strerror}. Give the directory of one partition, "
-            "which this user may read."
+            f"Cannot read {directory}: {error.strerror}. Specify a partition directory that this "
+            "user can read."
         ) from error
 
 
@@ -280,8 +280,9 @@ def _log_start_offset(directory: Path) -> Offset:
 def _read_log_starts(directory: Path) -> dict[TopicPartition, Offset]:
     path = directory / checkpoint.LOG_START_CHECKPOINT
     advice = (
-        "Only this file says which records were deleted. To produce all records, also deleted "
-        "ones, copy the partition's *.log files to an empty directory, and give that."
+        "Only this file says which records were deleted. To produce all records, including "
+        "deleted ones, copy the partition's *.log files to an empty directory and use that "
+        "instead."
     )
     try:
         return checkpoint.decode_offsets(path, path.read_bytes())

@@ -134,7 +134,7 @@ def _note_left_out(files: "PartitionFiles") -> None:
     for part in parts:
         output.note(f"Left out {part}.")
     if parts:
-        output.note("If the topic is compacted, keys may be back with old or deleted values.")
+        output.note("If the topic is compacted, old or deleted values may have reappeared.")
 
 
 @pass_connection

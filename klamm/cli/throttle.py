@@ -115,8 +115,8 @@ def imposed(cluster: Cluster, copies: Copies, rate: int) -> tuple[Throttle, Chan
             if len(value or "") > TOPIC_CONFIG_VALUE_CHARACTERS_MAX:
                 raise CommandError(
                     f"{topic} has too many moves for a throttle: {key} can have at most "
-                    f"{TOPIC_CONFIG_VALUE_CHARACTERS_MAX} characters. Move its partitions in "
-                    "parts, by naming them as TOPIC:PARTITION."
+                    f"{TOPIC_CONFIG_VALUE_CHARACTERS_MAX} characters. Move a few partitions at a "
+                    "time, by naming them as TOPIC:PARTITION."
                 )
     return (
         Throttle(throttle.entries | added, throttle.former_rates | former_rates),

@@ -21,7 +21,7 @@ FORMAT_KEY = "klamm.format"
 UNNUMBERED = 0
 """The format of data that do not name one."""
 
-START_ANEW = "delete the data directories of all nodes of its cluster, or choose other ones"
+START_ANEW = "delete the data directories of all nodes in the cluster, or choose new directories"
 """The advice for a node that is started by hand."""
 
 
@@ -46,7 +46,7 @@ class FormatError(StartError):
             super().__init__(
                 f"{subject} was written by an earlier version of Klamm: {formats}. It was not "
                 "changed, and cannot be converted. To keep its data, run the version that wrote "
-                "it, and copy the topics to a new cluster with a Kafka client. To start anew, "
+                "it, and copy the topics to a new cluster with a Kafka client. To start over, "
                 f"{start_anew}."
             )
 
@@ -57,7 +57,7 @@ class ClusterFormatError(UnknownRecordError):
     def __init__(self, found: int) -> None:
         self.found = found
         super().__init__(
-            f"the cluster's metadata have data format {found}, and this version reads only format "
+            f"the cluster's metadata has data format {found}, and this version reads only format "
             f"{FORMAT}: run the controllers' version of Klamm on this node, with a new data "
             "directory, or create a new cluster with this version"
         )

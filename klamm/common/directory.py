@@ -232,8 +232,8 @@ def _refuse_other_format(
     if found == UNNUMBERED and meta_data.startswith(b"#"):  # Java begins the file with the date.
         raise StartError(
             f"The data directory {path} was formatted by Apache Kafka, and has {data_names[0]}. "
-            "Klamm cannot import Kafka's data, and has not changed them. To start anew, "
-            f"{start_anew}. If they have to be formatted, use Klamm's `kafka-storage`."
+            "Klamm cannot import Kafka's data, and has not changed it. To start over, "
+            f"{start_anew}. If the directories need formatting, use Klamm's `kafka-storage`."
         )
     raise FormatError(f"The data directory {path}", found, start_anew)
 

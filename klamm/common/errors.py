@@ -293,8 +293,9 @@ class RolledBackError(DefiniteError):
 
     def __init__(self, evidence: str) -> None:
         super().__init__(
-            f"the cluster has gone back to an earlier state ({evidence}): its volumes were put "
-            "back, or it was restored. Discard what this watch has delivered, and begin a new one"
+            f"the cluster has gone back to an earlier state ({evidence}): its volumes were rolled "
+            "back, or it was restored. Discard what this watch has delivered, and start a new "
+            "watch"
         )
 
 

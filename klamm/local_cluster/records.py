@@ -294,7 +294,7 @@ class _Leader:
             await asyncio.sleep(RETRY_PAUSE_S)
         raise self._incomplete(
             f"its new leader, broker-{self._partition.leader_id}, does not know yet which records "
-            "are committed. To learn that, it needs as many replicas in sync as min.insync.replicas"
+            "are committed. To learn that, it needs at least min.insync.replicas in-sync replicas"
         )
 
     async def _wait_for_markers(self, high_watermark: int, settle_s: float) -> int:
@@ -318,8 +318,8 @@ class _Leader:
                 if is_late:
                     raise self._incomplete(
                         f"the transaction at offset {stable} may have ended, but its marker is not "
-                        "committed. That needs the transaction's coordinator, and as many replicas "
-                        "in sync as min.insync.replicas"
+                        "committed. That needs the transaction's coordinator, and at least "
+                        "min.insync.replicas in-sync replicas"
                     )
                 await asyncio.sleep(RETRY_PAUSE_S)
         return stable
@@ -349,7 +349,7 @@ class _Leader:
         return ApiError(
             ErrorCode.OFFSET_NOT_AVAILABLE,
             f"the records of {self._name} cannot be read completely: {why}. Read them when the "
-            "brokers are back and in sync, or let more brokers run.",
+            "brokers are back and in sync, or keep more brokers running.",
         )
 
     async def _list_offset(self, timestamp: Timestamp, isolation_level: int = 0) -> int:

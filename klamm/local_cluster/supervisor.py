@@ -198,8 +198,8 @@ class Supervisor:
 def slow_start_notice(directory: Path) -> Iterator[None]:
     """If the block takes long, tell a user at a terminal that the cluster is still starting."""
     notice = (
-        f"The cluster is still starting, and has up to {START_TIMEOUT_S:.0f} s to do so. "
-        f"Its logs are in {directory / 'logs'}.\n"
+        f"The cluster is still starting, which may take up to {START_TIMEOUT_S:.0f} s. Its logs "
+        f"are in {directory / 'logs'}.\n"
     )
     timer = threading.Timer(SLOW_START_S, sys.stderr.write, [notice])
     if sys.stderr.isatty():

@@ -473,8 +473,8 @@ def _header_pairs(headers: Headers) -> list[tuple[object, ...]]:
                 pass
             case _:
                 raise TypeError(
-                    "produce: each of headers must have a str as its name, and str, bytes or None "
-                    f"as its value, got {pair!r}"
+                    "produce: each entry in headers must have a str as its name, and str, bytes "
+                    f"or None as its value, got {pair!r}"
                 )
     return [tuple(pair) for pair in pairs]
 

@@ -141,7 +141,7 @@ class LastUse:
                     self._files.sync_directory(self._directory)
                     self._incarnation_ids.append(incarnation_id)
             except OSError as error:
-                _log.warning("failed to note the registration on the disk", error=error)
+                _log.warning("failed to save the registration to disk", error=error)
             return tuple(other for other in self._incarnation_ids if other != incarnation_id)
 
     def write_broker_epoch(self, epoch: int) -> None:

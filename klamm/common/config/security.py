@@ -295,7 +295,7 @@ def warnings(settings: Settings) -> Iterator[str]:
         name = setting.key.name
         text = setting.text or ""
         if name.endswith("jwks.endpoint.url") and text.startswith("http://"):
-            yield f"{name} does not use https: whoever can change that traffic can forge tokens"
+            yield f"{name} does not use https: anyone who can modify that traffic can forge tokens"
         if name.endswith("plain.sasl.jaas.config") and '="bitnami"' in text:
             yield (
                 f"{name} has Bitnami's default password, which everybody knows: set "

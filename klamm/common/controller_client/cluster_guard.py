@@ -117,7 +117,8 @@ class ClusterGuard:
             address, other = min(self._alternatives.items())
             raise WrongClusterError(
                 f"the given addresses lead to different clusters: {address} belongs to {other}, "
-                f"and another one to {self.identity}. Connect again, with those of one cluster"
+                f"and another one to {self.identity}. Reconnect using the addresses of a single "
+                "cluster"
             )
         if self.is_tentative:
             self._binding = _Binding.SETTLED

@@ -132,7 +132,7 @@ class Discovery:
     def _replaced_error(self) -> WrongClusterError:
         return WrongClusterError(
             f"only another cluster responds: {self._connections.describe()}. Correct the "
-            "addresses, or connect again if the cluster was created anew"
+            "addresses, or reconnect if the cluster was recreated"
         )
 
     # ── FindController ────────────────────────────────────────────────────────────────────────

@@ -419,7 +419,7 @@ class SegmentIndexes:
                 raise CorruptIndexError("the largest timestamp does not match the log")
             youngest = self._youngest_with_tail(youngest)
             if youngest.timestamp_ms < (self.flushed_timestamp_ms or NO_TIMESTAMP):
-                raise CorruptIndexError("the time index lacks its end")
+                raise CorruptIndexError("the time index is truncated")
             if self._loaded is read:  # Otherwise they were rebuilt by the check.
                 self._youngest = youngest
         except CorruptIndexError:

@@ -19,7 +19,7 @@ from klamm.common.quorum.events import (
 
 _LOSSES = {
     LossReason.UNSPECIFIED: "the reason is unknown",
-    LossReason.NO_EARLIER_LEADER: "it had known no leader since it started",
+    LossReason.NO_EARLIER_LEADER: "it had not known a leader since it started",
     LossReason.CONNECTION_CLOSED: "the connection to {leader} closed",
     LossReason.PINGS_ENDED: "{leader} fell silent, and its pings ended",
     LossReason.FETCH_TIMEOUT: "{leader} fell silent, and a fetch timed out",
@@ -63,7 +63,7 @@ def describe_event(event: RaftEvent, names: Mapping[int, str] | None = None) -> 
     voters = listed([name(voter) for voter in event.granting_voters]) or "nobody"
     match event.kind:
         case EventKind.UNSPECIFIED:
-            return f"had an event in {epoch} that only a later version of Klamm knows"
+            return f"had an event in {epoch} that this version of Klamm does not recognize"
         case EventKind.LOST_LEADER:
             return f"lost the leader of {epoch}: {describe_loss(event.loss, peer)}"
         case EventKind.ASKED_FOR_VOTES if event.pre_vote:

@@ -33,9 +33,9 @@ NOT_BEGUN = (
 
 LOGS_LOST = (
     "this controller's log is empty, and it votes only if all voters began with empty logs "
-    "together. If this lasts although all of them run, disks were lost. If one of them still has "
-    f"its log, keep that disk, and {SEE_RECOVER}. If none has, restore a backup with `klamm "
-    "metadata restore`, or restart all controllers to begin a new cluster without topics"
+    "together. If this persists while all of them are running, disks were lost. If one of them "
+    f"still has its log, keep that disk, and {SEE_RECOVER}. If none has, restore a backup with "
+    "`klamm metadata restore`, or restart all controllers to begin a new cluster without topics"
 )
 """Advice for a controller that has an empty log and can reach every voter.
 
@@ -134,7 +134,7 @@ def no_leader(node_id: int, why: NoLeader, names: Names = NO_NAMES) -> str:
             )
         case NoLeaderReason.QUORUM_NOT_FOUND:
             return (
-                f"{me} has not found the quorum that it joins: start the controllers of "
+                f"{me} has not found a quorum to join: start the controllers listed in "
                 "controller.quorum.bootstrap.servers. The first controller of a new cluster needs "
                 "`kafka-storage format --standalone`"
             )
@@ -155,8 +155,8 @@ def no_leader(node_id: int, why: NoLeader, names: Names = NO_NAMES) -> str:
             return f"the quorum has not elected a leader yet: {advice}"
         case NoLeaderReason.ELECTING:
             advice = (
-                f"{_needed(why.voter_count)}. If this lasts, too many of them are paused or have "
-                "no vote, which their /readyz shows; if their disks are lost permanently, "
+                f"{_needed(why.voter_count)}. If this persists, too many of them are paused or "
+                "have no vote, which their /readyz shows; if their disks are lost permanently, "
                 f"{SEE_RECOVER}"
             )
             if not why.concerned:

@@ -74,8 +74,8 @@ name neither, so with them the error is indefinite."""
 
 _CLOSED_AT_ONCE = (
     "the connection was closed before the handshake (usually the controller is down, and a relay "
-    "or a published port accepts in its place; if it runs, TLS settings differ or it has too many "
-    "connections)"
+    "or a published port accepted the connection; if it is running, TLS settings differ or it has "
+    "too many connections)"
 )
 
 _PROBLEMS = (
@@ -106,8 +106,8 @@ class CompactedError(DefiniteError):
 
     def __init__(self, first_offset: Offset) -> None:
         super().__init__(
-            f"the log starts at offset {first_offset}; earlier records have been compacted, or "
-            "the cluster was restored or recovered. Begin again with the present state"
+            f"the log starts at offset {first_offset}; earlier records have been compacted, or the "
+            "cluster was restored or recovered. Start again from the current state"
         )
         self.first_offset = first_offset
 

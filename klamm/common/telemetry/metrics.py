@@ -426,8 +426,8 @@ BROKER_UNREACHABLE_LEADERS = _gauge(
     _B,
     "broker_unreachable_leaders",
     "",
-    "Leaders from which this follower has been unable to fetch for some seconds. Its log has their "
-    "addresses and the errors.",
+    "Leaders that this broker has been unable to fetch from for several seconds. The broker logs "
+    "their addresses and the errors.",
 )
 BROKER_UNUSABLE_PARTITIONS = _gauge(
     _B,
@@ -445,7 +445,7 @@ BROKER_COMPACTION_AGE = _gauge(
     _B,
     "broker_compaction_last_round_age_seconds",
     "time-since-last-run-ms",
-    "Time since compaction has last been through all partitions; 0 if it is turned off.",
+    "Time since compaction last finished checking all partitions; 0 if it is turned off.",
 )
 BROKER_TOMBSTONES_HELD = _gauge(
     _B,
@@ -481,7 +481,7 @@ KAFKA_REQUESTS = _counter(
     _B,
     "kafka_requests_total",
     "RequestsPerSec",
-    "Completed requests, by the first error in the response, which may be that of a partition.",
+    "Completed requests, by the first error in the response, including partition-level errors.",
     "api",
     "error",
 )

@@ -163,7 +163,7 @@ class Network:
                 raise CommandError(f"A cluster can have at most {CUTS_MAX} cuts. Heal some first.")
             for existing, its_links in self._cuts.items():
                 if its_links.pairs == links.pairs and not may_repeat:
-                    raise CommandError(f"This cut exists already: {existing}.")
+                    raise CommandError(f"This cut already exists: {existing}.")
             cut = Cut(next(self._ids), tuple(dict.fromkeys(side)), tuple(dict.fromkeys(others)))
             self._cuts[cut] = links
             self._on_events(_events(NodeEventKind.CUT_OFF, cut, links))

@@ -142,7 +142,7 @@ def _short_directory(name: str) -> tempfile.TemporaryDirectory[str]:
                 return own
             own.cleanup()
     raise StartError(
-        f"The path of a socket may have at most {SOCKET_PATH_BYTES_MAX} bytes, and each of "
+        f"A socket path can be at most {SOCKET_PATH_BYTES_MAX} bytes, and each of "
         f"{', '.join(parents)} is too long or cannot be written. Set TMPDIR to a shorter path."
     )
 

@@ -105,10 +105,10 @@ async def test_nothing_reaches_the_cluster_at_the_advertised_addresses(pair: Pai
 
         remote.format(1)
         remote.start(1)
-        with pytest.raises(WrongClusterError, match="created anew"):  # noqa: PT012 - a stream
+        with pytest.raises(WrongClusterError, match="was recreated"):  # noqa: PT012 - a stream
             async for response in watch:
                 assert "own" not in {event.topic for event in response.events}
-        with pytest.raises(WrongClusterError, match="created anew"):
+        with pytest.raises(WrongClusterError, match="was recreated"):
             await create(client, "late")
         left = await own_client.list_topics(pb.ListTopicsRequest())
         assert [topic.name for topic in left.topics] == ["orders", "own"]

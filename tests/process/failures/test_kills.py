@@ -146,7 +146,7 @@ def test_a_stopping_broker_does_not_wait_without_clients_or_without_other_broker
         for name in own.brokers:
             log = (own.directory / "logs" / f"{name}.log").read_text()
             assert "leadership moved" in log
-            assert "closing the connections of clients" not in log
+            assert "closing client connections" not in log
 
 
 def test_the_whole_cluster_is_stopped_and_started_again(cluster: Running) -> None:

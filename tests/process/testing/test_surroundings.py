@@ -209,7 +209,7 @@ def test_the_fixture_works_and_leaves_nothing_behind(tmp_path: Path, names: Sequ
 @pytest.mark.parametrize(
     ("patch", "message"),
     [
-        ("patch('os.path.exists', return_value=False)", "as by pyfakefs. Request the Klamm"),
+        ("patch('os.path.exists', return_value=False)", "by pyfakefs. Request the Klamm"),
         ("patch('subprocess.Popen')", "subprocess.Popen is replaced by a mock. Start the"),
     ],
     ids=["file system", "processes"],

@@ -418,7 +418,7 @@ def test_two_sides_are_separated_and_healed(tmp_path: Path) -> None:
         assert listed == [
             {"id": 1, "node": side[0], "along_with": side[1:], "others": [], "description": words}
         ]
-        assert f"exists already: {words}." in terminal.type("cut", *side[::-1], status=1).stderr
+        assert f"already exists: {words}." in terminal.type("cut", *side[::-1], status=1).stderr
         assert len(terminal.json("cut", "broker-2", "--from", "broker-3")) == 2
         assert terminal.type("cut", "--heal", "broker-3").stdout == f"{words}\n"
 

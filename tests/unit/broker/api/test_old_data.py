@@ -334,7 +334,7 @@ async def test_the_admin_client_does_not_take_cold_partitions_for_empty(
     disk.evicted.remove(several.partition(0).log.active_segment.path.stat().st_ino)
     with monkeypatch.context() as impatient:
         impatient.setattr(fetch, "DISK_WAIT_MS_MAX", 0)
-        with pytest.raises(ApiError, match="has not loaded the records"):
+        with pytest.raises(ApiError, match="did not load the records"):
             await admin_records.read(client, TOPIC, positions, 100)
     disk.is_working.set()
     found, _ = await admin_records.read(client, TOPIC, positions, 100)

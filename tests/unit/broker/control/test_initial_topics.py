@@ -98,7 +98,7 @@ async def test_it_waits_for_the_rest_of_the_cluster(answer: ErrorCode | Unreacha
 
 async def test_topics_are_created_only_when_enough_brokers_are_unfenced() -> None:
     cluster = Cluster()
-    with pytest.raises(StartError, match=r"min\.brokers is 2, but only 1 are unfenced"):
+    with pytest.raises(StartError, match=r"min\.brokers is 2, .* unfenced brokers is 1"):
         await initial_topics.create(TOPICS, cluster, cluster, 100, min_brokers=2)
     assert not cluster.requests
     cluster.unfence(2)

@@ -62,7 +62,7 @@ def test_an_entry_survives_the_wire_and_an_unknown_kind_is_worded() -> None:
     message = entry_to_wire(entry)
     assert entry_from_wire(message) == entry
     message.kind = quorum_pb2.RaftEventKind.ValueType(99)
-    assert "later version" in describe_event(entry_from_wire(message).event)
+    assert "does not recognize" in describe_event(entry_from_wire(message).event)
 
 
 @pytest.mark.parametrize(

@@ -77,7 +77,7 @@ def test_missing_voters_are_named_with_the_commands_that_start_them(
     told = said(capsys, controllers.network(), "brokers", "list", "--dir", str(directory))
     assert told == (
         "klamm: The quorum has no majority: 2 of 3 voters are needed, but controller-1 and "
-        "controller-2 are down. To start what is down, run "
+        "controller-2 are down. To start the stopped nodes, run "
         f"`klamm start controller-1 controller-2 --dir {directory}`. "
         "If too many controllers are permanently lost, see `klamm quorum recover --help`.\n"
     )
@@ -149,7 +149,7 @@ def test_the_command_that_starts_stopped_controllers_is_named(
     """`klamm up` would refuse, because brokers are running."""
     with_processes(directory, "broker-1")
     told = said(capsys, network(), "brokers", "list", "--dir", str(directory))
-    assert "To start what is down, run `klamm start controller-1" in told
+    assert "To start the stopped nodes, run `klamm start controller-1" in told
     assert "klamm up" not in told
 
 

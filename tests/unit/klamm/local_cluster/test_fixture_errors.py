@@ -28,7 +28,7 @@ MISTAKES: dict[str, Callable[[Any], Any]] = {
     "retention_ms must be str or float": lambda kafka: kafka.create_topic("a", retention_ms=None),
     "times must be int": lambda kafka: kafka.refuse("Produce", "CORRUPT_MESSAGE", "2"),
     "each of *values must be str or bytes or None": lambda kafka: kafka.produce("a", {}),
-    "each of headers must": lambda kafka: kafka.produce("a", "b", headers={"attempt": 1}),
+    "in headers must": lambda kafka: kafka.produce("a", "b", headers={"attempt": 1}),
     "condition must be Callable, got True": lambda kafka: kafka.until(True),
     "members must be int or None": lambda kafka: kafka.wait_for_group("a", members="2"),
     "env must be Mapping or None": lambda kafka: kafka.application("true", env=["A=1"]),

@@ -118,9 +118,9 @@ async def test_a_cluster_that_was_created_anew_fails_all_calls(ours: World) -> N
         await anext(watch)
         quorum.identity = THEIRS
         for _ in range(2):
-            with pytest.raises(WrongClusterError, match="created anew"):
+            with pytest.raises(WrongClusterError, match="was recreated"):
                 await client.create_topics(CreateTopicsRequest(), DEADLINE_MS)
-        with pytest.raises(WrongClusterError, match="created anew"):
+        with pytest.raises(WrongClusterError, match="was recreated"):
             _ = [response async for response in watch]
     assert changes(controllers) == 1
 
