@@ -12,6 +12,7 @@ latest metadata names.
 """
 
 import asyncio
+import socket
 import ssl
 import time
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
@@ -40,6 +41,7 @@ from klamm.common.ids import format_uuid
 from klamm.common.metadata.topic_names import METADATA_TOPIC
 from klamm.common.net import lookups
 from klamm.common.net.kafka_link import KafkaLink
+from klamm.common.prose import listed
 from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.api_versions import ApiVersionsRequest, ApiVersionsResponse
 from klamm.common.protocol.messages.describe_cluster import DescribeClusterRequest
@@ -301,22 +303,23 @@ class KafkaClient:
         is asked first. Raises the errors of `ask`."""
         began_s = time.monotonic()
         while True:
-            refusals: list[KlammError] = []
+            refusals: dict[Address, KlammError] = {}
             for address in sorted(self._servers, key=lambda server: server not in self._links):
                 try:
                     return await self.ask(address, key, request, replaceable=True)
                 except (UnreachableError, WrongClusterError) as error:
-                    refusals.append(error)
-            self.obstacle = "; ".join(str(error).removesuffix(_SEE_STATUS) for error in refusals)
-            if not any(isinstance(error, _SlowBrokerError) for error in refusals):
-                for refusal in refusals:
+                    refusals[address] = error
+            self.obstacle = self._summarize(refusals)
+            if not any(isinstance(error, _SlowBrokerError) for error in refusals.values()):
+                for refusal in refusals.values():
                     if isinstance(refusal, WrongClusterError):
                         raise refusal
-                cause = refusals[-1].__cause__
+                *_, last = refusals.values()
+                cause = last.__cause__
                 if self._on_refusal is None or isinstance(cause, ssl.SSLCertVerificationError):
                     raise UnreachableError(self.obstacle + _SEE_STATUS) from cause
                 if not self._links:
-                    self._on_refusal(str(refusals[-1]))
+                    self._on_refusal(str(last))
                 self._on_refusal = _ignore
             await self._wait_to_retry(began_s)
 
@@ -502,6 +505,34 @@ class KafkaClient:
             raise self._timed_out()
         await asyncio.sleep(RETRY_PAUSE_S)
 
+    def _summarize(self, refusals: Mapping[Address, KlammError]) -> str:
+        """Explain why no bootstrap server can be used, mentioning each network error only once."""
+        by_reason: dict[str, list[str]] = {}
+        clauses = []
+        for address, error in refusals.items():
+            if len(refusals) > 1 and isinstance(error.__cause__, OSError):
+                by_reason.setdefault(self._reason(error.__cause__), []).append(_text(address))
+            else:
+                clauses.append(str(error).removesuffix(_SEE_STATUS))
+        if by_reason:
+            groups = (f"{listed(addresses)} ({reason})" for reason, addresses in by_reason.items())
+            clauses.append(f"No broker is responding at {', or at '.join(groups)}")
+        return "; ".join(clauses)
+
+    def _reason(self, error: OSError) -> str:
+        """Describe a network error in a few words."""
+        match error:
+            case socket.gaierror():
+                return "the host name does not resolve"
+            case ConnectionRefusedError():
+                return "connection refused"
+            case TimeoutError():
+                return "timed out"
+        reason = str(error).rstrip(".") or "it closed the connection"
+        if isinstance(error, ConnectionResetError) and self._security.tls is None:
+            reason += "; if it requires TLS, pass --command-config FILE"
+        return reason
+
     def _timed_out(self) -> UnreachableError:
         why = f"No response within {self._timeout_s:g} s"
         if self.obstacle:
@@ -545,10 +576,7 @@ class KafkaClient:
             why = f"{_text(address)}: {str(error).rstrip('.')}"
             raise ApiError(ErrorCode.SASL_AUTHENTICATION_FAILED, why) from error
         except OSError as error:
-            reason = str(error).rstrip(".") or "it closed the connection"
-            why = f"The broker at {_text(address)} is not responding: {reason}"
-            if isinstance(error, ConnectionResetError) and self._security.tls is None:
-                why += "; if it requires TLS, pass --command-config FILE"
+            why = f"The broker at {_text(address)} is not responding: {self._reason(error)}"
             raise UnreachableError(why + _SEE_STATUS) from error
         self._links[address] = link
         self._versions[address] = versions

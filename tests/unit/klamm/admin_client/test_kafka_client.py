@@ -1,6 +1,8 @@
 """Requests are repeated until a group's coordinator and the partitions' leaders respond."""
 
 import asyncio
+import errno
+import socket
 import ssl
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
@@ -247,3 +249,20 @@ def test_request_timed_out_is_an_unknown_outcome_unless_nothing_can_have_changed
     create = partial(topics.create, name="orders", validate_only=validate_only)
     with pytest.raises(expected):
         KafkaClient.run("one:9092", DEADLINE_S, PLAIN_TEXT, create)
+
+
+async def test_unreachable_brokers_are_reported_in_one_sentence(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async def connect(_client_id: str, host: str, *_: object) -> None:
+        if host == "c":
+            raise OSError(errno.ECONNREFUSED, "Connect call failed ('10.0.0.3', 9092)")
+        raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
+
+    monkeypatch.setattr("klamm.common.net.kafka_link.KafkaLink.connect", connect)
+    with pytest.raises(UnreachableError) as raised:
+        await KafkaClient("a:9092,b:9092,c:9092", DEADLINE_S).metadata()
+    assert str(raised.value) == (
+        "No broker is responding at a:9092 and b:9092 (the host name does not resolve), or at "
+        "c:9092 (connection refused). Run `klamm status` to see what is wrong."
+    )
