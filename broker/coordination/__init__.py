@@ -1,10 +1,10 @@
 """Code shared by the group and transaction coordinators, which store state in internal topics.
 
-    led_partitions         the partitions of that topic that this broker leads
-    coordinated_partition  one such partition: replays its state from the log, writes decisions
-    result                 the result of a decision: records, and a response. Pure
-    record_writer          appends records, and tells when they are committed
-    memory                 limits the memory that clients can fill with state
+    led_partitions         tracks which partitions of the internal topic this broker leads
+    coordinated_partition  loads one such partition's state from its log, and writes changes
+    result                 the records and the response that a request produces
+    record_writer          appends records, and reports when they are committed
+    memory                 limits the memory that clients' state can use
 
 Groups are stored in `__consumer_offsets`, transactional ids in `__transaction_state`.
 """

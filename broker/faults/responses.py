@@ -1,4 +1,4 @@
-"""Builds the response to a request if a fault affects only a part of that request. Pure."""
+"""Builds the response to a request when a fault affects only part of it."""
 
 from dataclasses import fields, is_dataclass
 from typing import Any

@@ -1,4 +1,4 @@
-"""Encodes and decodes transaction markers: control batches that commit or abort. Pure.
+"""Encodes and decodes transaction markers, the control batches that commit or abort.
 
     key     version, type: 0 abort, 1 commit
     value   version, epoch of the transaction's coordinator

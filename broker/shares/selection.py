@@ -1,4 +1,4 @@
-"""Selects the batches of one partition that a ShareFetch can acquire. Pure.
+"""Selects the batches in a partition that a ShareFetch request can acquire.
 
     log         [ released ][ acquired ][ marker ][ new ][ aborted ][ new ][ new ] ...
     selected    [ released ]                      [ new ]           [ new ] enough

@@ -1,4 +1,4 @@
-"""Decides whether a cluster works, for `klamm status` and the web console. Pure.
+"""Assesses a cluster's health for `klamm status` and the web console, without doing any I/O.
 
 `Health` answers three questions: can metadata change, can records be written, and what else may
 fail? The answers come from the controllers' descriptions alone; nothing is written to find out.

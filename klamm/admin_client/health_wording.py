@@ -1,4 +1,4 @@
-"""Puts a cluster's `Health` into words, which `klamm status` and the web console share. Pure."""
+"""Describes a cluster's `Health` in words, for both `klamm status` and the web console."""
 
 from collections.abc import Iterator, Sequence
 from dataclasses import asdict

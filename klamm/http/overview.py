@@ -1,4 +1,4 @@
-"""Builds the console's verdict and its tables of nodes, marking what is unknown. Pure."""
+"""Builds the console's health summary and node tables, marking any values that are unknown."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass

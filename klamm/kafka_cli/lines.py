@@ -1,4 +1,4 @@
-"""Converts lines of standard input to records, as `LineMessageReader` of Apache Kafka does. Pure.
+"""Converts lines of standard input to records, like Kafka's `LineMessageReader`.
 
 It works with bytes, so that values need not be text.
 """

@@ -1,4 +1,4 @@
-"""Reads and writes the JSON files of `kafka-reassign-partitions`. Pure."""
+"""Parses and formats the JSON files that `kafka-reassign-partitions` uses."""
 
 import json
 from collections import Counter

@@ -1,4 +1,4 @@
-"""Reads the client configuration of Kafka's tools: --bootstrap-server, --command-config. Pure."""
+"""Parses the client settings given with --bootstrap-server and --command-config."""
 
 from collections.abc import Iterable
 

@@ -1,10 +1,11 @@
-"""Parses listeners and voters. Pure.
+"""Parses the config values that list listeners and voters, such as:
 
     listeners                       PLAINTEXT://:19092,PLAINTEXT_HOST://0.0.0.0:9092,V6://[::1]:9093
     listener.security.protocol.map  PLAINTEXT_HOST:PLAINTEXT,…
     controller.quorum.voters        1@controller-1:9093,2@controller-2:9093
 
-All functions raise ValueError. The message continues a sentence that begins with the key's name.
+Invalid input raises ValueError. Its message is meant to follow the key's name, as in "listeners
+must be …".
 """
 
 import re

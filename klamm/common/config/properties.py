@@ -1,4 +1,4 @@
-r"""Parses Java `.properties` files, the format of Kafka's configuration. Pure.
+r"""Parses Java `.properties` files, the format of Kafka's configuration.
 
     # a comment          ! another
     node.id=1            key, then = or : or whitespace, then the value

@@ -1,4 +1,4 @@
-"""The security settings of listeners as typed values: TLS, SASL and authorization. Pure.
+"""Converts the TLS, SASL and authorization settings to typed values for each listener.
 
 ssl.* and sasl.* keys, for the listener or for all ──▶ ListenerSecurity ──▶ klamm/common/security
 """

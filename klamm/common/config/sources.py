@@ -1,10 +1,12 @@
-"""Reads settings from a file, the environment, and --override. Pure.
+"""Collects settings from a properties file, the environment and --override arguments.
 
-Each setting is a `Given`, with its source for error messages. Environment variables have the names
-of Apache's container image: `KAFKA_` and the key in capitals, with `_` for `.`, `__` for `_`, and
-`___` for `-`. Bitnami's `KAFKA_CFG_…` and `KAFKA_KRAFT_CLUSTER_ID` work, too, and `KLAMM_…` for
-Klamm's own keys: `KLAMM_HTTP_PORT` is `klamm.http.port`. wurstmeister's `KAFKA_CREATE_TOPICS` is
-`klamm.create.topics`.
+Each setting becomes a `Given`, which remembers its source for error messages. Environment variables
+are named as in Apache's container image: `KAFKA_` followed by the key in capitals, with `_` for
+`.`, `__` for `_`, and `___` for `-`. These are also recognized:
+
+- Bitnami's `KAFKA_CFG_…` and `KAFKA_KRAFT_CLUSTER_ID`;
+- `KLAMM_…` for Klamm's own keys, so `KLAMM_HTTP_PORT` sets `klamm.http.port`;
+- wurstmeister's `KAFKA_CREATE_TOPICS`, which sets `klamm.create.topics`.
 """
 
 import re

@@ -1,4 +1,4 @@
-"""The configuration of a topic. Its own keys override the defaults of the nodes. Pure.
+"""A topic's typed configuration. Values take precedence in this order:
 
     topic's own keys  ▶  broker's static keys (log.retention.ms, …)  ▶  Kafka's defaults
 

@@ -1,4 +1,4 @@
-"""Divides a request into the part that a fault affects and the rest. Pure.
+"""Splits a request into the part that a fault affects and the rest.
 
     Produce  topic_data[orders].partition_data[0, 1]         fault: topic orders, partition 0
         ─▶  affected  topic_data[orders].partition_data[0]   gets an error

@@ -1,4 +1,4 @@
-"""The messages between the `FaultService` and a broker, and their encoding. Pure.
+"""Defines and encodes the messages between the `FaultService` and a broker.
 
 Each message is one line of JSON: its fields, and `type`, the name of its class.
 

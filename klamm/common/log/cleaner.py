@@ -1,4 +1,4 @@
-"""Compaction: keeps only the last record of each key. Pure.
+"""The compaction algorithm, which keeps only the last record for each key. It does no I/O.
 
     offset      0  1  2    3  4    5     6  7              0 … 4      5     6  7
     before    [ a  b  a ][ b  a ][ c ][  a  b ]    after  [ empty ][ c ][  a  b ]

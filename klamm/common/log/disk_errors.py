@@ -1,4 +1,4 @@
-"""Classifies the errors of a disk: no room, damaged data, or a failed device. Pure.
+"""Classifies a disk error as lack of space, damaged data or a failed device.
 
 Each category is a subclass of `StorageError`. The code that verifies data raises `CorruptLogError`
 for damage. The meaning of an OSError depends on the operation that failed:

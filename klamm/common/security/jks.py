@@ -1,4 +1,4 @@
-"""Reads Java's key stores of type JKS, the default of `keytool` until Java 8. Pure.
+"""Reads JKS keystores, the default format of `keytool` up to Java 8.
 
     store         FEEDFEED, version 2, the number of entries, the entries, SHA-1 checksum
     private key   1, alias, date, EncryptedPrivateKeyInfo, the number of certificates, these

@@ -1,4 +1,4 @@
-"""Names of users as they appear in ACLs, such as `User:alice`. Pure.
+"""Builds principals, the user names that appear in ACLs, such as `User:alice`.
 
 With TLS client certificates, the name is the certificate's whole subject in the order of RFC 2253
 (`User:CN=alice,OU=shop,O=Example`), unless `ssl.principal.mapping.rules` changes it. Source:

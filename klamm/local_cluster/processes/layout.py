@@ -1,4 +1,4 @@
-"""The nodes of a local cluster: their names, ports, directories and configuration. Pure."""
+"""Defines the names, ports, directories and configuration of a local cluster's nodes."""
 
 import json
 from collections.abc import Mapping
