@@ -26,6 +26,7 @@ from klamm.common.errors import (
 from klamm.common.identity import ANY_CLUSTER, Identity
 from klamm.common.net import lookups
 from klamm.common.net.kafka_link import KafkaLink
+from klamm.common.prose import listed
 from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.describe_quorum import (
     DescribeQuorumResponse,
@@ -143,21 +144,29 @@ async def check_listening(addresses: Sequence[str]) -> None:
         if not all(refusals):
             return
         if time.monotonic() >= deadline_s:
-            raise UnreachableError(f"{'; '.join(filter(None, refusals))}.")
+            by_refusal: dict[str | None, list[str]] = {}
+            for address, refusal in zip(addresses, refusals, strict=True):
+                by_refusal.setdefault(refusal, []).append(address)
+            raise UnreachableError(
+                " ".join(f"{refusal} {listed(group)}." for refusal, group in by_refusal.items())
+            )
         await asyncio.sleep(LISTEN_S / 10)
 
 
 async def _refusal(address: str) -> str | None:
-    """Why there is no connection; None if there is one, or the reason may be temporary."""
+    """Try to connect, and describe a failure with the words that precede the address.
+
+    Returns None if the connection succeeds, or if the failure may be temporary.
+    """
     host, port = parse_address(address)
     try:
         async with asyncio.timeout(TIMEOUT_S):
             _, writer = await asyncio.open_connection(host, port)
         writer.close()
     except ConnectionRefusedError:
-        return f"Nothing is listening on {address}"
+        return "Nothing is listening on"
     except socket.gaierror:
-        return f"Cannot resolve the host of {address}"
+        return "Cannot resolve"
     except (OSError, TimeoutError):
         return None
     return None

@@ -198,9 +198,10 @@ async def test_an_address_without_a_server_is_reported_at_once(
         taken.bind(("127.0.0.1", 0))  # The port is reserved, but without a server.
         port = taken.getsockname()[1]
         with pytest.raises(UnreachableError) as caught:
-            await check_listening([f"127.0.0.1:{port}", "nobody.invalid:9092"])
+            await check_listening([f"127.0.0.1:{port}", "a.invalid:9092", "b.invalid:9092"])
     assert str(caught.value) == (
-        f"Nothing is listening on 127.0.0.1:{port}; Cannot resolve the host of nobody.invalid:9092."
+        f"Nothing is listening on 127.0.0.1:{port}. "
+        "Cannot resolve a.invalid:9092 and b.invalid:9092."
     )
     with socket.create_server(("127.0.0.1", 0)) as server:
         await check_listening([f"127.0.0.1:{port}", f"127.0.0.1:{server.getsockname()[1]}"])
