@@ -42,7 +42,10 @@ PROBE_TIMEOUT_MS = 2_000
 
 
 def check_unformatted_directory(config: ControllerConfig, path: Path, files: Files) -> None:
-    """Reject a sole voter's empty directory, or mark it as a new disk if there are other voters.
+    """Check a data directory that has not been formatted yet.
+
+    If this node is the only voter, an empty directory is rejected unless a new cluster was
+    requested. If there are other voters, an empty directory is marked as a new disk.
 
     Raises:
         StartError: It is empty and the node could begin a second cluster, or it cannot be written.

@@ -1,7 +1,7 @@
 """Sends proposed ISRs to the active controller, in batches with one request in flight.
 
     leaders call submit ──▶ waiting {partition: proposal} ──▶ one request ──▶ a result for each
-                                 those submitted meanwhile ────┘ are sent with the next one
+                                 later proposals wait here for the next request
 
 Requests are retried indefinitely, because the leader cannot make another ISR change until it has an
 answer. The partition epoch ensures that a retried proposal takes effect only once. Source: KIP-497.

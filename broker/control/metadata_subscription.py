@@ -2,7 +2,7 @@
 
     find the active controller ─▶ Fetch stream ─▶ batches ─▶ MetadataLoader
           ▲                            │
-          └────────────────────────────┘ broken, silent, refused, or another one was elected
+          └────────────────────────────┘ the stream fails or stalls, or the leader changes
 
 The broker never fetches from a standby. A standby keeps responding even when it is partitioned from
 the leader or its disk is full, so the broker could not tell that its metadata was going stale. A
@@ -120,7 +120,7 @@ class MetadataFollower:
         """The number of streams that have failed since the last successful fetch."""
         self._retries = RetryLog(_log, "fetch metadata from the active controller")
         self._foreign: set[str] = set()
-        """The addresses where a different cluster has responded since our cluster last did."""
+        """The addresses at which another cluster has responded since we last reached our own."""
         self.high_watermark = LOG_START
         """The highest high watermark received. It is ahead of the loader during catch-up."""
         self.divergence = ""

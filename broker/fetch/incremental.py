@@ -1,7 +1,7 @@
 """Incremental fetch sessions, in which requests and responses list only what has changed.
 
-    Fetch, epoch 0  ─▶ a session with all requested partitions; the response has all of them
-    Fetch, epoch n  ─▶ what has changed in that list; the response has only partitions with news
+    Fetch, epoch 0  ─▶ opens a session; the response includes every requested partition
+    Fetch, epoch n  ─▶ updates the partition list; the response omits unchanged partitions
                                     ▲
     a partition changes ─▶ wake ─▶ due
 

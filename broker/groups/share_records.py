@@ -3,7 +3,7 @@
     key                      value; null: deleted
     10   group, member       its subscription and client              ShareGroupMemberMetadataValue
     11   group               its epoch                                ShareGroupMetadataValue
-    100  group, partition    which records the group has finished     only here
+    100  group, partition    which records the group has finished     (specific to Klamm)
 
 Kafka keeps the delivery state in a separate topic, `__share_group_state`, with its own coordinator.
 Klamm stores it with the group as record type 100, so a group and its offsets are deleted together.

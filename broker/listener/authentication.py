@@ -1,10 +1,12 @@
 """Authenticates clients.
 
-    PLAINTEXT   unknown: User:ANONYMOUS
-    SSL         the subject of the client's certificate, if it has one
-    SASL_…      SaslHandshake chooses a mechanism ─▶ SaslAuthenticate, once or more
-                (after SaslHandshake 0, raw messages instead)
-                until the client is authenticated, of other APIs only ApiVersions is answered
+    PLAINTEXT   every client is User:ANONYMOUS
+    SSL         the user is the subject of the client's certificate, if it has one
+    SASL_…      the user is established by a SASL exchange
+
+A SASL client chooses a mechanism with SaslHandshake, and then sends one or more SaslAuthenticate
+requests. (After version 0 of SaslHandshake, it sends raw SASL messages instead.) Until the client
+is authenticated, the only other API that it may use is ApiVersions.
 
 A SASL session can expire, after `connections.max.reauth.ms` or together with its token. The client
 must then reauthenticate as the same user on the same connection (KIP-368). The response to a failed

@@ -2,7 +2,7 @@
 
 received ─▶ backlog ─▶ has_room? ─▶ handled ─▶ response
                           │ no
-                          └─▶ pause: nothing more is read until there is
+                          └─▶ stop reading until there is room
 """
 
 from collections import deque

@@ -1,7 +1,7 @@
 """Splits a request with many elements into smaller ones, so that other clients are not delayed.
 
 ListOffsets  topics[].partitions[]  ─▶ requests with up to PIECE_ELEMENTS_MAX partitions each
-                                    ─▶ handled one after the other; other clients in between
+                                    ─▶ handled one at a time, serving other clients in between
                                     ─▶ one response: topics[].partitions[]
 """
 

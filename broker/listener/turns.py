@@ -1,7 +1,7 @@
 """Shares the event loop fairly between client connections when the broker is overloaded.
 
     a request arrives ─▶ this iteration of the loop has time left ─▶ handled immediately
-                     └─▶ otherwise: its connection is queued ─▶ a few requests of each in turn
+                     └─▶ otherwise, its connection is queued ─▶ queued connections take turns
 
 The broker can accept connections, advance TLS and SASL handshakes, and send heartbeats only once
 per event loop iteration. Without a limit, an iteration would last as long as all pending requests

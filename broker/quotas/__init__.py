@@ -6,7 +6,7 @@ for that long.
 
     rate.py         rates over a sliding window
     clients.py      quotas of users and client ids: bytes, request time and partition changes
-    connections.py  rates of new connections, for each address and in all
+    connections.py  rates of new connections, per address and in total
     replication.py  how fast replicas are copied (KIP-73); see `broker/replica/throttles.py`
 
 `broker/listener/throttle.py` enforces client quotas, and `klamm/common/metadata/quotas.py` looks up

@@ -1,7 +1,7 @@
 """Measures a rate over a sliding window, like Kafka's Rate and SampledStat.
 
     │ 1 s │ 1 s │ … │ 1 s │ now     eleven samples (quota.window.num)
-    └── each has the sum of its amounts, and when it began
+    └── each sample stores its start time and the total recorded in it
 
 After an idle period, the rate is still averaged over ten full samples. A client can therefore use
 ten seconds' worth of its quota in one burst.

@@ -1,7 +1,8 @@
 """Decides when to flush a partition's log, according to `flush.messages` and `flush.ms`.
 
-With Kafka's defaults, flushing is left to the operating system. A follower also flushes before it
-joins the ISR, which `FlushQueue` does in background threads.
+By default, neither setting triggers a flush, and the broker flushes its logs once per minute
+(`log.flush.offset.checkpoint.interval.ms`). A follower also flushes before it joins the ISR, which
+`FlushQueue` does in background threads.
 
 A flush that fails with a NoRoomError, such as too many open files, does not take the partition
 offline (see `klamm/common/log/disk_errors.py`). It is retried with the next record or at the next

@@ -2,10 +2,10 @@
 
     Evidence ──judge──▶ LossVerdict ──report_for──▶ a report to the controllers, or none
 
-The controllers elect only replicas that are in the ISR or are *eligible*, meaning that they had
-every committed record when they left the ISR. A report removes the replica from both sets, so it
-cannot lead until it has caught up. The one exception is a current leader, which keeps leading if no
-running replica could replace it.
+The controllers normally elect only replicas that are in the ISR or are *eligible*, meaning that
+they had every committed record when they left the ISR. A report removes the replica from both sets.
+Until it has caught up, it can be elected only if no better replica is left, for example by an
+unclean recovery. A current leader keeps leading if no running replica could replace it.
 
     verdict                        what it means
     COMPLETE                       nothing is missing

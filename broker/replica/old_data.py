@@ -1,8 +1,8 @@
 """Lets callers wait while a log's uncached data is loaded from disk.
 
-    read            runs a read, after a thread has loaded what the read lacks
-    preload         only loads, for a caller that reads or appends afterwards
-    begin_preload   loads in the background, for a fetch, which has other partitions to serve
+    read            loads any missing data in a thread, and then performs the read
+    preload         loads the data, so that the caller can then read or append
+    begin_preload   starts loading without waiting, so that a fetch can serve other partitions
 
 The loading threads are shared by all logs, and live in `cold_reads`.
 """

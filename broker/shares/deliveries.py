@@ -2,14 +2,14 @@
 
     available ── acquired by a member ──┬── accepted ───────────────────▶ archived
         ▲                               ├── rejected ───────────────────▶ archived
-        └── released, or not answered ──┴── … for the last time ────────▶ archived
+        └── released, or not answered ──┴── delivery limit reached ─────▶ archived
 
 If the group has a dead-letter topic, a failed record stays in the `archiving` state until it has
 been written there.
 
     offset      0                start                    the end of the log
-                │  all finished    │  runs, and between them │
-                │                  │  what was never delivered
+                │  all finished    │  delivered ranges, with │
+                │                  │  undelivered gaps       │
 
 An invalid acknowledgement leaves the state unchanged. This module does no I/O.
 

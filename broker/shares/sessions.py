@@ -1,8 +1,8 @@
 """Share sessions, which save a member from listing its partitions in every request (KIP-932).
 
-    ShareFetch, epoch 0                    ─▶ a session with the requested partitions; locks stay
-    ShareFetch or ShareAcknowledge, n      ─▶ the next request of the session, in order
-    either, epoch -1; or the client leaves ─▶ the session ends: what it has acquired is released
+    ShareFetch, epoch 0                    ─▶ opens a session; the member keeps any record locks
+    ShareFetch or ShareAcknowledge, n      ─▶ continues the session; epochs must be in order
+    either, epoch -1; or the client leaves ─▶ closes the session, and releases its records
 
 Unlike a fetch session, a share session is identified by the member id. Source: Kafka's
 SharePartitionManager and ShareSessionCache.

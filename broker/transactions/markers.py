@@ -1,7 +1,7 @@
 """Completes a transaction by sending markers to the leaders of all of its partitions.
 
-decision ─▶ partitions by leader ─▶ WriteTxnMarkers to each ─▶ repeated for those that failed
-                                    (with the waiting markers of other transactions)
+decision ─▶ partitions by leader ─▶ WriteTxnMarkers to each ─▶ retry the failed partitions
+                                    (batched with other transactions' markers)
 """
 
 import asyncio

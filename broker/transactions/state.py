@@ -1,8 +1,8 @@
 """The state machine of one transactional id. It does no I/O.
 
     EMPTY ──add──▶ ONGOING ──end──▶ PREPARE_COMMIT ──markers──▶ COMPLETE_COMMIT ──add──▶ ONGOING …
-                      │                                                │
-                      └──end, fence─▶ PREPARE_ABORT ──markers──▶ COMPLETE_ABORT
+                      │
+                      └──end, fence─▶ PREPARE_ABORT ──markers──▶ COMPLETE_ABORT ──add──▶ ONGOING …
 
 Each function takes an immutable `Transaction` and returns the next state, or the same object if
 nothing changed. The caller must commit the new state before it responds. A request with an older

@@ -2,7 +2,7 @@
 
     request ─▶ next state of the transactional id ─▶ written ─▶ replayed ─▶ committed ─▶ response
                                                                                │
-                  a record: complete ◀─ markers to all its partitions ◀── if it ends
+      record its completion ◀─ send markers to its partitions ◀── if the transaction is ending
 
 While these steps are in progress, other requests for the same transactional id wait briefly before
 failing with CONCURRENT_TRANSACTIONS. This often saves the client a retry.

@@ -47,8 +47,10 @@ class AutoJoin:
         self._config = config
         self._transport = transport
         self._silent_in_epoch = NO_EPOCH
-        """The leader epoch of the last attempt if the old disk was silent then, otherwise
-        NO_EPOCH."""
+        """The leader epoch in which the last attempt found this node's old disk silent.
+
+        NO_EPOCH if that attempt did not find it silent.
+        """
         self.obstacle = ""
         """Why the last attempt failed, or an empty string if it did not."""
 

@@ -82,12 +82,17 @@ class _Process:
     """The number of open ping connections. A new one can open before the old one is seen to
     close."""
     pings_ended_ms: int = 0
-    """In ENDED and ENDED_WITH_MOST: when the last connection was closed."""
+    """When the last ping connection closed. Meaningful only if `pings.have_ended`."""
     pings_due_ms: int = 0
-    """In ENDED: the broker has until this time to reconnect, however long it has been silent."""
+    """The end of the broker's grace period for reopening its ping connection.
+
+    Until then, the missing pings do not make it count as lost. Meaningful only in `Pings.ENDED`.
+    """
     heard_without_pings_ms: int = 0
-    """In ENDED and ENDED_WITH_MOST: how long heartbeats have kept arriving since the pings
-    ended."""
+    """How long heartbeats have kept arriving since the pings ended.
+
+    Meaningful only if `pings.have_ended`.
+    """
 
     has_port_accepted: bool = False
     died_ms: int | None = None
@@ -221,10 +226,10 @@ class FailureDetector:
         return {broker.broker_id for broker in brokers.values() if self._find(broker).has_resigned}
 
     def may_unfence(self, broker: BrokerImage) -> bool:
-        """Whether the broker may be unfenced, which it may not while we expect its pings to return.
+        """Whether the broker may be unfenced. False while we are waiting for its pings to return.
 
-        Otherwise, a broker on a slow link would be unfenced by each heartbeat and then promptly
-        fenced again.
+        Without this rule, a broker on a slow link would be unfenced by each heartbeat and then
+        promptly fenced again.
         """
         return self._find(broker).pings is not Pings.ENDED
 
@@ -265,7 +270,10 @@ class FailureDetector:
         return _later(self._elected_ms, process.heartbeat_ms) + self._session_timeout_ms
 
     def _replaceable_at_ms(self, process: _Process) -> int:
-        """Return when any lease will have expired, plus time for followers to copy its writes."""
+        """Return the earliest time at which the broker's partitions may get new leaders.
+
+        By then, its lease has expired and its followers have had time to copy its last writes.
+        """
         assert self._elected_ms is not None, "a standby does not know who has a lease"
         inherited_lease_end_ms = self._elected_ms + LEASE_MS
         return _later(inherited_lease_end_ms, process.lease_end_ms) + LEASE_COPY_MS

@@ -17,7 +17,7 @@ from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.metadata.quotas import CONTROLLER_MUTATION_RATE, Client, Limit, Quotas, limit_of
 
 BUCKETS_MAX = 10_000
-"""Maximum number of buckets. When it is reached, the fullest half of them is dropped."""
+"""Maximum number of token buckets. At the limit, the half with the most tokens is dropped."""
 
 
 class Bucket(NamedTuple):

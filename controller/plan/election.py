@@ -74,8 +74,10 @@ class Election(NamedTuple):
     is_unclean: bool = False
     """Whether this election accepts the possible loss of committed records."""
     waits_for: tuple[NodeId, ...] = ()
-    """The replicas being waited for. WAITS_FOR_ENDS needs all of them; other outcomes need any
-    one."""
+    """The replicas that the election is waiting for.
+
+    With WAITS_FOR_ENDS, it waits for all of them. With other outcomes, any one of them is enough.
+    """
     lost: tuple[NodeId, ...] = ()
     """For WAITS_FOR_OPERATOR, the replicas whose data loss prevents an election, if known."""
 

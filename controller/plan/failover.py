@@ -37,7 +37,7 @@ They count towards CHANGES_MAX, so even a part that changes nothing finishes qui
 
 
 class Progress(NamedTuple):
-    """The position at which a failover's next part starts. The default has nothing left to do."""
+    """Where the next part of a failover starts. The default value means that no work is left."""
 
     brokers: Map[NodeId, BrokerImage] = EMPTY.brokers
     """The broker states that this failover is based on. If they change, it starts over."""

@@ -232,7 +232,7 @@ class Changes:
         """The cached rules for topics that have no config overrides."""
 
     def of(self, topic_id: TopicId) -> Collection[int]:
-        """The numbers of the topic's partitions that have a change."""
+        """The indexes of the changed partitions in the topic."""
         return self._by_topic.get(topic_id, ())
 
     def rules(self, topic_id: TopicId) -> Rules:

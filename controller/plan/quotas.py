@@ -46,7 +46,7 @@ class AlterQuotas(NamedTuple):
     entity: QuotaEntity
     """The user, client id or address, as the client has sent it: neither validated nor sorted."""
     values: tuple[tuple[str, float | None], ...]
-    """Each quota key with its new limit, or with None to remove that quota."""
+    """Pairs each quota key with its new limit. A limit of None removes the quota."""
 
 
 class AlterQuotasResult(NamedTuple):

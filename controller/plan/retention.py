@@ -58,8 +58,11 @@ LARGE_DECISION_BYTES = 16 * 1024
 ordinary request writes far less."""
 
 SNAPSHOT_BYTES_PER_WAIT_MS = 1_000
-"""Limits a snapshot's total wait for large decisions to one second per megabyte of the previous
-snapshot, which is less than the time needed to write it."""
+"""Limits how long a snapshot may be paused in total while large decisions are committed.
+
+The limit is one second per megabyte of the previous snapshot. Writing a snapshot takes longer than
+that anyway.
+"""
 
 
 def gives_way(recent_bytes: int, waited_ms: int, latest_bytes: int) -> bool:

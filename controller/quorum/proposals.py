@@ -90,7 +90,7 @@ class Proposals:
         self._numbers = numbers
         self._groups: dict[int, Group] = {}
         self._open: Group | None = None
-        """The group that new proposals may join: the last one, until the driver takes it."""
+        """The newest group, which further proposals can join until the driver takes it."""
         self._count = 0
         self.refused_proposals = 0
         """The number of groups rejected so far."""

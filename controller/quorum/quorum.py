@@ -426,10 +426,10 @@ class Quorum:
         )
 
     async def call_roll(self, change: VoterChange, timeout_ms: int) -> int:
-        """Hold a roll call to check which of the voters that `change` would leave are alive.
+        """Hold a roll call to find out which members of the proposed voter set are alive.
 
         Waits until more answers would make no difference, the epoch ends, or the timeout has
-        passed. It never waits for a voter that the change removes.
+        passed. It never waits for a voter that `change` removes.
 
         Returns:
             The round of the roll call, for `preview_voters` and `change_voters`.

@@ -38,13 +38,19 @@ class QuorumConfig:
 
     @property
     def has_peers(self) -> HasPeers:
-        """A function that checks for other voters on disk, falling back to this config."""
+        """A function that returns whether there are other voters.
+
+        It uses the voter set on disk, or the configured voters if the disk has none.
+        """
         others = any(node_id != self.raft.me for node_id in self.raft.voters.ids)
         return peers_of(self.raft.me, configured=others or bool(self.bootstrap))
 
     @property
     def is_voter(self) -> IsVoter:
-        """A function that checks if this node is a voter on disk, or else in this config."""
+        """A function that returns whether this node is a voter.
+
+        It uses the voter set on disk, or the configured voters if the disk has none.
+        """
         return voter_if_named(self.raft.key, self.raft.voters)
 
     @staticmethod

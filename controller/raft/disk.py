@@ -34,7 +34,7 @@ DISK_FULL_RETRY_MS = (250, 500)
 
 
 def can_drop_event(effects: Effects, failed: Effect) -> bool:
-    """Whether an event can be dropped after its effect `failed` hit a full disk.
+    """Whether an event can be dropped after one of its effects, `failed`, hit a full disk.
 
     This is safe if all the effects before `failed` were requests, because the protocol already
     tolerates losing a request or its response.

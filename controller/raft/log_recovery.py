@@ -117,7 +117,7 @@ def ask_for_empty_logs(state: RaftState) -> Effects:
 def on_pre_vote_request(
     state: RaftState, sender: ReplicaKey, request: VoteRequest, moment: Moment
 ) -> RaftState:
-    """Repeat the empty-log check soon if a pre-vote shows that its sender is empty too."""
+    """Handle a pre-vote from a voter with an empty log, by checking all logs again soon."""
     role = state.role
     if not _is_recovering_empty_log(state) or not isinstance(role, Unattached):
         return state

@@ -95,7 +95,7 @@ class EndQuorumEpochResponse:
 class FetchRequest:
     epoch: Epoch
     log_end: OffsetAndEpoch
-    """The end of the follower's log, which is durable up to here."""
+    """The end of the follower's log. All records before it are durable."""
     high_watermark: Offset
     max_bytes: int
     max_wait_ms: int

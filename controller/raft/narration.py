@@ -158,7 +158,7 @@ def _on_resignation(
 
 
 def _loss(before: RaftState, event: Event, after: RaftState) -> LossReason:
-    """Return why this step lost the leader that was known in `before`."""
+    """Return the reason why this node lost its leader during this step."""
     if isinstance(after.role, Resigned) and after.role.end_request is not None:
         return after.role.end_request.reason
     resigned = _resignation(event)

@@ -26,8 +26,10 @@ class Comparison:
     voters: VoterSet | None
     """The voters according to the chosen log; None if it has no Voters record."""
     common_ends: dict[NodeId, Offset | None]
-    """For each other survivor, the offset up to which its log is equal to the chosen one; None if
-    that cannot be determined."""
+    """Maps each other survivor to the offset up to which its log matches the chosen log.
+
+    The value is None if that offset cannot be determined.
+    """
 
     @property
     def has_majority(self) -> bool:

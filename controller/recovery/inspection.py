@@ -61,7 +61,7 @@ class Survivor:
     notices: tuple[str, ...]
     """Descriptions of damage, for the operator."""
     can_vote: bool
-    """Whether the log has all records that this voter has acknowledged, so that it may vote."""
+    """Whether this voter may vote, which requires that it still has every acknowledged record."""
     intact: bool
     """Whether a node can start with this directory: it has no damage, except for a torn tail."""
 

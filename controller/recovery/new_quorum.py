@@ -69,7 +69,7 @@ async def begin_new_quorum(files: Files, compared: Comparison, clock: Clock, who
 
 
 async def _snapshot(store: LogStore, compared: Comparison, clock: Clock) -> tuple[PartFile, Offset]:
-    """Write the snapshot with its temporary name. Returns it, and its offset."""
+    """Write the snapshot under a temporary name, and return the file and its offset."""
     loader = await _replay(store)
     if loader.end.offset != compared.chosen.end_offset:
         raise StartError(f"The log now ends at {loader.end.offset}. Nothing was changed.")

@@ -200,7 +200,10 @@ _BROKER_METHODS = frozenset(
 _QUORUM = f"{_PACKAGE}QuorumService/"
 _FETCH = f"{_QUORUM}Fetch"
 _OF_ANY_CLUSTER = (_QUORUM, f"{_PACKAGE}MetadataService/FindController")
-"""Methods open to other clusters' brokers, which learn of their mistake from the response."""
+"""Methods that even a broker from another cluster may call.
+
+The response tells such a broker that it has reached the wrong cluster.
+"""
 _ERRORS = {
     AclResourceType.TOPIC: ErrorCode.TOPIC_AUTHORIZATION_FAILED,
     AclResourceType.GROUP: ErrorCode.GROUP_AUTHORIZATION_FAILED,

@@ -19,10 +19,13 @@ class PartitionCounts:
     under_min_isr: int = 0
     """Partitions that have a leader, but too few in-sync replicas to accept `acks=all` writes."""
     writable: Counter[int] = field(default_factory=Counter)
-    """The remaining partitions, by the number of in-sync replicas that they can spare."""
+    """Counts the other partitions, grouped by how many in-sync replicas they can afford to lose."""
     missing_brokers: set[NodeId] = field(default_factory=set)
-    """The brokers with a replica of an offline partition, or with an out-of-sync replica of a
-    partition that is below its minimum ISR."""
+    """The brokers that unhealthy partitions are missing.
+
+    For an offline partition, these are all of its replicas. For a partition below its minimum ISR,
+    they are the out-of-sync replicas.
+    """
     under_replicated: int = 0
     not_preferred: int = 0
     """Partitions whose leader is not their first replica."""

@@ -52,7 +52,7 @@ class Position(NamedTuple):
     """How far a watch has progressed. A later position compares as greater."""
 
     offset: Offset
-    """The offset of the initial state while that is being sent, and then of the next record."""
+    """The offset of the next record, or the initial state's offset while that state is sent."""
     phase: Phase
     topic: str = ""
     """The topic whose initial state is being sent, or empty if there is none."""

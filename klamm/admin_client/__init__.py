@@ -9,10 +9,10 @@ error_descriptions    Kafka's descriptions of error codes, from error_codes.tsv
 
 producer_consumer    Klamm's producer and consumer, with confluent-kafka
 librdkafka    converts the configuration of Java clients to librdkafka's
-health        decides whether a cluster works; `health_wording` says it
+health        decides whether a cluster is healthy; `health_wording` describes the result
 reachable     explains why a cluster cannot be reached
-same_cluster  the addresses of brokers, with the identity of the cluster that they must have
+same_cluster  pairs broker addresses with the identity of the cluster expected there
 history       what happened to the cluster, and why the metadata has its current values
 quorum_by_grpc    sends the requests of --bootstrap-controller to controllers instead of brokers
-controllers   the interface of the controllers' gRPC services, and the loop over their pages
+controllers   the interface of the controllers' gRPC services, and pagination
 """

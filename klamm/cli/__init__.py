@@ -23,7 +23,8 @@
     partition_files  reads the records in a partition's directory
     backup       `klamm metadata backup`
     conditional  sends changes with --if-unchanged-since to the controllers
-    throttle     sets and removes the throttle of `reassign`; copy_progress: its time left
+    throttle     sets and removes the throttle of `reassign`
+    copy_progress  estimates how much longer a reassignment will take
     output       prints tables, JSON and messages
 
 Tasks that Kafka's own commands do just as easily have no `klamm` command: see klamm.kafka_cli.

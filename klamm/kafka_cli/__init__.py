@@ -18,8 +18,8 @@ Each tool is one module, which calls the functions of `klamm.admin_client`: `kaf
     clients             creates librdkafka's clients for the console tools
     client_options      the console tools' options for properties
     lines               converts the console producer's input to records
-    sending             the producer of the console producer and of the performance test
-    subscription        subscribes the console consumer and that of the performance test
+    sending             sends records for the console producer and the producer performance test
+    subscription        subscribes for the console consumer and the consumer performance test
     consuming           the code that the two console consumers share
     record_format       formats the records that the console consumers print
     offsets_format      formats the commits in __consumer_offsets

@@ -8,7 +8,7 @@ An operation is a coroutine function whose first argument is the `Harness` of a 
 the cluster's event loop. `klamm.testing` turns operations into methods, so their docstrings are
 written for users: they become docs/reference/testing.md.
 
-    harness      the state that operations share, and how another event loop runs one
+    harness      holds the operations' shared state, and runs them for other event loops
     nodes        kill, stop, start, pause and resume nodes
     faults       faults of requests and of the network; advancing time
     cuts         network partitions
@@ -17,7 +17,7 @@ written for users: they become docs/reference/testing.md.
     records      read the records of a topic
     groups       consumer groups and share groups
     status       leaders and replicas; waiting for a condition
-    majority     whether the controllers can have a leader, for operations that need one
+    majority     checks whether enough controllers are available to elect a leader
     history      adds the nodes' names and events to the history in the metadata log
     timeline     what was done to the cluster, and how the cluster reacted
     reset        returns the cluster to its initial state

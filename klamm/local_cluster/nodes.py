@@ -26,9 +26,10 @@ async def stop(harness: Harness, node: str) -> None:
 async def start_node(harness: Harness, node: str) -> None:
     """Start a node that is down, and wait until it is ready.
 
-    Nodes can be started in any order. If the controllers have no majority, or the node is cut off
-    from a controller that could be the active one, this waits only until the node's process
-    responds. The call that ends that fault then waits until the node is ready.
+    Nodes can be started in any order. A node may be unable to become ready yet, because the
+    controllers have no majority or because it is cut off from a controller that could be the active
+    one. In that case, this call returns as soon as the node's process responds. When you later
+    restore the majority or repair the network, that call waits for the node to become ready.
 
     Raises:
         StartError: The node is paused, exits during startup, or is not ready in time.

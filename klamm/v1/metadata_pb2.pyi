@@ -357,8 +357,9 @@ class Controller(_message.Message):
     active: _builtins.bool
     """Whether this is the active controller, which leads the quorum."""
     is_removed: _builtins.bool
-    """True if the responder's log removes it from the voter set, but the responder does not know yet
-    that the removal is committed. It may still be the leader, but does not count toward a majority.
+    """True if this controller is being removed from the voter set: the responding controller has the
+    removal in its log, but has not seen it committed yet. A controller that is being removed may
+    still be the leader, but does not count toward a majority.
     """
     def __init__(
         self,
@@ -427,7 +428,7 @@ class DescribeClusterResponse(_message.Message):
     """Number of partitions that have a leader other than their preferred replica."""
     @_builtins.property
     def header(self) -> Global___ResponseHeader:
-        """The metadata offset and epoch for which the response is valid."""
+        """The metadata offset that the response reflects, and which controller responded."""
 
     @_builtins.property
     def controllers(self) -> _containers.RepeatedCompositeFieldContainer[Global___Controller]:
@@ -503,7 +504,7 @@ class MetadataServiceDescribeQuorumResponse(_message.Message):
     """A human-readable explanation of why there is no known leader, with advice. Otherwise empty."""
     @_builtins.property
     def header(self) -> Global___ResponseHeader:
-        """The metadata offset and epoch for which the response is valid."""
+        """The metadata offset that the response reflects, and which controller responded."""
 
     @_builtins.property
     def quorum(self) -> _quorum_pb2.DescribeQuorumResponse:
@@ -722,7 +723,7 @@ class ListAclsResponse(_message.Message):
     """The page_token for the next page, or empty on the last page."""
     @_builtins.property
     def header(self) -> Global___ResponseHeader:
-        """The metadata offset and epoch for which the response is valid."""
+        """The metadata offset that the response reflects, and which controller responded."""
 
     @_builtins.property
     def acls(self) -> _containers.RepeatedCompositeFieldContainer[_records_pb2.AccessControlEntryRecord]:
@@ -788,7 +789,7 @@ class ListClientQuotasResponse(_message.Message):
     """The page_token for the next page, or empty on the last page."""
     @_builtins.property
     def header(self) -> Global___ResponseHeader:
-        """The metadata offset and epoch for which the response is valid."""
+        """The metadata offset that the response reflects, and which controller responded."""
 
     @_builtins.property
     def quotas(self) -> _containers.RepeatedCompositeFieldContainer[_records_pb2.ClientQuotaRecord]:
@@ -854,7 +855,7 @@ class ListUsersResponse(_message.Message):
     """The page_token for the next page, or empty on the last page."""
     @_builtins.property
     def header(self) -> Global___ResponseHeader:
-        """The metadata offset and epoch for which the response is valid."""
+        """The metadata offset that the response reflects, and which controller responded."""
 
     @_builtins.property
     def users(self) -> _containers.RepeatedCompositeFieldContainer[_records_pb2.UserScramCredentialRecord]:
@@ -920,7 +921,7 @@ class ListConfigsResponse(_message.Message):
     """The page_token for the next page, or empty on the last page."""
     @_builtins.property
     def header(self) -> Global___ResponseHeader:
-        """The metadata offset and epoch for which the response is valid."""
+        """The metadata offset that the response reflects, and which controller responded."""
 
     @_builtins.property
     def configs(self) -> _containers.RepeatedCompositeFieldContainer[_records_pb2.ConfigRecord]:
@@ -989,7 +990,7 @@ class ListBrokersResponse(_message.Message):
     """The page_token for the next page, or empty on the last page."""
     @_builtins.property
     def header(self) -> Global___ResponseHeader:
-        """The metadata offset and epoch for which the response is valid."""
+        """The metadata offset that the response reflects, and which controller responded."""
 
     @_builtins.property
     def brokers(self) -> _containers.RepeatedCompositeFieldContainer[Global___Broker]:
@@ -1093,7 +1094,7 @@ class ListTopicsResponse(_message.Message):
     """The page_token for the next page, or empty on the last page."""
     @_builtins.property
     def header(self) -> Global___ResponseHeader:
-        """The metadata offset and epoch for which the response is valid."""
+        """The metadata offset that the response reflects, and which controller responded."""
 
     @_builtins.property
     def topics(self) -> _containers.RepeatedCompositeFieldContainer[Global___TopicListing]:
@@ -1344,7 +1345,7 @@ class DescribeTopicsResponse(_message.Message):
     """The page_token for the next page, or empty on the last page."""
     @_builtins.property
     def header(self) -> Global___ResponseHeader:
-        """The metadata offset and epoch for which the response is valid."""
+        """The metadata offset that the response reflects, and which controller responded."""
 
     @_builtins.property
     def topics(self) -> _containers.RepeatedCompositeFieldContainer[Global___Topic]:

@@ -552,7 +552,7 @@ class EndQuorumEpochRequest(_message.Message):
 
     @_builtins.property
     def preferred_successors(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
-        """node.ids of voters, the most caught-up first."""
+        """The ids of the voters, starting with the one whose log is most up to date."""
 
     def __init__(
         self,

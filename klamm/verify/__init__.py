@@ -15,7 +15,7 @@ These modules are pure:
     verdict         compares the final read with what was acknowledged or consumed
     availability    derives interruptions from the times of successful requests
     number_set      stores record numbers as ranges
-    report          words the results, as text and as JSON
+    report          formats the results as text or JSON
 
 docs/how-to/verify-a-failover.md explains the rules to users.
 """

@@ -13,12 +13,12 @@
       orders-3.<topic id>-delete/      a deleted partition, removed soon or at the next start
       orders-3.<number>-stray/         kept until a person removes it; see `strays`
         log-start-offset-checkpoint    its log start offset, if earlier records are in its segments
-      replication-offset-checkpoint    the high watermarks; see `checkpoint_files`, also for
+      replication-offset-checkpoint    the high watermarks; see `checkpoint_files`
       recovery-point-offset-checkpoint the offsets before which a log needs no check after a crash
       log-start-offset-checkpoint      the log start offsets, if earlier records are on the disk
-      history-id                       the history of the metadata that was followed last
-      <id>.<count>.assignments         how far it was followed; see `strays`
-      flushed-logs                     the state of each log when it was flushed last
+      history-id                       identifies the metadata history that the broker last followed
+      <id>.<count>.assignments         how far the broker followed that history; see `strays`
+      flushed-logs                     the state of each log at its last flush
       boot-id, broker-epoch and others the last use of the directory; see `last_use`
 
 All methods block, and `load` and the removals must be called in a thread. Crash safety depends on

@@ -51,7 +51,10 @@ class _Run:
 
 
 class LogOutline:
-    """The latest runs of a log, and the runs that its latest truncation has removed."""
+    """A summary of the end of the log, and of the records that its last truncation removed.
+
+    Both are stored as *runs* of consecutive records with the same epoch and kind.
+    """
 
     def __init__(self) -> None:
         self._runs = deque[_Run](maxlen=RUNS_MAX)

@@ -51,7 +51,9 @@ class ReservedSpace:
         self._refused_bytes = 0
 
     def is_full(self) -> bool:
-        """Whether the log has no room to grow, or still too little for the last rejected append.
+        """Whether the disk is too full for the log to grow.
+
+        After an append was rejected, the disk counts as full until there is room for that append.
 
         Raises:
             OSError: The free space could not be determined.

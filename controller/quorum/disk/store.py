@@ -219,7 +219,7 @@ class LogStore:
     # Snapshots.
 
     def append_chunk(self, effect: AppendChunk) -> bool:
-        """Write a chunk of a download to the page cache. Returns False if the disk is full."""
+        """Write a downloaded snapshot chunk, without fsync. Returns False if the disk is full."""
         assert isinstance(effect.data, bytes)
         with _disk("write", effect.snapshot_id):
             return self._installs.append(effect.snapshot_id, effect.position, effect.data)

@@ -37,8 +37,10 @@ HELD_AFTER_CHUNK_MS = 60_000
 """How long a snapshot is kept after its last chunk was requested."""
 
 HOLDS_MAX = 1_024
-"""Maximum number of replicas with a hold. Other replicas may have to restart with a newer
-snapshot."""
+"""Maximum number of downloading replicas whose snapshots are protected from deletion.
+
+Any further replicas may have to start over with a newer snapshot.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,7 +79,7 @@ class Downloads:
         self._holds[key] = _Hold(end_offset, self._clock.monotonic_ms())
 
     def record_fetch(self, key: ReplicaKey, end_offset: Offset) -> None:
-        """Advance the hold of replica `key`, which is now fetching the log at `end_offset`."""
+        """Record that replica `key` now needs the log only from `end_offset` onwards."""
         hold = self._holds.get(key)
         if hold is not None and end_offset > hold.end_offset and key.node_id != NO_NODE:
             self._holds[key] = replace(hold, end_offset=end_offset)

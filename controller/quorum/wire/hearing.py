@@ -19,13 +19,13 @@ class Links:
     """The state of this controller's connections. Each field holds other controllers' ids."""
 
     fetching: Collection[NodeId] = ()
-    """They have a fetch stream open to this controller."""
+    """The controllers that have a fetch stream open to this controller."""
     pinged: Collection[NodeId] = ()
-    """They respond to this controller's pings."""
+    """The controllers that respond to this controller's pings."""
     silent: Collection[NodeId] = ()
-    """Pings or a call to them timed out, and they have not responded or fetched since."""
+    """The controllers that have neither responded nor fetched since a ping or call timed out."""
     disconnected: Collection[NodeId] = ()
-    """This controller has no outgoing connection to them."""
+    """The controllers to which this controller has no outgoing connection."""
 
 
 def leader_hears(state: RaftState, replica: Progress, links: Links, now_ms: int) -> bool:
@@ -36,7 +36,10 @@ def leader_hears(state: RaftState, replica: Progress, links: Links, now_ms: int)
 
 
 def hears(state: RaftState, links: Links, now_ms: int) -> dict[NodeId, bool]:
-    """Return whether this controller can hear each other one, by id. Unknown ones are omitted."""
+    """Map each controller's id to whether this controller can hear it.
+
+    A controller is left out if there is no evidence either way.
+    """
     if isinstance(state.role, Leader):
         replicas = (*state.role.progress, *(learner.progress for learner in state.role.learners))
         heard = [row.node_id for row in replicas if leader_hears(state, row, links, now_ms)]

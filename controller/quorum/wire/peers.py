@@ -523,7 +523,10 @@ class _Peer:
         self._accepted_s = -inf
         """When the peer last accepted a fetch."""
         self.earlier_leader: tuple[NodeId, Epoch] | None = None
-        """The leader and epoch in the peer's last unary response, if that epoch is before ours."""
+        """The leader and epoch that the peer last reported, if its epoch is older than ours.
+
+        Only responses to unary calls update this.
+        """
 
     async def call(self, request: Request, wire: WireRequest, timeout_s: float) -> None:
         """Make a unary call, and post its response or failure."""

@@ -19,9 +19,9 @@ after the election without polling.
     cluster_guard   tracks which cluster responds where, so that a client never switches clusters
     connections     keeps one connection per address, and replaces it when needed
 
-`observations` describes what was seen at each address. `surveying` asks each controller its state.
+`observations` describes what was seen at each address. `surveying` gets each controller's state.
 `current_client` makes a new client when another cluster has taken the place of the old one.
 
-`paging` iterates over the pages of a list. `item_errors` raises the errors of single items.
+`paging` iterates over the pages of a list. `item_errors` raises a response's per-item errors.
 `kafka_quorum` converts Kafka's messages about the quorum to this client's messages, and back.
 """

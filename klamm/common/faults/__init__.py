@@ -5,7 +5,7 @@ a test, or `klamm up` ──▶ FaultService ◀── one connection each ─�
 
 fault       the definition of a fault: the requests that it selects, and their outcome
 matching    finds the topics, partitions, groups … of a request that a fault affects
-recorded    brokers' reports to tests: requests, reads, affected writes, records of share groups
+recorded    what brokers report to tests, such as the requests that they received
 messages    the messages between the FaultService and brokers, and their encoding
 added_time  the time that a test has added to the age of stored data
 

@@ -2,7 +2,8 @@
 
     write NAME.tmp ─▶ sync it ─▶ rename it to NAME ─▶ sync the directory
 
-Formats are Kafka's, with a last line that has a checksum (`checksummed_text`).
+The files use Kafka's formats, plus a final checksum line (`checksummed_text`). In this table, a
+slash separates lines, and the leading 0 is the format version.
 
     cleaner-offset-checkpoint          0 / 1 or 2 / "epoch offset" / "horizon offset"
     replication-offset-checkpoint,     0 / count / "topic partition offset"…

@@ -2,7 +2,7 @@
 
     with cached_only():                     the data is in the page cache ──▶ as usual
         log.read(…)  ──▶ File.read_at ──┤
-                                            it is not ──▶ NotCachedError, whose `load` gets it there
+                                            it is not ──▶ NotCachedError, whose `load` caches it
 
 The event loop can thus attempt any read, load the missing data in a thread, and try again. Only
 `load` runs in the thread, and it touches nothing but a file descriptor. A read that fails this way

@@ -1,8 +1,8 @@
 """Encodes and decodes Kafka's v2 record batches (magic 2). This module does no I/O.
 
-Records always travel in whole batches. A producer sends a batch, the leader changes two header
-fields and appends it, and followers and consumers receive it unchanged. Brokers check the header
-and checksum, and decode the records only when they need the contents.
+Records always travel in whole batches. A producer sends a batch, the leader fills in its base
+offset and leader epoch and appends it, and followers and consumers receive it as stored.
+`broker/replica/admission.py` explains when the leader also decodes or rewrites the batch.
 
     offset  size  field                  note
          0     8  base_offset            the leader writes it; not under the checksum

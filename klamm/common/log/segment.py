@@ -4,9 +4,9 @@
     00000000000000000170.index      offset index, extended at checkpoints, rolls and the shutdown
     00000000000000000170.timeindex  time index, extended at the same times
 
-    Segment ──▶ indexes: SegmentIndexes    where the batch with an offset or a timestamp is
+    Segment ──▶ indexes: SegmentIndexes    finds a batch by offset or timestamp
        │           ▼ reads
-       └──────▶ file: SegmentFile          what is at a position
+       └──────▶ file: SegmentFile          reads and writes batches by byte position
 
 `Segment` provides the operations that involve both the file and the indexes, such as appending. For
 anything else, callers use `file` or `indexes` directly.

@@ -1,7 +1,7 @@
 """The cluster's metadata at one offset, as immutable values and persistent maps.
 
     MetadataImage
-      provenance   end of the included part of the log
+      provenance   the log offset and epoch at which the image ends
       brokers      NodeId → BrokerImage
       topics       by id → TopicImage → PartitionImage…; by name → id
       unchanged_since  topic name → offset

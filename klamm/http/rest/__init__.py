@@ -3,13 +3,13 @@
     curl localhost:9099/v3/clusters/-/topics
     curl 'localhost:9099/v3/clusters/-/topics/orders/records?from=-10'
 
-    cluster        the cluster of a request, the form of all responses, and errors
+    cluster        resolves a request's cluster, and formats responses and errors
     topics         topics and partitions             ╮
     configs        configs of topics and brokers     │
     groups         consumer groups                   ├─▶ klamm.admin_client
     share_groups   share groups                      │
     records        reads and produces records        │
-    version_2      produces records as version 2     ╯
+    version_2      the v2 API for producing records  ╯
 
 Klamm adds its own routes to read records, delete consumer groups, change their offsets, and report
 share group lag. It also accepts `-` in place of the cluster id. Schemas and ACLs are not supported.

@@ -14,5 +14,5 @@ it (decision 60).
     messages  what the two sides send to each other
     advice    rewrites error messages for the author of a test
     blocks    operations that last for a `with` block
-    clusters  opens the host's clusters, and closes those that are left at its end
+    clusters  opens the host's clusters, and closes any that remain when it exits
 """
