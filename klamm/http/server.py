@@ -26,6 +26,7 @@ from klamm.http.view import View
 PAGES_MAX = 50
 """Limit for open pages."""
 
+EVENTS_PATH = "/events"
 KEEP_ALIVE_S = 15.0
 
 STRANGERS_MAX = 128
@@ -45,6 +46,7 @@ def application(view: View, routes: APIRouter, listener: HttpListener) -> FastAP
         routes: The API.
         listener: The port, which decides who may do what; see `access`.
     """
+    is_read_only = listener.only_shows  # This needs the socket, which closes before the pages do.
     app = FastAPI(
         title="Klamm",
         version=metadata.version("klamm"),
@@ -55,7 +57,7 @@ def application(view: View, routes: APIRouter, listener: HttpListener) -> FastAP
     app.include_router(routes)
     app.include_router(history_routes(view.controllers, view.directory))
     app.add_middleware(KeepSegments)
-    app.add_middleware(OnlyAllowed, token=listener.token, only_shows=listener.only_shows)
+    app.add_middleware(OnlyAllowed, token=listener.token, only_shows=is_read_only)
     app.include_router(rest.routes)
     app.include_router(docs.routes)
     app.state.brokers = lambda: view.brokers
@@ -69,12 +71,12 @@ def application(view: View, routes: APIRouter, listener: HttpListener) -> FastAP
         remember_token(request, response)
         return response
 
-    @app.get("/events", include_in_schema=False)
+    @app.get(EVENTS_PATH, include_in_schema=False)
     async def events() -> StreamingResponse:
         if len(open_pages) >= PAGES_MAX:
             raise HTTPException(503, f"too many web consoles are open; the limit is {PAGES_MAX}")
         return StreamingResponse(
-            _events(view, open_pages, listener), media_type="text/event-stream"
+            _events(view, open_pages, is_read_only=is_read_only), media_type="text/event-stream"
         )
 
     for kind in (KlammError, TimeoutError, ValueError):
@@ -107,9 +109,7 @@ def _error(status: int, detail: object) -> Response:
     return Response(json.dumps({"detail": detail}), status, media_type="application/json")
 
 
-async def _events(
-    view: View, open_pages: set[object], listener: HttpListener
-) -> AsyncIterator[str]:
+async def _events(view: View, open_pages: set[object], *, is_read_only: bool) -> AsyncIterator[str]:
     me = object()
     open_pages.add(me)
     version = -1
@@ -121,7 +121,7 @@ async def _events(
             except TimeoutError:
                 yield ": still here\n\n"
             else:
-                state = {**view.now, "is_read_only": listener.only_shows}
+                state = {**view.now, "is_read_only": is_read_only}
                 yield f"data: {json.dumps(state)}\n\n"
     finally:
         open_pages.discard(me)
@@ -151,6 +151,12 @@ def _limited_protocol(strangers: Strangers) -> type[asyncio.Protocol]:
         def connection_lost(self, exc: Exception | None) -> None:
             self._deadline.cancel()
             super().connection_lost(exc)
+
+        def shutdown(self) -> None:
+            super().shutdown()
+            # An event stream never ends, so uvicorn would wait for it and then log an error.
+            if self.scope and self.scope["path"] == EVENTS_PATH:
+                self.transport.abort()
 
     return Limited
 
