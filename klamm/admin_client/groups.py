@@ -145,10 +145,13 @@ async def list_groups(
                 raise
             client.obstacle = str(error)
         else:
-            return sorted(
-                (group for group in found if protocols is None or group.protocol_type in protocols),
-                key=lambda group: group.group_id,
-            )
+            # A broker that is cut off from the controllers still lists the groups that it has lost.
+            by_name = {
+                group.group_id: group
+                for group in found
+                if protocols is None or group.protocol_type in protocols
+            }
+            return [by_name[name] for name in sorted(by_name)]
         await asyncio.sleep(RETRY_PAUSE_S)
 
 

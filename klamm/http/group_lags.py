@@ -1,6 +1,6 @@
 """Reads the console's table of consumer groups and share groups from the brokers."""
 
-from typing import Any
+from typing import Any, NamedTuple
 
 from klamm.admin_client import groups, share_groups
 from klamm.admin_client.kafka_client import KafkaClient
@@ -13,9 +13,16 @@ GROUPS_MAX = 50
 OFFSETS_TOPIC = "__consumer_offsets"
 
 
-async def read(client: KafkaClient) -> list[dict[str, Any]]:
-    """Return a row for each group, with its name (`group`), its REST collection (`kind`), its
-    `state`, the number of `members`, and its `lag` in records. An unknown number is None.
+class Table(NamedTuple):
+    rows: list[dict[str, Any]]
+    """Each group's name (`group`), its REST collection (`kind`), its `state`, the number of
+    `members`, and its `lag` in records. An unknown number is None."""
+    omitted_count: int = 0
+    """How many groups have no row because of GROUPS_MAX."""
+
+
+async def read(client: KafkaClient) -> Table:
+    """Read the consumer groups and the share groups, each in name order.
 
     Raises:
         UnreachableError: No broker responds, or the list would be incomplete.
@@ -25,10 +32,12 @@ async def read(client: KafkaClient) -> list[dict[str, Any]]:
     if any(partition.leader_id == NO_NODE for partition in offsets.partitions):
         raise UnreachableError("some groups have no coordinator")
     rows = []
+    omitted_count = 0
     for kind, listing, describe in (
         ("consumer-groups", await groups.list_groups(client), _consumer_group),
         ("share-groups", await share_groups.list_groups(client), _share_group),
     ):
+        omitted_count += len(listing[GROUPS_MAX:])
         for listed in listing[:GROUPS_MAX]:
             state = groups.snake_case(listed.group_state)
             row: dict[str, Any] = {"group": listed.group_id, "kind": kind, "state": state}
@@ -38,7 +47,7 @@ async def read(client: KafkaClient) -> list[dict[str, Any]]:
             except ApiError as error:
                 if error.code is not ErrorCode.GROUP_ID_NOT_FOUND:  # It was deleted just now.
                     rows.append(row | {"members": None, "lag": None})
-    return rows
+    return Table(rows, omitted_count)
 
 
 async def _consumer_group(client: KafkaClient, name: str) -> tuple[groups.Group, int | None]:

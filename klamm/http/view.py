@@ -58,7 +58,7 @@ class View:
         self.brokers = brokers
         self.directory = directory
         self._history = HistoryFeed()
-        self._groups: list[Json] = []
+        self._groups = group_lags.Table([])
         self._groups_current_until_s = 0.0
         """The monotonic time from which `_groups` is shown as the last known state."""
         self._report: overview.Report | None = None
@@ -155,7 +155,8 @@ class View:
         quorum = self._quorum()
         found |= overview.describe(self._report, quorum, processes, self._problem)
         found["raft"] = asdict(strips.draw(quorum))
-        found["groups"] = self._groups
+        found["groups"] = self._groups.rows
+        found["omitted_group_count"] = self._groups.omitted_count
         found["are_groups_current"] = time.monotonic() < self._groups_current_until_s
         found["can_cut"] = self._can_cut()
         found["history"] = self._history.to_json()

@@ -78,6 +78,7 @@ function show(view) {
   showHistory(view.history, view.raft.strips, nodes);
   showGrid(view.topics, view.brokers, view.topic_count);
   tell(view.groups.length ? "" : view.are_groups_current ? "none yet" : "unavailable", "no-group");
+  tell(view.omitted_group_count ? `… and ${counted(view.omitted_group_count, "more group")}` : "", "more-groups");
   by("group-table").hidden = !view.groups.length;
   fill(by("groups"), view.groups.map(({group, kind, state, members, lag}) =>
     row(button(group, `members and lag of ${kind === "share-groups" ? "share group " : ""}${group}`, () => { showGroup(group, kind) }, "link"), state, members ?? "unknown",
