@@ -2,6 +2,8 @@
 once."""
 
 import asyncio
+import gc
+import weakref
 from pathlib import Path
 from typing import Any
 from uuid import UUID
@@ -136,6 +138,23 @@ async def test_a_consumer_waits_for_committed_records(replicas: Replicas) -> Non
     assert offsets(await waiting) == [2]
     assert replicas.manager.purgatory.fetches == 0
     assert replicas.partition().watchers == {}
+
+
+async def test_a_fetch_that_has_waited_is_freed_without_the_garbage_collector(
+    replicas: Replicas,
+) -> None:
+    """Nodes rarely collect old objects, so a reference cycle would keep the response for hours."""
+    gc.disable()
+    try:
+        waiting = fetch_from(replicas, 2)
+        fetch_from(replicas, 3, replica=True, last_epoch=1, wait_ms=0)
+        await waiting
+        reference = weakref.ref(waiting)
+        del waiting
+        await asyncio.sleep(0)  # The callback that resumed this task still refers to the future.
+        assert reference() is None
+    finally:
+        gc.enable()
 
 
 async def test_a_follower_waits_for_appended_records(replicas: Replicas) -> None:
