@@ -72,6 +72,10 @@ class ControllerApi(Protocol):
         self, request: "metadata.ListBrokersRequest", timeout_ms: int
     ) -> "metadata.ListBrokersResponse": ...
 
+    async def list_topics(
+        self, request: "metadata.ListTopicsRequest", timeout_ms: int
+    ) -> "metadata.ListTopicsResponse": ...
+
     async def describe_topics(
         self, request: "metadata.DescribeTopicsRequest", timeout_ms: int
     ) -> "metadata.DescribeTopicsResponse": ...

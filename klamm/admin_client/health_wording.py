@@ -77,10 +77,7 @@ def _writes(writes: Writes, metadata: Metadata) -> Iterator[str]:
     if partitions is None and metadata.answer is Answer.YES:
         yield "The active controller has not described the partitions."
     elif partitions is None:
-        yield (
-            "Writes continue on partitions whose in-sync replicas are all running, but no "
-            "controller can confirm this."
-        )
+        yield "Writes may continue if the brokers are running, but no controller can confirm that."
     elif partitions.rejecting:
         yield f"Writes with acks=all fail on {_share(partitions.rejecting, partitions.total)}:"
         causes = {

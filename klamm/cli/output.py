@@ -17,6 +17,8 @@ if TYPE_CHECKING:
 
 Json = dict[str, Any] | list[Any]
 
+LAST_KNOWN = "This is a broker's last known state, which the controllers could not confirm."
+
 _UUID_BYTES = 16
 
 _SECRETS = frozenset({"salt", "stored_key", "server_key"})

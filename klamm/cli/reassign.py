@@ -153,6 +153,11 @@ def reassign(
     if cancel or list_:
         cancels = cancel and not dry_run
         _write(_current_moves(connection, rows, if_unchanged_since, cancels=cancels), format_)
+        if list_:
+            try:
+                connection.check_majority()
+            except UnreachableError:
+                output.note(output.LAST_KNOWN)
         return
     moves = _planned(rows, brokers, constraints, asked)
     begun = _begun(rows, moves)

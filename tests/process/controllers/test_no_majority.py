@@ -51,6 +51,13 @@ def test_a_command_that_finds_the_controllers_through_brokers(cluster: Running) 
     check_advice(cluster, complaint)
 
 
+@pytest.mark.parametrize("words", [("topics", "list"), ("reassign", "--list")])
+def test_a_brokers_lists_are_marked_as_last_known(cluster: Running, words: tuple[str, ...]) -> None:
+    status, _, note = klamm(*words, "--dir", str(cluster.directory))
+    assert status == 0
+    assert "last known state" in note
+
+
 def test_a_change_through_a_broker(cluster: Running) -> None:
     topic = CreatableTopic(name="orders", num_partitions=1, replication_factor=1)
     request = CreateTopicsRequest(topics=[topic], timeout_ms=2_000)

@@ -167,6 +167,13 @@ class FakeControllers:
         self._hear(request)
         return metadata.ListBrokersResponse(header=HEADER, brokers=self.brokers)
 
+    async def list_topics(
+        self, request: metadata.ListTopicsRequest, timeout_ms: int
+    ) -> metadata.ListTopicsResponse:
+        self._hear(request)
+        listed = (metadata.TopicListing(name=topic.name) for topic in self.topics)
+        return metadata.ListTopicsResponse(header=HEADER, topics=listed)
+
     async def describe_topics(
         self, request: metadata.DescribeTopicsRequest, timeout_ms: int
     ) -> metadata.DescribeTopicsResponse:

@@ -241,6 +241,15 @@ def test_brokers(controllers: FakeControllers, capsys: pytest.CaptureFixture[str
     assert "PLAINTEXT://[::1]:9092" in capsys.readouterr().out
 
 
+def test_topics_are_listed_without_any_broker(
+    controllers: FakeControllers, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """A broker that is cut off from the controllers would leave out new topics."""
+    controllers.brokers = []
+    succeed(controllers, "topics", "list")
+    assert "orders" in capsys.readouterr().out
+
+
 def test_status(controllers: FakeControllers, capsys: pytest.CaptureFixture[str]) -> None:
     succeed(controllers, "status", "-o", "json")
     told = json.loads(capsys.readouterr().out)
