@@ -55,7 +55,7 @@ class Churn(Client):
     def __init__(self, clients: Settings) -> None:
         super().__init__()
         self._clients = clients
-        self._admin = AdminClient({**clients, "socket.timeout.ms": int(ATTEMPT_S * 1_000)})
+        self._admin: AdminClient = self._reconnect()
         self._rounds = 0
         self._verified = {"idempotent": 0, "transactional": 0}
         """The rounds whose records were written and read, by the kind of their producer."""
@@ -82,7 +82,7 @@ class Churn(Client):
             self._read(name, protocol)
             self._verified[producer_kind] += 1
         if protocol == "share" or is_even:  # A share group does not expire.
-            _repeat(lambda: self._admin.delete_consumer_groups([name]))
+            _repeat(lambda: self._reconnect().delete_consumer_groups([name]))
         _repeat(lambda: self._admin.delete_acls([AclBindingFilter(*acl)]))
         _repeat(lambda: self._admin.delete_topics([name], operation_timeout=5))
         self._rounds += 1
@@ -90,6 +90,12 @@ class Churn(Client):
 
     def close(self) -> None:
         """Each round closes its clients."""
+
+    def _reconnect(self) -> AdminClient:
+        """Replace the admin client. librdkafka keeps its cached coordinator when DeleteGroups
+        fails with NOT_COORDINATOR, so retries with the same client keep failing."""
+        self._admin = AdminClient({**self._clients, "socket.timeout.ms": int(ATTEMPT_S * 1_000)})
+        return self._admin
 
     def _write(self, name: str, *, is_transactional: bool) -> bool:
         """Returns whether all records were written. A fault may prevent that."""
