@@ -34,6 +34,8 @@ def main(arguments: Sequence[str], root: Path, rows: Sequence[Row]) -> int:
     mode.add_argument("--note", help="run nothing, but add this remark to the named rows' results")
     mode.add_argument("--page", action="store_true", help="run nothing, but write the page again")
     options = parser.parse_args(arguments)
+    if options.restart and options.names:
+        parser.error("--restart forgets all results; to run a row again, just name it")
     recorded = {} if options.restart else results.load(root)
     for name in options.names:
         if name not in by_name:

@@ -45,8 +45,9 @@ CHECKS = (
     Row("soak-controllers", 30, "python -m tests.process.soak --seconds 1200", (ROOT_USER,)),
     Row("soak-power", 30, "python -m tests.process.power --seconds 1200", (ROOT_USER,)),
     Row("soak-cluster", 135, "make soak-cluster SECONDS=7200", keeps_output=True),
-    Row("kubernetes", 60, "make test-kubernetes", (KUBERNETES,)),
     Row("release", 60, "make release", (DOCKER,)),
+    # This tests the image that `make release` has built, so the cluster must be able to pull it.
+    Row("kubernetes", 60, "make test-kubernetes", (KUBERNETES,)),
     Row("yardstick", 120, "python -m benchmarks.yardstick --needed", (NPM,), keeps_output=True),
 )
 

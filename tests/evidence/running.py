@@ -78,7 +78,7 @@ def _execute(row: Row, root: Path) -> tuple[Outcome, str]:
     if status == 0 and row.keeps_output:
         (root / OUTPUTS).mkdir(parents=True, exist_ok=True)
         (root / OUTPUTS / f"{row.name}.txt").write_text(_read(output, root))
-    lines = [line.strip("= ") for line in _read(log, root).splitlines()]
+    lines = [line.strip("= ") for path in (output, log) for line in _read(path, root).splitlines()]
     own_lines = [line for line in lines if line and not re.match(r"make(\[\d+\])?: ", line)]
     summary = own_lines[-1][:SUMMARY_CHARACTERS_MAX] if own_lines else f"exit status {status}"
     return Outcome.FAILED if status else Outcome.PASSED, summary

@@ -57,8 +57,6 @@ def main() -> int:
     command = planted.command if options.plant_leaks else python_module
     outcome = soak(directory, options.seconds, options.rate, options.seed, command, say)
     Console(width=110).print(report.table(outcome))
-    for failure in outcome.failures:
-        say(f"FAILED: {failure}")
     if not outcome.failures:
         say("Passed.")
     if outcome.failures or options.keep:
@@ -69,6 +67,8 @@ def main() -> int:
         options.picture.parent.mkdir(parents=True, exist_ok=True)
         report.draw(outcome, options.picture)
         say(f"The picture is in {options.picture}.")
+    for failure in outcome.failures:
+        say(f"FAILED: {failure}")
     return 1 if outcome.failures else 0
 
 
