@@ -25,7 +25,7 @@ FENCED_CHECK_S = 0.25
 
 
 class Link(Protocol):
-    """A connection; see `KafkaLink`."""
+    """The interface of a connection to another broker, as implemented by `KafkaLink`."""
 
     async def ask(self, key: ApiKey, version: int, request: object, timeout_ms: int) -> Any: ...
 
@@ -33,7 +33,7 @@ class Link(Protocol):
 
 
 Connect = Callable[[str, int], Awaitable[Link]]
-"""Opens a connection to a host and port. Raises OSError."""
+"""A function that connects to a host and port, and raises OSError if that fails."""
 
 
 def broker_client_id(config: BrokerConfig, purpose: str) -> str:

@@ -48,7 +48,8 @@ def check_unformatted_directory(config: ControllerConfig, path: Path, files: Fil
     requested. If there are other voters, an empty directory is marked as a new disk.
 
     Raises:
-        StartError: It is empty and the node could begin a second cluster, or it cannot be written.
+        StartError: The directory cannot be written, or it is empty and starting from it could
+            create a second cluster.
     """
     voters = [voter.voter_id for voter in config.controller_quorum_voters]
     if voters == [config.node_id]:
@@ -103,7 +104,7 @@ async def use_initial_controllers(
 
 
 async def _does_cluster_exist(config: ControllerConfig) -> bool:
-    """Whether one of the other bootstrap servers responds, and has metadata of this cluster."""
+    """Whether another bootstrap server responds and already has this cluster's metadata."""
     connect = Transport(config.tls).open_channel
     probes = (
         probe.has_metadata(

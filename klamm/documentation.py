@@ -6,6 +6,6 @@ PACKAGE = Path(__file__).parent
 
 
 def directory() -> Path:
-    """Return the docs directory, which is inside an installed package or beside a checkout's."""
+    """Return the docs directory of the installed package or of the source checkout."""
     installed = PACKAGE / "_docs"
     return (installed if installed.exists() else PACKAGE.parent / "docs").resolve()

@@ -215,7 +215,8 @@ class _UnenteredBlocks:
 
     def __init__(self) -> None:
         self._of_fixtures: dict[str, str] = {}
-        """The mistakes of wider fixtures, by name. They fail every test that uses the fixture."""
+        """The forgotten `with` or `await` in each wider-scoped fixture, by fixture name. Such a
+        mistake fails every test that uses the fixture."""
 
     @pytest.hookimpl(hookwrapper=True)
     def pytest_fixture_setup(self, request: pytest.FixtureRequest) -> Generator[None, Any, None]:

@@ -3,7 +3,7 @@
     ListOffsetsRequest(topics=[name, partitions=[partition_index, timestamp]])
         ─▶ ListOffsetsResponse(topics=[name, partitions=[partition_index, error_code]])
 
-Used for unsupported versions, missing rights, and errors that a handler raises.
+Used for unsupported versions, denied permissions, and errors that a handler raises.
 """
 
 from collections.abc import Callable, Mapping

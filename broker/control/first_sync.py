@@ -2,7 +2,7 @@
 
 A rolling restart stops the next broker as soon as this one reports ready. If this broker were not
 back in sync by then, partitions could drop below `min.insync.replicas` or lose their last complete
-replica.
+replica. The broker does not wait for partitions that have no leader.
 """
 
 from klamm.common.ids import NO_NODE, NodeId

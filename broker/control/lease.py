@@ -1,6 +1,7 @@
 """Decides when a partition leader may acknowledge `acks=1` writes. This module does no I/O.
 
-A *lease* is the controller's promise not to replace this broker's leaders for a short time.
+A *lease* is the controller's promise not to move this broker's partition leaderships for a short
+time.
 
 - With a lease, the broker acknowledges a write immediately.
 - With a controller session but no lease, it waits until all in-sync replicas have the record.

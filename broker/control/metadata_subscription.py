@@ -106,7 +106,10 @@ class MetadataFollower:
         directory_id: UUID,
         wait_applied: Callable[[], Awaitable[None]] | None = None,
     ) -> None:
-        """`wait_applied` returns when the loader's publishers are ready for more batches."""
+        """Create a follower of the metadata log.
+
+        `wait_applied` must return once the loader's publishers are ready for more batches.
+        """
         self._wait_applied = wait_applied
         self._controllers = controllers
         self._connections = controllers.connections
@@ -124,7 +127,8 @@ class MetadataFollower:
         self.high_watermark = LOG_START
         """The highest high watermark received. It is ahead of the loader during catch-up."""
         self.divergence = ""
-        """Why the controllers' log cannot be followed any more; empty if it can."""
+        """Why this broker can no longer follow the controllers' log, or an empty string if it
+        can."""
 
     @property
     def lag(self) -> int:

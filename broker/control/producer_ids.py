@@ -1,4 +1,4 @@
-"""Allocates producer ids from blocks that the active controller assigns (KIP-360).
+"""Allocates producer ids from blocks that the active controller assigns (KIP-730).
 
 current block  [1000 … 1999]   next id = 1901, PREFETCH left
 next block     [4000 … 4999]   requested before the current one is used up, so that nobody waits

@@ -2,8 +2,10 @@
 
     request ─▶ decide ─▶ CoordinatorResult ─▶ written ─▶ replayed ─▶ committed ─▶ response
 
-Handling a request never modifies persistent state directly. `CoordinatedPartition` first writes the
-records, and then updates the state by replaying them.
+As a rule, handling a request does not modify persistent state directly. `CoordinatedPartition`
+first writes the records, and then updates the state by replaying them. Classic groups are an
+exception: they change their members and generation in memory during a rebalance, and store them
+afterwards.
 """
 
 from collections.abc import Sequence

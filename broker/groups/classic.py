@@ -315,8 +315,8 @@ class ClassicGroup(Group[Member]):
     def revoke_all(self, now: Now) -> CoordinatorResult[None]:
         """Force a rebalance that revokes all partitions, for tests. The group must have members.
 
-        Cooperative members (KIP-429) would keep theirs, so they first get an empty assignment. They
-        join again when they have revoked their partitions.
+        Cooperative members (KIP-429) would keep their partitions, so they first get an empty
+        assignment. They join again when they have revoked their partitions.
         """
         self._assigns_nothing = "cooperative" in (self.protocol or "") and any(
             assignment(member.assignment) for member in self.members.values()

@@ -82,8 +82,9 @@ LARGE_SIZE = 1_000
 Computing an assignment blocks the event loop for about 4 µs per member or partition.
 """
 SIZE_PER_MS = 25
-"""A group of n members and partitions gets a new assignment at most every n / SIZE_PER_MS
-milliseconds, so that this takes at most a tenth of the broker's time."""
+"""Limits how often a large group is reassigned. With n members and partitions, it gets a new
+assignment at most every n / SIZE_PER_MS milliseconds, which uses at most a tenth of the broker's
+time."""
 
 JOINING = Current()
 NO_TOPICS = TopicsImage()
@@ -217,7 +218,7 @@ class ConsumerGroup(Group[MemberValue]):
 
     @property
     def assignor(self) -> str:
-        """The assignor that most members ask for; the default one in case of a tie."""
+        """The assignor that most members request. A tie goes to the default assignor."""
         members = self.members.values()
         votes = Counter(member.server_assignor for member in members if member.server_assignor)
         return max(ASSIGNORS, key=votes.__getitem__)

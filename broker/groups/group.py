@@ -6,8 +6,9 @@
     share      ShareGroup       the coordinator; members can share a partition (KIP-932)
 
 A group is a state machine without I/O. Given a request and the current time, it returns records to
-write and a response. Persistent state changes only in `replay`, after the records are written.
-Other state, such as session deadlines, is lost when the coordinator moves to another broker.
+write and a response. Persistent state changes only in `replay`, after the records are written,
+except that a classic group updates its members and generation in memory first. Other state, such as
+session deadlines, is lost when the coordinator moves to another broker.
 
 To add a kind of group, subclass `Group`, add the class to `group_partition.AnyGroup`, and add its
 record formats to `group_records.CODECS`.

@@ -1,4 +1,4 @@
-"""Uses threads to load log data into the page cache, so that reads never block the event loop.
+"""Uses threads to load log data into the page cache, to keep disk reads off the event loop.
 
     a read misses the cache ──▶ wait for a thread ──▶ rehearse the read ──▶ done: the reader checks
                                                         │ misses    ▲       everything again, and
@@ -10,8 +10,9 @@ records. Rehearsals run on the event loop, so they always see the log's current 
 
 Offset lookups and reads that hold up writes have their own threads, so they never queue behind
 consumers that replay old data. A hanging disk does not stop the broker's heartbeats, so
-`is_hanging` detects it and the broker asks to be fenced. See
-docs/decisions/067-old-data-is-loaded-in-threads.md.
+`is_hanging` detects it and the broker asks to be fenced.
+docs/decisions/067-old-data-is-loaded-in-threads.md lists the reads that can still block the event
+loop.
 """
 
 import asyncio

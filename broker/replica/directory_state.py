@@ -26,10 +26,11 @@ In these notes, the metadata history has *changed* if it is not the one that the
 followed, for example after the controllers were restored from a backup (`disk/strays.py`).
 
 1. WAIT until the controllers know that the log is missing, since an empty log would hide the loss.
-2. If the history has changed, following a leader could truncate the log. In that case, WAIT for a
-   leader. If another broker leads, REPORT_LOSS while the controllers consider this replica
-   complete, and then KEEP_AS_STRAY. Also WAIT while the log already contains the partition's leader
-   epoch.
+2. If the history has changed and the log predates the last unclean election, following a leader
+   could truncate the log. In that case, WAIT for a leader. If another broker leads, REPORT_LOSS
+   while the controllers consider this replica complete, and then KEEP_AS_STRAY. Also WAIT while the
+   log's last epoch is ahead of the partition's leader epoch. After a history change, a leader waits
+   even if the two epochs are equal.
 3. KEEP_AS_STRAY if the history has changed, because the metadata then does not prove that the
    partition was deleted.
 4. KEEP_AS_STRAY once the controllers know about the loss and another broker leads.

@@ -7,10 +7,11 @@
     transactions  … data data ··· data MARKER ▸ the next batch begins another transaction, if
                     └ began_at         └ ended_at   the coordinator knows of it (KIP-890)
 
-The table is immutable and is derived only from the log. Leaders, followers and restarted brokers
-therefore compute the same table, and duplicates are detected even after a leader change. As in
-Kafka, an idempotent producer may have five batches in flight
-(`max.in.flight.requests.per.connection`). Source: KIP-98, KIP-360, KIP-890, KIP-1228.
+The table is immutable and is derived from the log. Leaders, followers and restarted brokers
+therefore compute the same table, and duplicates are detected even after a leader change. However,
+each replica decides for itself when to forget idle producers (see `expired`). As in Kafka, an
+idempotent producer may have five batches in flight (`max.in.flight.requests.per.connection`).
+Source: KIP-98, KIP-360, KIP-890, KIP-1228.
 """
 
 from dataclasses import dataclass, replace

@@ -13,8 +13,9 @@ happens:
 - The producer evidently gives up on the rejected batch, by retrying only later batches for
   `GIVEN_UP_MS`. Clients always retry in order.
 
-The state is broker-wide, because a batch can be rejected before its partition has a local replica.
-It need not survive a restart, because in-flight requests are lost with their connection.
+The broker remembers at most `REFUSALS_MAX` rejections. This state is broker-wide, because a batch
+can be rejected before its partition has a local replica. It need not survive a restart, because
+in-flight requests are lost with their connection.
 """
 
 from collections.abc import Iterable

@@ -1,4 +1,4 @@
-"""The partitions that share groups read from this broker, and the share sessions of members."""
+"""Manages the partitions that share groups read from this broker, and the members' sessions."""
 
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 

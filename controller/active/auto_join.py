@@ -30,7 +30,7 @@ from klamm.v1.quorum_pb2 import DescribeQuorumResponse
 _log = logs.logger("controller.active.auto_join")
 
 INTERVAL_S = 1.0
-"""Pause between two attempts."""
+"""The pause between attempts to join the voter set."""
 
 CHANGE_TIMEOUT_MS = 10_000
 """How long the leader may wait for this controller to catch up, in one attempt."""
@@ -47,12 +47,12 @@ class AutoJoin:
         self._config = config
         self._transport = transport
         self._silent_in_epoch = NO_EPOCH
-        """The leader epoch in which the last attempt found this node's old disk silent.
+        """The leader epoch in which the last join attempt found this node's old disk silent.
 
-        NO_EPOCH if that attempt did not find it silent.
+        A disk is silent if it has stopped fetching. NO_EPOCH if the attempt did not find it silent.
         """
         self.obstacle = ""
-        """Why the last attempt failed, or an empty string if it did not."""
+        """Why the last attempt to join failed, or an empty string if it did not fail."""
 
     @property
     def is_pending(self) -> bool:
@@ -74,7 +74,7 @@ class AutoJoin:
             await self.run_once()
 
     async def run_once(self) -> None:
-        """Make one attempt, if this controller has to join and knows a leader."""
+        """Try once to join the voters, if this controller needs to and knows a leader."""
         if not self.is_pending or self._quorum.leader == NO_NODE:
             return
         try:

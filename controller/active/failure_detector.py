@@ -106,7 +106,9 @@ class _Process:
 
 
 class FailureDetector:
-    """One controller's view of broker liveness. A new broker epoch starts with a clean slate.
+    """One controller's view of which brokers are alive.
+
+    When a broker registers with a new epoch, earlier observations of it are forgotten.
 
     Call `on_elected` before asking which brokers are lost or ending leases.
     """
@@ -185,7 +187,7 @@ class FailureDetector:
     # ── Broker status ─────────────────────────────────────────────────────────────────────────
 
     def lost(self, brokers: Brokers, now_ms: int) -> tuple[NodeId, ...]:
-        """The ids of the brokers that are lost and not fenced yet, in ascending order."""
+        """Return the sorted ids of the unfenced brokers that should now be fenced."""
         unfenced = (broker for broker in brokers.values() if not broker.fenced)
         lost = (broker for broker in unfenced if self.lost_at_ms(broker) <= now_ms)
         return tuple(sorted(broker.broker_id for broker in lost))

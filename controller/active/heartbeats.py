@@ -26,7 +26,7 @@ class Transition(Enum):
 def transition(
     broker: BrokerImage, *, want_fence: bool, want_shut_down: bool, may_unfence: bool
 ) -> Transition:
-    """The transition that a heartbeat of `broker` asks for.
+    """Return the state transition that a heartbeat from `broker` calls for.
 
     Args:
         want_fence, want_shut_down: The fields of the heartbeat.

@@ -24,11 +24,14 @@ class Bucket(NamedTuple):
     tokens: float
     """How many partitions the client may still create or delete; negative if over its quota."""
     at_ms: int
-    """The time at which the bucket had this many tokens."""
+    """The time at which `tokens` was last updated."""
 
 
 def refilled(bucket: Bucket | None, rate: float, window_s: float, now_ms: int) -> Bucket:
-    """The bucket at time `now_ms`. A new bucket is full. `rate` is in tokens per second."""
+    """Return the bucket, refilled at `rate` tokens per second until `now_ms`.
+
+    A new bucket starts out full.
+    """
     full = rate * window_s
     if bucket is None:
         return Bucket(full, now_ms)
@@ -54,7 +57,7 @@ class MutationQuotas:
         self._buckets[limit.shared_by] = Bucket(tokens - partitions, at_ms)
 
     def wait_ms(self, limit: Limit) -> int:
-        """How long until the number of tokens is no longer negative."""
+        """Return how long the client must wait until its token balance is no longer negative."""
         owed = -self._now(limit).tokens
         return max(0, round(owed / limit.value * 1_000))
 

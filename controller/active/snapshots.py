@@ -53,7 +53,7 @@ NO_ROOM_RETRY_MS = 5_000
 """The shorter retry delay after a full disk, which gives `clean` time to free some space."""
 
 ENCODE_US_MAX = 500
-"""How long records are encoded without a pause, if the controller has little else to do."""
+"""How long to encode records between pauses while the controller is mostly idle."""
 
 PAUSE_MS = 3
 """The pause after each slice of encoding. Using `Turns` instead would let a snapshot consume a
@@ -64,7 +64,8 @@ BUSY_ENCODE_US_MAX = 20_000
 proportion, up to this limit, so that the snapshot still makes progress under load."""
 
 GIVE_WAY_MS = 500
-"""How long to pause after a large decision. It is enough for the next failover part to commit."""
+"""How long a snapshot pauses after a large decision, so that the next part of a failover can
+commit."""
 
 SYNC_BYTES = 512 * 1024
 """Bytes written to a snapshot's file between two fsyncs."""
@@ -150,7 +151,7 @@ class Snapshots:
         """Write a snapshot of the committed state.
 
         Returns:
-            Its id; None if there is one at this offset already.
+            The snapshot's id, or None if a snapshot at this offset already exists.
 
         Raises:
             OSError: The disk failed or is full; the incomplete file was deleted.

@@ -46,7 +46,7 @@ class AclResult(NamedTuple):
 
 
 class DeletedAcls(NamedTuple):
-    """The result for one filter: the ACLs that it has deleted."""
+    """The ACLs that were deleted because they matched one filter."""
 
     entries: tuple[AccessControlEntry, ...]
 
@@ -190,7 +190,7 @@ def _violations(entry: AccessControlEntry) -> Iterator[str]:
 
 
 def _refusal(view: View, changes: Iterable[ScramChange]) -> ScramResult:
-    """The result for one user: an error with Kafka's message, or ErrorCode.NONE."""
+    """Validate one user's changes. The result holds Kafka's error, or ErrorCode.NONE."""
     seen = set()
     name = ""
     for (name, mechanism), credential in changes:

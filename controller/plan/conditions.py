@@ -55,7 +55,7 @@ class AlteredTopics:
         self._names: dict[str, None] = {}
 
     def add(self, topic: str, *, has_new_values: bool) -> None:
-        """Record a successful item for this topic.
+        """Record that the request succeeded for this topic.
 
         A conditional request counts as a change even if no values differ. That lets a caller
         invalidate an earlier conditional request that is still in flight.

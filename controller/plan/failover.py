@@ -45,7 +45,7 @@ class Progress(NamedTuple):
     """The topics that existed when the failover started. Later topics need no check, because new
     partitions have only active brokers in their ISR."""
     topic: int = 0
-    """The index of the first of `topics` that has not been examined completely."""
+    """The index in `topics` of the first topic that has not been fully examined."""
     partition: int = 0
     """The first partition in the current topic that has not been examined."""
 

@@ -46,11 +46,11 @@ class FeatureChange(NamedTuple):
 
 
 class Support(NamedTuple):
-    """The feature levels that the controllers support. The image has the brokers' levels."""
+    """The feature levels that the controllers support. Brokers' levels are in the metadata."""
 
     own: Supported
     voters: Mapping[NodeId, Supported | None]
-    """What each other voter supports; None if it did not respond in time."""
+    """The feature levels that each other voter supports, or None if it did not respond in time."""
 
 
 def update(

@@ -146,7 +146,7 @@ def _preferred_leader(partition: PartitionImage, active: frozenset[NodeId]) -> f
 
 
 def _any(partition: PartitionImage, active: frozenset[NodeId]) -> frozenset[NodeId]:
-    """The brokers that may be elected.
+    """Return the brokers that an unclean election may choose from.
 
     Raises:
         ApiError: The partition has a leader, or no replica is on an active broker.

@@ -17,7 +17,10 @@ def collision_key(name: str) -> str:
 
 
 def update(collisions: Collisions, delta: MetadataDelta) -> Collisions:
-    """The index after `delta`. Takes time in proportion to the topics created or deleted."""
+    """Return the collision index updated for the topics that `delta` creates or deletes.
+
+    The cost is proportional to the number of those topics.
+    """
     before = delta.image.topics.by_id
     removed = [
         collision_key(topic.name)

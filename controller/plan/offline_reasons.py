@@ -15,11 +15,12 @@ from klamm.common.prose import listed
 
 _NONE_IS_COMPLETE = "no replica is known to have all committed records"
 _IF_RUNNING = "If a broker is already running, check its log for why it is fenced"
-"""The controllers cannot tell a broker that is down from one that is cut off, or still starting."""
+"""Extra advice for a broker that may in fact be running. The controllers cannot tell whether a
+broker is down, cut off or still starting."""
 
 
 def offline_reason(topic: str, partition: PartitionImage, brokers: Brokers) -> str:
-    """Why a partition has no leader, and what to do; empty if it has a leader."""
+    """Explain why a partition has no leader and what to do. Returns "" if it has a leader."""
     if partition.leader != NO_NODE:
         return ""
     active = [node for node in partition.replicas if node in brokers and brokers[node].active]

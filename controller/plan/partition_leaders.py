@@ -42,7 +42,7 @@ CONFIGS = frozenset({MIN_INSYNC, UNCLEAN_ELECTION})
 
 
 class Rules(NamedTuple):
-    """How leaders of one topic are elected."""
+    """The topic configs that govern the leader elections of one topic."""
 
     min_insync: int = 1
     """The topic's `min.insync.replicas`."""
@@ -54,7 +54,7 @@ def rules_of(view: View, topic: str, configs: Mapping[str, str] | None = None) -
     """The election rules that follow from a topic's configs.
 
     Args:
-        configs: The topic's configs; None: those in the image.
+        configs: The topic's configs, or None to use the configs in the metadata image.
     """
     image = view.image
     own = image.config(ResourceType.TOPIC, topic) if configs is None else configs
@@ -217,7 +217,7 @@ def after_config(
 
 
 def below_min_isr(topic: TopicImage) -> list[PartitionImage]:
-    """The partitions that have eligible replicas, or no leader."""
+    """Find the topic's partitions that are leaderless or have eligible leader replicas."""
     return [it for it in topic.partitions if it.elr or it.leader == NO_NODE]
 
 
@@ -275,7 +275,7 @@ class Changes:
         self._by_topic.setdefault(topic_id, {})[partition.partition] = change
 
     def records(self) -> tuple[PartitionChangeRecord, ...]:
-        """The records, one for each topic."""
+        """Return the collected changes as one PartitionChangeRecord per topic."""
         by_id = sorted(self._by_topic.items(), key=lambda id_and_changes: id_and_changes[0].int)
         return tuple(
             PartitionChangeRecord(topic_id=topic_id, changes=tuple(sorted(changes.values())))

@@ -29,7 +29,7 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class UsableBroker:
-    """A broker that may get new replicas. If it is fenced, it does not become their leader."""
+    """A broker that can take new replicas. A fenced broker can, but is not made the leader."""
 
     broker_id: NodeId
     rack: str | None
@@ -91,14 +91,14 @@ def _check(usable: int, unfenced: int, replication_factor: int) -> None:
 
 @dataclass(slots=True)
 class _Rack:
-    """The brokers of one rack, in the order in which they are taken next."""
+    """The brokers of one rack, in the order in which they will receive replicas."""
 
     unfenced: deque[NodeId] = field(default_factory=deque)
     fenced: deque[NodeId] = field(default_factory=deque)
 
 
 class _Racks:
-    """Takes brokers in turn, from one rack after the other."""
+    """Picks brokers for new replicas in round-robin order, alternating between racks."""
 
     def __init__(self, brokers: Sequence[UsableBroker]) -> None:
         racks: dict[str | None, _Rack] = {}
@@ -117,7 +117,7 @@ class _Racks:
                 _shuffle(rack.fenced, draw)
 
     def take(self, replicas: int) -> list[NodeId]:
-        """The next `replicas` brokers, from as many racks as possible. The first is unfenced."""
+        """Pick `replicas` brokers from as many racks as possible. The first is unfenced."""
         taken = list(islice(self._in_turn(), replicas))
         self._up.rotate(-replicas)
         return taken

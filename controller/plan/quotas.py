@@ -1,7 +1,8 @@
 """Validates and decides client quota changes (KIP-546).
 
 A quota is for a user, a client id, a combination of both, or an IP address. Kafka also accepts host
-names, which each broker resolves for itself; Klamm accepts only addresses. Messages are Kafka's.
+names, which each broker resolves for itself; Klamm accepts only addresses. The error messages match
+Kafka's.
 """
 
 import math
@@ -34,7 +35,7 @@ _WHOLE = {
     CONSUMER_BYTE_RATE: (2**63 - 1, "a LONG"),
     CONNECTION_CREATION_RATE: (2**31 - 1, "an INT"),
 }
-"""Quotas that must be whole numbers, with the largest value of their types in Kafka."""
+"""The quotas that must be whole numbers, each with the largest value that Kafka allows."""
 
 ENTITIES_MAX = 10_000
 """Maximum number of entities with quotas. Brokers scan them all for DescribeClientQuotas."""
@@ -103,10 +104,10 @@ def _alter(view: View, asked: AlterQuotas) -> list[ClientQuotaRecord]:
 
 
 def _entity(parts: QuotaEntity) -> QuotaEntity:
-    """The entity, validated and sorted.
+    """Validate a quota entity, and return it with its parts sorted.
 
     Raises:
-        ApiError: It is not valid.
+        ApiError: The entity is invalid.
     """
     kinds = [kind for kind, _ in parts]
     if not parts:

@@ -45,7 +45,7 @@ def alter(
     """Start, change or cancel reassignments. Each partition gets its own result, in order.
 
     Args:
-        may_change_factor: A partition may get more or fewer replicas than it has (KIP-860).
+        may_change_factor: Whether the replication factor may change (KIP-860).
         if_unchanged_since: See `conditions`.
     """
     active = partition_leaders.active_brokers(view)

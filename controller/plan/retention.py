@@ -71,7 +71,7 @@ def gives_way(recent_bytes: int, waited_ms: int, latest_bytes: int) -> bool:
     A failover is detected from the log's growth, because that is all a standby can see.
 
     Args:
-        recent_bytes: What was committed during the snapshot's last pause.
+        recent_bytes: The bytes committed during the snapshot's last pause.
         waited_ms: How long this snapshot has waited so far.
         latest_bytes: The size of the last snapshot; 0 if there is none.
     """

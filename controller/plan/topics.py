@@ -39,8 +39,8 @@ class NewTopic:
     replication_factor: int = USE_DEFAULT
     configs: Mapping[str, str | None] = field(default_factory=dict)
     assignments: tuple[tuple[int, tuple[NodeId, ...]], ...] = ()
-    """The replicas that the client has chosen, as (partition, replicas). With them, the number of
-    partitions and the replication factor must be USE_DEFAULT."""
+    """The replicas that the client has chosen, as (partition, replicas). If any are given, the
+    number of partitions and the replication factor must be USE_DEFAULT."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -46,7 +46,7 @@ OUTDATED = Offset(-1)
 
 
 def awaiting(recovery: UncleanRecovery, replicas: Iterable[NodeId]) -> UncleanRecovery:
-    """Add these replicas to the awaited set, which starts a recovery if there is none."""
+    """Make unclean recovery wait for these replicas, starting a recovery if necessary."""
     return recovery._replace(awaited=tuple(sorted({*recovery.awaited, *replicas})))
 
 
@@ -124,7 +124,7 @@ def is_trusted_last_leader(partition: PartitionImage, replica: NodeId) -> bool:
 
 
 def silent(recovery: UncleanRecovery) -> tuple[NodeId, ...]:
-    """Return the awaited replicas that have not reported their log end."""
+    """Return the replicas that recovery is waiting for and that have not reported a log end."""
     return excluding(recovery.awaited, [end.replica for end in recovery.ends])
 
 
@@ -186,7 +186,7 @@ def longest_logs(partition: PartitionImage) -> tuple[NodeId, ...]:
 
 
 def _longest(partition: PartitionImage, intact: dict[NodeId, Length]) -> Length:
-    """The length of the log that a recovery elects.
+    """Return the length (last epoch and end offset) of the log that recovery should elect.
 
     A later epoch does not prove that a log has all committed records, because a leader commits
     records of earlier epochs without writing one of its own (figure 8 of the Raft paper). So a

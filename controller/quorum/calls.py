@@ -145,7 +145,7 @@ class Calls:
     # Called by the driver.
 
     def respond(self, effect: Answer, log_end: Offset) -> None:
-        """Complete a request from another replica with its response."""
+        """Send the consensus code's response to the replica whose request is waiting for it."""
         caller = self._requests.get(effect.call)
         if caller is None:
             return

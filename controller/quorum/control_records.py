@@ -196,7 +196,7 @@ def endpoint_from_wire(at: pb.Endpoint) -> Endpoint:
     """Parse and validate an endpoint received from a peer.
 
     Raises:
-        ValueError: Its host, name or port is invalid.
+        ValueError: The endpoint's host, name or port is invalid.
     """
     is_too_long = max(len(at.name), len(at.host)) > ENDPOINT_CHARACTERS_MAX
     if is_too_long or not is_host(at.host) or at.port > PORT_MAX:
@@ -212,7 +212,7 @@ def voter_from_wire(wire: pb.Voter) -> Voter:
     """Parse and validate a voter received from a peer.
 
     Raises:
-        ValueError: Its directory id or endpoint is invalid.
+        ValueError: The voter's directory id or endpoint is invalid.
     """
     endpoint = None
     if wire.HasField("endpoint"):

@@ -21,7 +21,8 @@ from klamm.common.log.files import Buffer
 from klamm.common.log.snapshot import CorruptSnapshotError
 
 Flushed = Callable[[Offset | BaseException], None]
-"""The callback of an fsync. It gets the offset up to which the log is durable, or the error."""
+"""The callback for a finished fsync. It receives the offset up to which the log is now durable, or
+the error."""
 
 
 class Store(Protocol):

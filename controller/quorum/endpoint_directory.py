@@ -31,7 +31,7 @@ class EndpointDirectory:
         self._recent: dict[ReplicaKey, Endpoint] = {}
 
     def add(self, key: ReplicaKey, endpoint: Endpoint) -> None:
-        """Add the endpoint that a controller has sent."""
+        """Remember the endpoint that a controller has advertised."""
         if len(self._recent) < ENDPOINTS_MAX or key in self._recent:
             self._recent[key] = endpoint
         self._count += 1
@@ -45,7 +45,7 @@ class EndpointDirectory:
         self._known[key] = _Known(endpoint, self._count, self._count)
 
     def take(self) -> tuple[tuple[ReplicaKey, Endpoint], ...]:
-        """The latest endpoint of each controller that has sent one since the last call."""
+        """Return the endpoints advertised since the last call, keeping the latest per replica."""
         recent = self._recent
         self._recent = {}
         return tuple(recent.items())

@@ -24,7 +24,7 @@ def why_no_leader(
     """Return the most likely reason why a controller has no leader.
 
     Args:
-        voters: The voters that it knows.
+        voters: The voters that the controller knows.
         unreachable: The voters to which it has no connection, or that have stopped responding.
         earlier_leader: See `Quorum.earlier_leader`.
         has_log: Whether its log has ever had a record.

@@ -4,10 +4,10 @@
     propose(base 12, 1 record)  ─┼─▶ ProposalMade(base 10, 7 records) ─▶ one batch, one fsync
     propose(base 13, 4 records) ─┘      accepted: each gets its own end offset; rejected: all fail
 
-A proposal never waits for company. The first one enters the driver's queue immediately as a
-*group*, and later proposals join that group until the driver picks it up. An idle quorum therefore
-appends each proposal on its own, while a busy quorum batches them. This is Kafka's BatchAccumulator
-without the linger time.
+A proposal is never delayed in order to fill a batch. The first one enters the driver's queue
+immediately as a *group*, and later proposals join that group until the driver picks it up. An idle
+quorum therefore appends each proposal on its own, while a busy quorum batches them. This is Kafka's
+BatchAccumulator without the linger time.
 
 Callers that also wait for the commit are passed on to the applier after the append, so that they
 are woken only once.
@@ -149,7 +149,7 @@ class Proposals:
         return future
 
     def take(self, group: Group) -> ProposalMade:
-        """Close a group, and return its event for `step`."""
+        """Stop adding proposals to a group, and return the event that passes it to `step`."""
         if self._open is group:
             self._open = None
         return ProposalMade(

@@ -250,7 +250,7 @@ class Quorum:
 
     @property
     def damaged_snapshots(self) -> frozenset[OffsetAndEpoch]:
-        """Snapshots on this disk that are damaged. A new one should be written."""
+        """The damaged snapshots on this disk. If there are any, write a new snapshot."""
         return self._store.snapshot_scrub.damaged
 
     @property
@@ -335,7 +335,7 @@ class Quorum:
 
     @property
     def no_leader(self) -> NoLeader | None:
-        """Why this controller knows no leader; None if it knows one."""
+        """Why this controller has no known leader, or None if it has one."""
         if self.leader != NO_NODE:
             return None
         has_log = self.log_end.offset > 0
@@ -476,7 +476,7 @@ class Quorum:
         return membership.preview(self._driver.state, change, self._moment(), roll_call)
 
     def not_ready(self, key: ReplicaKey) -> membership.Refused | None:
-        """Why this replica cannot become a voter now; None if it can."""
+        """Return why this replica cannot become a voter yet, or None if it can."""
         return membership.not_ready(self._driver.state, key, self._moment())
 
     @property

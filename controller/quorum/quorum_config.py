@@ -34,7 +34,8 @@ class QuorumConfig:
     bootstrap: tuple[str, ...] = ()
     """`host:port` of the bootstrap servers, for controllers that are not voters yet."""
     has_static_voters: bool = False
-    """Whether `raft.voters` is from controller.quorum.voters, not from `kafka-storage format`."""
+    """Whether `raft.voters` came from controller.quorum.voters rather than
+    `kafka-storage format`."""
 
     @property
     def has_peers(self) -> HasPeers:

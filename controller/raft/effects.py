@@ -58,7 +58,7 @@ class AppendVoters:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AppendFetched:
-    """Append batches as the leader sent them."""
+    """Append fetched batches to the log, exactly as the leader sent them."""
 
     base_offset: Offset
     data: object
@@ -82,7 +82,7 @@ class AppendChunk:
 
 @dataclass(frozen=True, slots=True)
 class AbandonDownload:
-    """Delete the chunks of this snapshot, and ignore the result of its verification."""
+    """Delete this snapshot's downloaded chunks, and ignore any pending verification result."""
 
     snapshot_id: OffsetAndEpoch
 

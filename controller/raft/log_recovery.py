@@ -90,7 +90,11 @@ def _least_log_end(state: RaftState, response: FetchResponse) -> Offset:
 
 
 def finish_recovery(state: RaftState) -> RaftState:
-    """End the recovery if its conditions are met."""
+    """End log recovery if the voter has all its records again.
+
+    The log must be durable up to the recovery target, and a record from the leader's epoch must be
+    committed.
+    """
     recovering = state.recovering
     if recovering is None or recovering.epoch != state.epoch:
         return state
@@ -117,7 +121,10 @@ def ask_for_empty_logs(state: RaftState) -> Effects:
 def on_pre_vote_request(
     state: RaftState, sender: ReplicaKey, request: VoteRequest, moment: Moment
 ) -> RaftState:
-    """Handle a pre-vote from a voter with an empty log, by checking all logs again soon."""
+    """Check again soon whether all logs are empty, if this pre-vote suggests that they are.
+
+    This applies only while our own log is empty, and the sender's log is empty too.
+    """
     role = state.role
     if not _is_recovering_empty_log(state) or not isinstance(role, Unattached):
         return state

@@ -181,7 +181,7 @@ def voters_at(history: VoterHistory, end: Offset) -> VoterSet:
 
 
 def truncate(history: VoterHistory, to: Offset) -> VoterHistory:
-    """The history after the log was truncated to `to`."""
+    """Return the voter history that remains after the log is truncated to offset `to`."""
     return tuple(entry for entry in history if entry[0] < to)
 
 

@@ -19,7 +19,7 @@ from klamm.common.ids import EPOCH_JUMP, EPOCH_MAX, LOG_START, Epoch, NodeId, Of
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Comparison:
-    """Which survivor has the best log, and how the others differ from it."""
+    """Which surviving controller has the best log, and how the other logs differ from it."""
 
     survivors: tuple[Survivor, ...]
     chosen: Survivor
@@ -79,7 +79,7 @@ class Comparison:
 
 
 def compare(survivors: Sequence[Survivor], voter: int | None) -> Comparison:
-    """Compare the survivors, and choose one of them.
+    """Compare the surviving controllers' logs, and choose the one to recover from.
 
     Args:
         survivors: The inspected data directories. Must not be empty.

@@ -46,7 +46,7 @@ class Batch:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Survivor:
-    """The contents of one data directory."""
+    """The contents of a surviving controller's data directory."""
 
     path: Path
     meta: MetaProperties
@@ -92,7 +92,7 @@ def read_meta(files: Files, path: Path) -> MetaProperties:
     """Read meta.properties.
 
     Raises:
-        StartError: It is missing or damaged, or the directory uses a different data format.
+        StartError: The file is missing or damaged, or the directory uses a different data format.
     """
     check_data_format(files, path)
     try:
@@ -108,7 +108,7 @@ def inspect(files: Files, path: Path) -> Survivor:
     """Read and verify a data directory.
 
     Raises:
-        StartError: It does not belong to a controller, or cannot be read.
+        StartError: The directory does not belong to a controller, or cannot be read.
     """
     try:
         return _Inspection(files, path).run()
@@ -196,7 +196,7 @@ class _Inspection:
         self._notices.append(what)
 
     def _snapshot(self) -> tuple[Offset, Epoch]:
-        """Find the latest intact snapshot, and keep its voters. Returns its offset and epoch."""
+        """Find the latest intact snapshot, remember its voters, and return its id."""
         snapshots = SnapshotFiles(self._files, self._log)
         for position in reversed(snapshots.list()):
             try:

@@ -36,7 +36,7 @@ READ_BYTES_MAX = 4 * 1024 * 1024
 
 
 async def begin_new_quorum(files: Files, compared: Comparison, clock: Clock, who: str) -> Path:
-    """Make the chosen survivor the only voter. Durable once it returns.
+    """Durably make the chosen controller the only voter of a new quorum.
 
     Args:
         who: The operator's name, for the report.
@@ -45,8 +45,8 @@ async def begin_new_quorum(files: Files, compared: Comparison, clock: Clock, who
         The path of the report.
 
     Raises:
-        StartError: The disk failed, or the log is damaged. Either the old or the new quorum is
-            complete.
+        StartError: The disk failed, or the log is damaged. The directory then holds either the old
+            quorum or the new one, never a mixture.
     """
     chosen = compared.chosen
     epoch = compared.new_epoch
@@ -120,7 +120,7 @@ def _report(compared: Comparison, begins_at: Offset, now_ms: int, who: str) -> d
 
 
 def divergence(compared: Comparison, node_id: int) -> dict[str, Any]:
-    """Where the log of another survivor diverges from the chosen one."""
+    """Describe where another surviving controller's log diverges from the chosen log."""
     survivor = next(survivor for survivor in compared.survivors if survivor.meta.node_id == node_id)
     common = compared.common_ends.get(survivor.meta.node_id)
     return {

@@ -55,7 +55,7 @@ class Chunk:
 
 
 class Backups:
-    """Sends backups, and limits their number."""
+    """Streams backups to callers, and limits how many run at the same time."""
 
     def __init__(
         self,

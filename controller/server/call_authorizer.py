@@ -59,7 +59,7 @@ class Action(NamedTuple):
     resource_type: AclResourceType = AclResourceType.CLUSTER
     name: str = CLUSTER
     shown_name: str = ""
-    """The name to show in error messages instead, if the caller may not learn the real one."""
+    """A replacement for `name` in error messages, if the caller may not learn the real name."""
     is_prefix: bool = False
     """If True, the action applies to every possible resource whose name starts with `name`."""
 
@@ -410,6 +410,6 @@ def _subject(certificate: bytes) -> str:
 
 
 def _host(peer: str) -> str:
-    """The IP address in grpcio's `ipv4:127.0.0.1:4711` or `ipv6:%5B::1%5D:4711`."""
+    """Extract the IP address from a peer such as `ipv4:127.0.0.1:4711` or `ipv6:%5B::1%5D:4711`."""
     address = urllib.parse.unquote(peer).partition(":")[2].rpartition(":")[0]
     return normal_address(address.strip("[]"))

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 NAME = "klamm.v1.ControllerService"
 
 COMMIT_TIMEOUT_MS = 5_000
-"""How long a request waits for its commit; brokers retry."""
+"""How long a request waits for its commit. The broker retries after a timeout."""
 
 
 class ControllerService(ControllerServiceServicer):

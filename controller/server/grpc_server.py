@@ -72,7 +72,7 @@ class GrpcServer:
         self._services: list[str] = []
 
     def add(self, name: str, register: AddService) -> None:
-        """Add a service before `start`. Its health status is NOT_SERVING."""
+        """Add a service, which starts out as NOT_SERVING. Call this before `start`."""
         register(self._server)
         self._services.append(name)
 

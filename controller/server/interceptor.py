@@ -145,7 +145,7 @@ class _Stream:
         """The error to report if `_end` cancels the handler."""
 
     async def requests(self, first: Any) -> AsyncIterator[Any]:
-        """The caller's requests, for the handler."""
+        """Yield the caller's requests to the handler, starting with `first`."""
         yield first
         while (request := await self._context.read()) is not grpc.aio.EOF:
             await self._renew()

@@ -40,19 +40,20 @@ class OwnIdentity:
         self._quorum = quorum
         self._metadata = metadata
         self._stored_uid: UUID | None = None
-        """The cluster uid in the records that have not been replayed; None until it is found."""
+        """The cluster uid found in records that have not been replayed yet, or None if none was
+        found."""
         self._searched = LOG_START
         """The offset up to which the log has been searched for the cluster uid."""
         self._turns = Turns()
 
     @property
     def current(self) -> Identity:
-        """The identity as far as it is known now; see `load`."""
+        """The cluster's identity. Its uid may be missing until `load` has found it."""
         uid = self._metadata.image.cluster_uid or self._stored_uid
         return Identity(self._quorum.cluster_id, "" if uid is None else format_uuid(uid))
 
     async def load(self) -> bool:
-        """Look for the cluster uid on the disk, unless it is known.
+        """Search the log on disk for the cluster uid, unless the uid is already known.
 
         Returns False if the disk cannot be searched now, because a snapshot is being loaded or the
         log is being replaced or repaired.

@@ -35,7 +35,7 @@ class PagedRequest(Protocol):
 
 
 class Page(NamedTuple):
-    """Where a page begins."""
+    """The metadata image and the starting position for one page of a list."""
 
     image: MetadataImage
     after: str

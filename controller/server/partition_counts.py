@@ -1,4 +1,4 @@
-"""Counts the cluster's partitions by state, for DescribeCluster and the metrics. Pure."""
+"""Counts the cluster's partitions by state, for DescribeCluster and metrics. Does no I/O."""
 
 from collections import Counter
 from dataclasses import dataclass, field
@@ -11,7 +11,7 @@ from klamm.common.metadata.image import MetadataImage
 
 @dataclass(slots=True)
 class PartitionCounts:
-    """The numbers of partitions in one metadata image."""
+    """The partitions in one metadata image, counted by state and by broker."""
 
     partitions: int = 0
     offline: int = 0
@@ -19,7 +19,8 @@ class PartitionCounts:
     under_min_isr: int = 0
     """Partitions that have a leader, but too few in-sync replicas to accept `acks=all` writes."""
     writable: Counter[int] = field(default_factory=Counter)
-    """Counts the other partitions, grouped by how many in-sync replicas they can afford to lose."""
+    """The number of partitions that accept `acks=all` writes, keyed by how many in-sync replicas
+    they can lose and still accept them."""
     missing_brokers: set[NodeId] = field(default_factory=set)
     """The brokers that unhealthy partitions are missing.
 

@@ -58,11 +58,11 @@ Step = tuple[Position, pb.PartitionEvent | None]
 
 
 class PartitionEvents(NamedTuple):
-    """The contents of one response."""
+    """The events for one WatchPartitions response."""
 
     events: list[pb.PartitionEvent]
     position: Position
-    """The position after the events."""
+    """The watch's position after these events."""
     is_fragment: bool
 
     @property
@@ -185,14 +185,17 @@ class PartitionWatches:
 
 
 class _Feed:
-    """Generates one watch's steps. Its private image stays current only for the watched topics."""
+    """Generates one watch's events by replaying records onto a private image.
+
+    That image stays current only for the watched topics.
+    """
 
     def __init__(self, image: MetadataImage, selection: Selection, start: Position) -> None:
         self._image = image
         self._selection = selection
         self._start = start
         self.end = image.provenance.offset
-        """The end of the batches that were replayed."""
+        """The offset up to which this watch has replayed the log."""
 
     def share(self, latest: MetadataImage) -> None:
         """Switch to the controller's own image if it is at the same offset, to save memory."""

@@ -36,12 +36,13 @@ class PastImages:
         self._quorum = quorum
         self._replaying = asyncio.Lock()
         self._last: tuple[Offset, MetadataImage] = Offset(0), EMPTY
-        """The last replayed image. It shares no memory with others, so only one is remembered."""
+        """The most recently rebuilt image, with its offset. A rebuilt image shares no memory with
+        other images, so only one is kept."""
         self._kept: dict[Offset, tuple[MetadataImage, asyncio.TimerHandle]] = {}
         """Cached images with their expiry timers, least recently used first."""
 
     def keep(self, offset: Offset, image: MetadataImage) -> None:
-        """Keep the image at `offset` for KEEP_S, unless KEPT_IMAGES_MAX others displace it."""
+        """Cache the image at `offset` for KEEP_S. At most KEPT_IMAGES_MAX images are cached."""
         if offset in self._kept:
             self._drop(offset)
         elif len(self._kept) >= KEPT_IMAGES_MAX:
@@ -131,7 +132,7 @@ def _replay_decisions(image: MetadataImage, batches: bytes, offset: Offset) -> M
 def _read_piece(
     files: SnapshotFiles, reader: SnapshotReader, snapshot_id: OffsetAndEpoch, position: int
 ) -> int:
-    """Pass the next batches to the reader. Returns the position after them."""
+    """Pass a snapshot's next batches to `reader`, and return the byte position after them."""
     for header, batch in iter_batches(files.read(snapshot_id, position, PIECE_BYTES)):
         reader.take(batch)
         position += header.size_bytes

@@ -1,7 +1,8 @@
 """Reports which services are ready (`grpc.health.v1`), and whether the node is (`/readyz`).
 
-- The node as a whole (service "") is ready if it can vote, knows a leader and has caught up. A
-  rolling restart that waits for this cannot take down a majority.
+- The node as a whole (service "") is ready if it can vote, knows a leader and has caught up since
+  it started. (A full disk alone does not make it unready.) A rolling restart that waits for this
+  cannot take down a majority.
 - QuorumService is always ready, because it is needed to elect a leader.
 - MetadataService is ready once the metadata has caught up with a leader for the first time.
 - AdminService and ControllerService also require this to be the active controller, so clients can
@@ -48,7 +49,7 @@ class Readiness:
         self._reported: dict[str, bool] = {}
 
     def not_ready(self) -> list[NotReady]:
-        """Why this controller is not ready; empty if it is."""
+        """List the reasons why this controller is not ready. The list is empty if it is ready."""
         reasons = []
         no_vote = self._quorum.no_vote
         # A full disk alone does not make the controller unready, because that would also take a

@@ -45,7 +45,7 @@ def page(names: list[str], after: str, size: int, prefix: str = "") -> tuple[lis
 
 
 class TopicsCache:
-    """Keeps the sorted names and the counts of the latest version of the topics."""
+    """Caches the sorted topic names and the partition counts until the metadata changes."""
 
     def __init__(self) -> None:
         self._names = TopicsImage().by_name, list[str]()
@@ -104,7 +104,7 @@ def topic_listing(image: TopicImage) -> pb.TopicListing:
 
 
 def topic(image: MetadataImage, of: TopicImage) -> pb.Topic:
-    """A topic with its configs. The caller adds the partitions, which may be many."""
+    """Convert a topic and its configs to protobuf, leaving the caller to add the partitions."""
     return pb.Topic(
         topic_id=of.topic_id.bytes,
         name=of.name,
@@ -114,11 +114,11 @@ def topic(image: MetadataImage, of: TopicImage) -> pb.Topic:
 
 
 def effective_configs(own: Mapping[str, str], defaults: TopicConfig) -> list[pb.EffectiveConfig]:
-    """The values of all topic configs.
+    """Return the effective value and the source of each topic config.
 
     Args:
         own: The configs that are set for the topic.
-        defaults: The defaults of the nodes.
+        defaults: The values for configs that the topic does not set.
     """
     effective = TopicConfig.effective(own, defaults)
     found = []

@@ -41,7 +41,7 @@ class Health:
         self._changed = asyncio.Event()
 
     def end(self) -> None:
-        """Report all services as not ready, for good."""
+        """Permanently report all services as not ready."""
         self._has_ended = True
         for service in self._statuses:
             self.set(service, serving=False)
@@ -100,7 +100,7 @@ def _reflect(request: Any, services: Sequence[str]) -> Any:
 
 
 def _file_of(request: Any) -> FileDescriptor | None:
-    """The file that a request asks for, by its name or by a symbol in it."""
+    """Find the proto file that a reflection request asks for, by file name or by symbol."""
     symbol = request.file_containing_symbol
     pools: tuple[Any, ...] = (POOL, descriptor_pool.Default())
     for pool in pools:

@@ -42,7 +42,7 @@ class StartupAcls:
         self._metadata = metadata
         self._caught_up = asyncio.Event()
         self._acls = metadata.image.acls
-        """The ACLs at `_end`."""
+        """The ACLs that result from replaying the log up to `_end`."""
         self._end = metadata.image.provenance
         """How far the log has been searched for ACLs. The search runs on demand, because super
         users never need it. If one caller times out, the next continues from here."""
@@ -79,7 +79,7 @@ class StartupAcls:
             raise self._not_loaded() from None
 
     async def of_own_log(self) -> Authorizer:
-        """An authorizer with the ACLs at the end of this controller's log, committed or not.
+        """Return an authorizer for the ACLs in this controller's whole log, committed or not.
 
         Raises:
             UnreachableError: A snapshot is being loaded, or the log is being replaced.

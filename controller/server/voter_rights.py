@@ -22,7 +22,10 @@ class VoterRights:
     def __init__(
         self, config: AuthorizerConfig, quorum: Quorum, own_principal: Callable[[], str]
     ) -> None:
-        """Start tracking. `own_principal` returns this controller's principal at its peers."""
+        """Start tracking the voters' principals.
+
+        `own_principal` returns the principal as which this controller authenticates to its peers.
+        """
         self._config = config
         self._quorum = quorum
         self._own_principal = own_principal

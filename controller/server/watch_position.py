@@ -65,7 +65,7 @@ NEW = Position(Offset(0), Phase.PRESENT)
 
 
 class Tokens:
-    """Converts between positions and the tokens of one query."""
+    """Converts between a watch's positions and its resume tokens."""
 
     def __init__(self, identity: Callable[[], Identity], selection: Selection) -> None:
         """Create a token converter for one watch.
@@ -93,7 +93,7 @@ class Tokens:
         return f"{body}:{_checksum(body)}"
 
     def position(self, token: str) -> Position:
-        """The position that `token` stands for; NEW if it is empty.
+        """Decode a resume token to a position. An empty token gives NEW.
 
         Raises:
             BadRequestError: The token is damaged, or belongs to another query or cluster.

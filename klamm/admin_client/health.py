@@ -1,8 +1,8 @@
 """Assesses a cluster's health for `klamm status` and the web console, without doing any I/O.
 
-`Health` answers three questions: can metadata change, can records be written, and what else may
-fail? The answers come from the controllers' descriptions alone; nothing is written to find out.
-`health_wording` turns them into sentences.
+`Health` answers three questions: can metadata change, can records be written, and how many more
+failures can the cluster survive? The answers come from the controllers' descriptions alone; nothing
+is written to find out. `health_wording` turns them into sentences.
 """
 
 from dataclasses import dataclass

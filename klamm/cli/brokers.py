@@ -1,4 +1,4 @@
-"""`klamm brokers list`."""
+"""The `klamm brokers list` command, which lists the registered brokers."""
 
 from typing import TYPE_CHECKING, Any
 

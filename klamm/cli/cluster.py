@@ -1,4 +1,4 @@
-"""`klamm up` and `klamm down`."""
+"""The `klamm up` and `klamm down` commands, which start and stop a local cluster."""
 
 from functools import partial
 from pathlib import Path

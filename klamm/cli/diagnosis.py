@@ -1,4 +1,4 @@
-"""Finds the state of the quorum for a command, and says what to do if it has no leader."""
+"""Determines the quorum's state for a command, and gives advice if there is no leader."""
 
 import time
 from collections.abc import Sequence

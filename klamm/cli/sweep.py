@@ -1,4 +1,4 @@
-"""`klamm sweep`."""
+"""The `klamm sweep` command, which reruns a test command with one fault after another."""
 
 import json
 import shlex

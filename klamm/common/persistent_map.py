@@ -1,4 +1,4 @@
-"""An immutable mapping with cheap changed copies: a copy shares most entries with the original.
+"""An immutable mapping whose modified copies are cheap, because they share most entries.
 
 Entries are grouped into buckets by the hashes of their keys. A change copies only the list of
 buckets and the affected buckets. For n entries, the list and each bucket have about √n items.

@@ -1,4 +1,4 @@
-"""What `kafka-console-consumer` and `kafka-console-share-consumer` have in common."""
+"""The code shared by `kafka-console-consumer` and `kafka-console-share-consumer`."""
 
 import sys
 from abc import ABC, abstractmethod

@@ -1,4 +1,4 @@
-"""Tells whether the controllers of a local cluster can have a leader.
+"""Determines whether enough of a local cluster's controllers are available to elect a leader.
 
 The harness knows which nodes it has killed, paused or cut off. If those rule out a majority, an
 operation that needs the quorum fails quickly. Otherwise the operation waits for its full timeout,

@@ -141,7 +141,7 @@ async def _outages(
 
 
 async def bring_back(harness: Harness, node: str) -> None:
-    """Start or resume a node, unless another active outage requires it to stay that way.
+    """Start or resume a node, unless another active outage is keeping it down or paused.
 
     Raises:
         StartError: The node does not start.

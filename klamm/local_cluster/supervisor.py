@@ -6,7 +6,8 @@
     {"command": "kill", "node": "broker-1"}  ▶  {"ok": true}  or  {"ok": false, "error": "…"}
 
 With `"waits": true` in the request, lines such as {"waits_for": "…"} may come before the response.
-The commands for network partitions have other arguments than `node`, and return a `result`.
+The commands for network partitions take different arguments instead of `node`, and return a
+`result`.
 
 The socket needs no authentication: whoever can write to the directory can also kill the nodes.
 """

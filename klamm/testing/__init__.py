@@ -8,7 +8,7 @@
             kafka.produce("orders", "three apples")
         assert kafka.records("orders") == ["three apples"]
 
-With pytest, the fixture `kafka` is such a cluster, and `async_kafka` the same for coroutines: see
+With pytest, the fixture `kafka` is such a cluster, and `async_kafka` is its asyncio version; see
 `klamm.pytest_fixtures`.
 
     cluster      `Cluster`, whose methods run the operations of `klamm.local_cluster` in the host

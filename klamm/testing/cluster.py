@@ -180,7 +180,7 @@ class Cluster(Addresses):
 
     All methods may raise:
         CommandError: There is no node of that name.
-        TimeoutError: A node does not do in time what it was asked to do.
+        TimeoutError: A node did not complete the operation in time.
         TypeError: An argument has the wrong type. The message names it.
         UnreachableError: No controller or no broker responds. Methods that [need the
             quorum](../explanation/guarantees.md#without-a-majority) raise it within seconds if the
@@ -480,7 +480,7 @@ def _header_pairs(headers: Headers) -> list[tuple[object, ...]]:
 
 
 def _close(block: Remote[Block], owner_pid: int) -> None:
-    """Close a cluster, unless this process is only a fork of the one that has started it."""
+    """Close a cluster, unless this process is a fork of the process that started the cluster."""
     if os.getpid() == owner_pid:
         with suppress(HostEndedError):  # If the host exited, so did the nodes.
             block.run(Block.leave)

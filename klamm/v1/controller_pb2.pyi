@@ -38,7 +38,7 @@ Global___LocateRequest: _TypeAlias = LocateRequest  # noqa: Y015
 
 @_typing.final
 class LocateResponse(_message.Message):
-    """Where the controller sends pings."""
+    """Identifies the liveness port, on which the controller sends pings."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -268,11 +268,13 @@ class SessionRequest(_message.Message):
     applied_offset: _builtins.int
     """The broker has applied the metadata log up to this end offset (exclusive)."""
     want_fence: _builtins.bool
-    """The broker wants to be fenced, or to stay so, because it is not ready to serve."""
+    """The broker wants to become or remain fenced, because it is not ready to serve."""
     want_shut_down: _builtins.bool
     """The broker wants to begin or complete a controlled shutdown."""
     wants_lease: _builtins.bool
-    """The broker asks for a lease, to acknowledge records with acks=1 without its followers."""
+    """The broker asks for a lease, which lets it acknowledge acks=1 writes without waiting for its
+    followers.
+    """
     def __init__(
         self,
         *,
@@ -307,12 +309,15 @@ class SessionResponse(_message.Message):
     is_fenced: _builtins.bool
     """The broker is fenced, according to the committed metadata."""
     should_shut_down: _builtins.bool
-    """The broker may stop: it leads no partitions, and all other brokers know that."""
+    """The broker may stop: it has left every ISR. Unless the broker is fenced, all active brokers
+    have also applied that change.
+    """
     controller_epoch: _builtins.int
     """The controller's epoch."""
     lease_offset: _builtins.int
     """Set if the controller grants a lease. For 400 ms after the heartbeat was sent, no record at or
-    after this offset will take a partition's leadership away from the broker.
+    after this offset will take a partition's leadership away from the broker, unless the
+    controller sees evidence that the broker's process has exited.
     """
     def __init__(
         self,
@@ -376,7 +381,7 @@ class IsrMember(_message.Message):
     broker_id: _builtins.int
     """node.id of the broker."""
     broker_epoch: _builtins.int
-    """Its broker epoch as known to the leader, or -1 to skip the check."""
+    """The replica's broker epoch as known to the leader, or -1 to skip the check."""
     def __init__(
         self,
         *,
@@ -461,7 +466,7 @@ Global___AlterPartitionResponse: _TypeAlias = AlterPartitionResponse  # noqa: Y0
 
 @_typing.final
 class AlterPartitionResult(_message.Message):
-    """The result for one partition, with its current state."""
+    """The result for one partition. The leader, ISR and epochs are valid only if error_code is 0."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -478,7 +483,9 @@ class AlterPartitionResult(_message.Message):
     partition: _builtins.int
     """Partition number."""
     error_code: _builtins.int
-    """Kafka's error code, or 0 for success."""
+    """Kafka's error code, or 0 for success. NEW_LEADER_ELECTED means that the change was applied and
+    made another broker the leader.
+    """
     error_message: _builtins.str
     """Describes the error."""
     leader_id: _builtins.int
@@ -564,7 +571,9 @@ class ReportedLogEnd(_message.Message):
     partition: _builtins.int
     """Partition number."""
     leader_epoch: _builtins.int
-    """The partition's leaderless epoch. The report is ignored if the epoch has since changed."""
+    """The leader epoch in which the partition has no leader. The report is ignored if the epoch has
+    since changed.
+    """
     @_builtins.property
     def end(self) -> _records_pb2.LogEnd:
         """The log end. It is ignored unless its broker id and broker epoch match the caller's."""

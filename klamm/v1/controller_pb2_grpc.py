@@ -56,7 +56,8 @@ class ControllerServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def Session(self, request_iterator, context):
-        """Heartbeats over a stream. A broker whose stream breaks opens another one, and keeps its session.
+        """Carries a broker's heartbeats. A broker whose stream breaks opens another one, and keeps its
+        session.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

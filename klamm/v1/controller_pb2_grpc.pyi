@@ -38,7 +38,9 @@ class ControllerServiceStub:
     RegisterBroker: _grpc.UnaryUnaryMultiCallable[_controller_pb2.RegisterBrokerRequest, _controller_pb2.RegisterBrokerResponse]
     """Registers a broker at startup; responds when the registration is committed."""
     Session: _grpc.StreamStreamMultiCallable[_controller_pb2.SessionRequest, _controller_pb2.SessionResponse]
-    """Heartbeats over a stream. A broker whose stream breaks opens another one, and keeps its session."""
+    """Carries a broker's heartbeats. A broker whose stream breaks opens another one, and keeps its
+    session.
+    """
     AlterPartition: _grpc.UnaryUnaryMultiCallable[_controller_pb2.AlterPartitionRequest, _controller_pb2.AlterPartitionResponse]
     """A partition leader proposes a new ISR."""
     ReportLostReplicas: _grpc.UnaryUnaryMultiCallable[_controller_pb2.ReportLostReplicasRequest, _controller_pb2.ReportLostReplicasResponse]
@@ -60,7 +62,9 @@ class ControllerServiceAsyncStub(ControllerServiceStub):
     RegisterBroker: _aio.UnaryUnaryMultiCallable[_controller_pb2.RegisterBrokerRequest, _controller_pb2.RegisterBrokerResponse]  # type: ignore[assignment]
     """Registers a broker at startup; responds when the registration is committed."""
     Session: _aio.StreamStreamMultiCallable[_controller_pb2.SessionRequest, _controller_pb2.SessionResponse]  # type: ignore[assignment]
-    """Heartbeats over a stream. A broker whose stream breaks opens another one, and keeps its session."""
+    """Carries a broker's heartbeats. A broker whose stream breaks opens another one, and keeps its
+    session.
+    """
     AlterPartition: _aio.UnaryUnaryMultiCallable[_controller_pb2.AlterPartitionRequest, _controller_pb2.AlterPartitionResponse]  # type: ignore[assignment]
     """A partition leader proposes a new ISR."""
     ReportLostReplicas: _aio.UnaryUnaryMultiCallable[_controller_pb2.ReportLostReplicasRequest, _controller_pb2.ReportLostReplicasResponse]  # type: ignore[assignment]
@@ -91,7 +95,9 @@ class ControllerServiceServicer(metaclass=_abc_1.ABCMeta):
         request_iterator: _MaybeAsyncIterator[_controller_pb2.SessionRequest],
         context: _ServicerContext,
     ) -> _typing.Union[_abc.Iterator[_controller_pb2.SessionResponse], _abc.AsyncIterator[_controller_pb2.SessionResponse]]:
-        """Heartbeats over a stream. A broker whose stream breaks opens another one, and keeps its session."""
+        """Carries a broker's heartbeats. A broker whose stream breaks opens another one, and keeps its
+        session.
+        """
 
     @_abc_1.abstractmethod
     def AlterPartition(

@@ -31,7 +31,7 @@ class _ConsistencyLevelEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Cons
     """The same as LINEARIZABLE."""
     CONSISTENCY_LEVEL_LINEARIZABLE: _ConsistencyLevel.ValueType  # 1
     """Includes everything that was acknowledged before the request. The controller asks the leader
-    for the offset (read index).
+    how far the log is committed (the read index), and waits until it has reached that offset.
     """
     CONSISTENCY_LEVEL_BOUNDED: _ConsistencyLevel.ValueType  # 2
     """Includes everything before min_offset. The controller waits until it has reached that offset."""
@@ -51,7 +51,7 @@ CONSISTENCY_LEVEL_UNSPECIFIED: ConsistencyLevel.ValueType  # 0
 """The same as LINEARIZABLE."""
 CONSISTENCY_LEVEL_LINEARIZABLE: ConsistencyLevel.ValueType  # 1
 """Includes everything that was acknowledged before the request. The controller asks the leader
-for the offset (read index).
+how far the log is committed (the read index), and waits until it has reached that offset.
 """
 CONSISTENCY_LEVEL_BOUNDED: ConsistencyLevel.ValueType  # 2
 """Includes everything before min_offset. The controller waits until it has reached that offset."""
@@ -78,7 +78,7 @@ class _BrokerStateEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_BrokerSta
     BROKER_STATE_ACTIVE: _BrokerState.ValueType  # 2
     """Serves clients."""
     BROKER_STATE_CONTROLLED_SHUTDOWN: _BrokerState.ValueType  # 3
-    """Hands over its partitions before it stops."""
+    """The broker is handing over its partitions before it stops."""
 
 class BrokerState(_BrokerState, metaclass=_BrokerStateEnumTypeWrapper):
     """The state of a broker."""
@@ -90,7 +90,7 @@ BROKER_STATE_FENCED: BrokerState.ValueType  # 1
 BROKER_STATE_ACTIVE: BrokerState.ValueType  # 2
 """Serves clients."""
 BROKER_STATE_CONTROLLED_SHUTDOWN: BrokerState.ValueType  # 3
-"""Hands over its partitions before it stops."""
+"""The broker is handing over its partitions before it stops."""
 Global___BrokerState: _TypeAlias = BrokerState  # noqa: Y015
 
 class _ConfigSource:
@@ -108,7 +108,7 @@ class _ConfigSourceEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_ConfigSo
     latter case, the brokers should be configured with the same value.
     """
     CONFIG_SOURCE_DEFAULT: _ConfigSource.ValueType  # 3
-    """The default, because no value is set."""
+    """The topic sets no value, and the effective value equals Kafka's default."""
 
 class ConfigSource(_ConfigSource, metaclass=_ConfigSourceEnumTypeWrapper):
     """Where the value of a config comes from (KIP-226)."""
@@ -122,7 +122,7 @@ CONFIG_SOURCE_NODE: ConfigSource.ValueType  # 2
 latter case, the brokers should be configured with the same value.
 """
 CONFIG_SOURCE_DEFAULT: ConfigSource.ValueType  # 3
-"""The default, because no value is set."""
+"""The topic sets no value, and the effective value equals Kafka's default."""
 Global___ConfigSource: _TypeAlias = ConfigSource  # noqa: Y015
 
 class _PartitionEventType:
@@ -622,8 +622,8 @@ class DescribeFeaturesResponse(_message.Message):
     FEATURES_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def header(self) -> Global___ResponseHeader:
-        """The state for which the response is valid. Its offset is what Kafka calls the finalized
-        features epoch.
+        """The metadata offset that the response reflects, and which controller responded. The offset is
+        what Kafka calls the finalized features epoch.
         """
 
     @_builtins.property
@@ -727,7 +727,7 @@ class ListAclsResponse(_message.Message):
 
     @_builtins.property
     def acls(self) -> _containers.RepeatedCompositeFieldContainer[_records_pb2.AccessControlEntryRecord]:
-        """Sorted by resource; `removed` is never set."""
+        """The ACLs, sorted by resource. The field `removed` is never set."""
 
     def __init__(
         self,
@@ -1186,7 +1186,7 @@ class Partition(_message.Message):
     leader_epoch: _builtins.int
     """The leader epoch."""
     partition_epoch: _builtins.int
-    """Incremented with every change."""
+    """The partition epoch, which is incremented with every change to the partition."""
     offline_reason: _builtins.str
     """Why the partition has no leader, and what to do about it; empty if it has one."""
     @_builtins.property
@@ -1270,7 +1270,9 @@ class Topic(_message.Message):
     name: _builtins.str
     """The topic's name."""
     min_insync_replicas: _builtins.int
-    """The effective min.insync.replicas. A partition with fewer replicas than that needs all of them."""
+    """The effective min.insync.replicas. A partition with fewer replicas than that needs all of its
+    replicas to be in sync.
+    """
     @_builtins.property
     def partitions(self) -> _containers.RepeatedCompositeFieldContainer[Global___Partition]:
         """The partitions, sorted by number."""
@@ -1479,13 +1481,13 @@ class PartitionEvent(_message.Message):
     topic_id: _builtins.bytes
     """The topic's id; 16 bytes."""
     offset: _builtins.int
-    """The offset of the record that made the change. Initial-state events have that state's end
-    offset.
+    """The offset of the record that made the change. For an event in the initial state, this is the
+    metadata offset at which that state was read.
     """
     config_key: _builtins.str
     """For CONFIG: the name of the config in Kafka."""
     config_value: _builtins.str
-    """For CONFIG: its value; absent if it was removed."""
+    """For CONFIG: the config's value; absent if the config was removed."""
     @_builtins.property
     def partition(self) -> Global___Partition:
         """The partition's full state after the change or, for DELETED, just before it."""
@@ -1612,7 +1614,7 @@ class WatchEvent(_message.Message):
     epoch: _builtins.int
     """The record's epoch."""
     timestamp_ms: _builtins.int
-    """When the leader appended it, in ms since the Unix epoch."""
+    """When the leader appended the record, in ms since the Unix epoch."""
     principal: _builtins.str
     """The principal that requested the change; only on the first record of a change."""
     request: _builtins.str

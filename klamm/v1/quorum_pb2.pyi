@@ -185,8 +185,8 @@ class _VoteRefusalEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_VoteRefus
     VOTE_REFUSAL_LOG_BEHIND: _VoteRefusal.ValueType  # 2
     """The candidate's log is behind the voter's."""
     VOTE_REFUSAL_HAS_LEADER: _VoteRefusal.ValueType  # 3
-    """The voter is the leader or has a live leader. For a real vote, knowing this epoch's winner is
-    enough.
+    """The voter is the leader or has a live leader. A real vote is also refused if the voter knows
+    who won this epoch, even if it has lost contact with that leader.
     """
     VOTE_REFUSAL_ALREADY_VOTED: _VoteRefusal.ValueType  # 4
     """The voter has voted for another candidate in this epoch, which may be itself."""
@@ -207,8 +207,8 @@ VOTE_REFUSAL_OLD_EPOCH: VoteRefusal.ValueType  # 1
 VOTE_REFUSAL_LOG_BEHIND: VoteRefusal.ValueType  # 2
 """The candidate's log is behind the voter's."""
 VOTE_REFUSAL_HAS_LEADER: VoteRefusal.ValueType  # 3
-"""The voter is the leader or has a live leader. For a real vote, knowing this epoch's winner is
-enough.
+"""The voter is the leader or has a live leader. A real vote is also refused if the voter knows
+who won this epoch, even if it has lost contact with that leader.
 """
 VOTE_REFUSAL_ALREADY_VOTED: VoteRefusal.ValueType  # 4
 """The voter has voted for another candidate in this epoch, which may be itself."""
@@ -453,7 +453,9 @@ class VoteResponse(_message.Message):
     """
     @_builtins.property
     def leader_endpoint(self) -> _records_pb2.Endpoint:
-        """The address of the leader, if the responder knows one. The caller's log may have an older one."""
+        """The leader's address, if the responder knows it. The address in the caller's log may be out of
+        date.
+        """
 
     def __init__(
         self,
@@ -1090,9 +1092,9 @@ class ReplicaState(_message.Message):
     log_end_offset: _builtins.int
     """The replica's log end offset, or -1 if unknown."""
     last_fetch_timestamp_ms: _builtins.int
-    """When it last fetched, in ms since the Unix epoch; -1 if never."""
+    """When the replica last fetched, in ms since the Unix epoch; -1 if never."""
     last_caught_up_timestamp_ms: _builtins.int
-    """When it was last caught up with the leader, in ms since the Unix epoch; -1 if never."""
+    """When the replica was last caught up with the leader, in ms since the Unix epoch; -1 if never."""
     recovering: _builtins.bool
     """True if the replica lost records that it had acknowledged, and cannot vote until it refetches
     them.
@@ -1102,12 +1104,13 @@ class ReplicaState(_message.Message):
     is_removed: _builtins.bool
     """For a controller that is not a voter: true if its directory id was removed from the voters."""
     is_heard: _builtins.bool
-    """For a controller: whether the leader can hear it. That is so if it has fetched within the fetch
-    timeout, and neither its connection nor its pings have failed since. Only the leader sets this.
+    """For a controller: whether the leader is in contact with it. True if the controller has fetched
+    within the fetch timeout, and neither its connection nor its pings have failed since. Only the
+    leader sets this.
     """
     records_behind: _builtins.int
-    """How many committed records it lacks, if it has not caught up with the leader for three seconds;
-    otherwise 0. Only the leader sets this.
+    """How many committed records the replica lacks, if it has not caught up with the leader for three
+    seconds; otherwise 0. Only the leader sets this.
     """
     @_builtins.property
     def endpoint(self) -> _records_pb2.Endpoint:
@@ -1321,8 +1324,9 @@ class DescribeQuorumResponse(_message.Message):
 
     @_builtins.property
     def responder_hears(self) -> _containers.ScalarMap[_builtins.int, _builtins.bool]:
-        """Whether the responder can hear each other controller, by node.id; absent where that is unknown.
-        A leader judges as in ReplicaState.is_heard. Other controllers go by their pings and connections.
+        """Maps each other controller's node.id to whether the responder is in contact with it. A
+        controller is omitted if that is unknown. A leader uses the rule in ReplicaState.is_heard, and
+        other controllers rely on their pings and connections.
         """
 
     def __init__(

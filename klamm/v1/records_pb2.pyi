@@ -202,7 +202,7 @@ class MetadataRecord(_message.Message):
 
     @_builtins.property
     def assignment_counts(self) -> Global___AssignmentCountsRecord:
-        """Counts a decision that assigns replicas to brokers."""
+        """Updates the count of replica assignments, with which brokers detect a controller rollback."""
 
     @_builtins.property
     def client_quota(self) -> Global___ClientQuotaRecord:
@@ -334,7 +334,7 @@ class RegisterBrokerRecord(_message.Message):
     broker_id: _builtins.int
     """node.id of the broker."""
     incarnation_id: _builtins.bytes
-    """A new random id for each start of the process; 16 bytes."""
+    """A random id that is new for each registration; 16 bytes."""
     rack: _builtins.str
     """broker.rack, if set."""
     broker_epoch: _builtins.int
@@ -424,9 +424,9 @@ class BrokerRegistrationChangeRecord(_message.Message):
     broker_epoch: _builtins.int
     """The broker epoch that the change applies to."""
     fenced: _builtins.bool
-    """True fences, false unfences, absent changes nothing."""
+    """True fences the broker, and false unfences it. If absent, the state is unchanged."""
     in_controlled_shutdown: _builtins.bool
-    """True begins a controlled shutdown, absent changes nothing."""
+    """True begins a controlled shutdown. If absent, the state is unchanged."""
     def __init__(
         self,
         *,
@@ -536,9 +536,11 @@ class NewPartition(_message.Message):
     leader: _builtins.int
     """The leader, or -1."""
     leader_epoch: _builtins.int
-    """Incremented whenever the leader changes."""
+    """The leader epoch. It is incremented whenever the leader changes, and also when a replica is
+    removed or has lost records.
+    """
     partition_epoch: _builtins.int
-    """Incremented with every change."""
+    """The partition epoch, which is incremented with every change to the partition."""
     last_known_leader: _builtins.int
     """The last leader, if the partition has none now."""
     unclean_leader_epoch: _builtins.int
@@ -1085,19 +1087,19 @@ class AccessControlEntryRecord(_message.Message):
     PERMISSION_FIELD_NUMBER: _builtins.int
     REMOVED_FIELD_NUMBER: _builtins.int
     resource_type: _builtins.int
-    """TOPIC 2, GROUP 3, CLUSTER 4, TRANSACTIONAL_ID 5, DELEGATION_TOKEN 6, USER 7."""
+    """The resource type: TOPIC 2, GROUP 3, CLUSTER 4, TRANSACTIONAL_ID 5, DELEGATION_TOKEN 6, USER 7."""
     resource_name: _builtins.str
     """A name, a prefix of names, or * for all."""
     pattern_type: _builtins.int
-    """LITERAL 3, PREFIXED 4."""
+    """The pattern type: LITERAL 3, PREFIXED 4."""
     principal: _builtins.str
-    """E.g. User:alice; User:* matches every user."""
+    """The principal, such as User:alice. User:* matches every user."""
     host: _builtins.str
     """An IP address; * matches every address."""
     operation: _builtins.int
-    """ALL 2, READ 3, WRITE 4, and so on."""
+    """The operation: ALL 2, READ 3, WRITE 4, and so on."""
     permission: _builtins.int
-    """DENY 2, ALLOW 3."""
+    """The permission type: DENY 2, ALLOW 3."""
     removed: _builtins.bool
     """True to remove the ACL, false to add it."""
     def __init__(
@@ -1135,7 +1137,7 @@ class UserScramCredentialRecord(_message.Message):
     user: _builtins.str
     """The user's name."""
     mechanism: _builtins.int
-    """SCRAM-SHA-256 1, SCRAM-SHA-512 2."""
+    """The mechanism: 1 for SCRAM-SHA-256, or 2 for SCRAM-SHA-512."""
     salt: _builtins.bytes
     """Random bytes, different for each password."""
     stored_key: _builtins.bytes
@@ -1387,8 +1389,8 @@ class SnapshotHeaderRecord(_message.Message):
     version: _builtins.int
     """The data format version (klamm.format in meta.properties). Nodes reject any other version."""
     last_contained_log_timestamp_ms: _builtins.int
-    """Timestamp of the last record that the snapshot includes, in ms since the Unix epoch. Retention
-    by age uses it.
+    """Timestamp of the last record that the snapshot includes, in ms since the Unix epoch. It
+    determines the snapshot's age for retention.
     """
     @_builtins.property
     def backup(self) -> Global___BackupOrigin:

@@ -1,4 +1,4 @@
-"""Runs a check: sends traffic to every partition until it is stopped, and then judges each one."""
+"""Runs a check: sends traffic to every partition until stopped, then looks for lost records."""
 
 import asyncio
 from collections import deque

@@ -1,6 +1,6 @@
 """Finds the latest leader epoch of a partition that any reachable node knows of.
 
-An acknowledged marker does not prove that its broker is still the leader. A broker that is isolated
+An acknowledged write does not prove that the broker is still the leader. A broker that is isolated
 while it is the only in-sync replica keeps acknowledging writes, even after an unclean election has
 replaced it. Its log looks complete, but will be truncated as soon as it reconnects.
 """

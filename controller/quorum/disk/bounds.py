@@ -39,7 +39,7 @@ EPOCH_STRIDE = 1_000
 """How far above the current epoch the ceiling is set, so that elections rarely need to raise it."""
 
 BOUNDS_EVERY_MS = 2_000
-"""How often the file is updated while records are appended."""
+"""How often the quorum-bounds file is updated while the log is growing."""
 
 _DATA_VERSION = 1
 _NUMBERS = ("endOffset", "epoch", "epochCeiling")
@@ -58,7 +58,7 @@ class Bounds:
     """Why the log is incomplete, or an empty string if it is complete."""
 
     def with_ceiling_above(self, epoch: Epoch) -> "Bounds":
-        """These bounds with `epoch_ceiling` raised above `epoch`."""
+        """Return a copy with `epoch_ceiling` raised above `epoch`."""
         return replace(self, epoch_ceiling=Epoch(epoch + EPOCH_STRIDE))
 
     def encode(self) -> bytes:
@@ -74,7 +74,7 @@ class Bounds:
 
     @staticmethod
     def decode(data: bytes) -> "Bounds":
-        """Parse the content of the file.
+        """Parse the contents of a quorum-bounds file.
 
         Raises:
             LaterVersionError: A newer version of Klamm wrote the file.
@@ -96,10 +96,10 @@ class Bounds:
 
 
 def read_bounds(files: Files, metadata_log_dir: Path) -> Bounds | None:
-    """Read the file; None if there is none.
+    """Read the quorum-bounds file, or return None if it does not exist.
 
     Raises:
-        CorruptCheckpointError, ValueError: It is damaged.
+        CorruptCheckpointError, ValueError: The file is damaged.
         OSError: The disk failed.
     """
     data = read_whole(files, metadata_log_dir / QUORUM_BOUNDS)
@@ -111,7 +111,7 @@ class BoundsFile:
 
     def __init__(self, files: Files, metadata_log_dir: Path, bounds: Bounds) -> None:
         self.bounds = bounds
-        """The content on disk."""
+        """The bounds that are currently stored on disk."""
         self._files = files
         self._path = metadata_log_dir / QUORUM_BOUNDS
         self._lock = asyncio.Lock()

@@ -21,7 +21,7 @@ from klamm.common.telemetry.logs import logger
 _log = logger("controller.quorum")
 
 RETRY_S = 0.1
-"""Pause before the next attempt if too many files are open."""
+"""How long to wait before retrying an fsync that failed because too many files were open."""
 
 
 class Flusher:

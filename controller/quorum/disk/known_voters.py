@@ -46,10 +46,10 @@ def no_peers(known: VoterSet | None) -> bool:
 
 
 def peers_of(me: NodeId, *, configured: bool) -> HasPeers:
-    """A HasPeers that uses the voters on disk, or the configuration if there are none.
+    """Build a `HasPeers` that uses the voter set on disk, or else the configuration.
 
     Args:
-        me: This node, which does not count.
+        me: This node, which does not count as a peer.
         configured: Whether the configuration names other voters.
     """
 
@@ -66,7 +66,7 @@ def always_voter(known: VoterSet | None) -> bool:
 
 
 def voter_if_named(me: ReplicaKey, configured: VoterSet) -> IsVoter:
-    """An IsVoter that uses the voters on disk, or the configured ones if there are none."""
+    """Build an `IsVoter` that uses the voter set on disk, or else the configured voters."""
 
     def is_voter(known: VoterSet | None) -> bool:
         return (configured if known is None else known).admits(me)

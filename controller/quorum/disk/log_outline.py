@@ -82,7 +82,7 @@ class LogOutline:
             self._runs[-1].end_offset = min(self._runs[-1].end_offset, to)
 
     def clear(self) -> None:
-        """Forget all runs, after a snapshot has replaced the log."""
+        """Empty the outline, after a snapshot has replaced the log."""
         self._runs.clear()
         self._truncated = []
 

@@ -16,7 +16,7 @@ TAIL_BYTES_MAX = 4 * 1024 * 1024
 TAIL_BATCHES_MAX = 1_024
 
 _LENGTH = struct.Struct(">qi")
-"""The fields base_offset and batch_length. The length counts the bytes after it."""
+"""Decodes a batch's base_offset and batch_length. The length excludes these two fields."""
 _LAST_OFFSET_DELTA = struct.Struct(">i")
 _DELTA_AT = 23
 

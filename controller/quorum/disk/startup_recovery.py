@@ -136,7 +136,7 @@ def open_disk(
         is_voter: Whether this disk belongs to a voter. Called only if its vote is lost.
 
     Raises:
-        StartError: Something is lost that no other voter has, or the disk failed.
+        StartError: Data was lost that no other voter can supply, or the disk failed.
     """
     opening = _StartupRecovery(
         files, metadata_log_dir, config, has_peers=has_peers, is_voter=is_voter

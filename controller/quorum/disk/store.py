@@ -103,7 +103,7 @@ class LogStore:
         has_peers: HasPeers,
         is_voter: IsVoter = always_voter,
     ) -> "LogStore":
-        """Recover the disk; see `open_disk`."""
+        """Open the store, running startup recovery on the disk (see `open_disk`)."""
         refuse_incomplete_restore(files, metadata_log_dir)
         opened = open_disk(files, metadata_log_dir, config, has_peers=has_peers, is_voter=is_voter)
         return cls(files, opened, clock)
@@ -151,7 +151,7 @@ class LogStore:
         self._append(build_control_batch(effect, self._clock.wall_ms()))
 
     def append_fetched(self, data: Buffer) -> None:
-        """Write batches as the leader sent them."""
+        """Append fetched batches to the log, exactly as the leader sent them."""
         self._append(data)
 
     async def truncate(self, to: Offset) -> None:
@@ -174,7 +174,7 @@ class LogStore:
 
         Raises:
             CorruptLogError: The log is damaged.
-            StorageError: It cannot be read.
+            StorageError: The log cannot be read.
         """
         at = self._log.log_start_offset
         while True:
@@ -225,7 +225,7 @@ class LogStore:
             return self._installs.append(effect.snapshot_id, effect.position, effect.data)
 
     def abandon(self, snapshot_id: OffsetAndEpoch) -> None:
-        """Delete a download."""
+        """Delete a partly downloaded snapshot."""
         with _disk("remove", snapshot_id):
             self._installs.abandon(snapshot_id)
 
@@ -271,7 +271,7 @@ class LogStore:
                 self.snapshots.delete(position)
 
     def flush(self, done: Flushed) -> None:
-        """Start an fsync for what was appended before this call."""
+        """Start an fsync that covers everything appended so far, and call `done` when it ends."""
         flush = asyncio.get_running_loop().run_in_executor(FSYNC_THREADS, self._log.flush)
         flush.add_done_callback(partial(self._on_flushed, done))
 

@@ -31,7 +31,10 @@ def describe(
     no_vote: NoVote | None,
     links: Links,
 ) -> pb.DescribeQuorumResponse:
-    """The quorum as this controller sees it. Only the leader knows the progress of the others."""
+    """Describe the quorum as this controller sees it.
+
+    Only the leader knows the progress of the other replicas.
+    """
     role = state.role
     now_ms = clock.monotonic_ms()
     clock_offset_ms = clock.wall_ms() - now_ms

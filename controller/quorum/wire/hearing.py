@@ -1,10 +1,11 @@
-"""Decides which other controllers this one can hear, for DescribeQuorum. Pure.
+"""Decides which controllers this one is in contact with, for DescribeQuorum. Does no I/O.
 
 The result is only displayed. Elections and changes to the voter set have their own rules.
 
-A leader goes by fetches, because a replica that fetches is one that takes part in commits, whether
-or not pings reach it. A closed stream and failed pings only let the leader notice a failure before
-the fetch timeout. Standbys do not fetch from each other, so between them pings are all there is.
+A leader *hears* a replica if that replica is fetching, because fetches are what commits depend on,
+whether or not pings get through. A closed stream and failed pings only let the leader notice a
+failure before the fetch timeout. Standbys do not fetch from each other, so they rely on their pings
+and connections.
 """
 
 from collections.abc import Collection
@@ -29,14 +30,17 @@ class Links:
 
 
 def leader_hears(state: RaftState, replica: Progress, links: Links, now_ms: int) -> bool:
-    """Return whether a leader can hear a voter or an observer, at the monotonic time `now_ms`."""
+    """Whether a replica has fetched from this leader recently, and is still connected.
+
+    `now_ms` is the current monotonic time.
+    """
     is_recent = now_ms - replica.fetched_ms <= state.config.fetch_timeout_ms
     has_failed = replica.node_id not in links.fetching or replica.node_id in links.silent
     return replica.has_fetched and is_recent and not has_failed
 
 
 def hears(state: RaftState, links: Links, now_ms: int) -> dict[NodeId, bool]:
-    """Map each controller's id to whether this controller can hear it.
+    """Map each controller's id to whether this controller is in contact with it.
 
     A controller is left out if there is no evidence either way.
     """

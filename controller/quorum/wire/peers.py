@@ -61,7 +61,7 @@ from klamm.v1 import quorum_pb2_grpc as pb_grpc
 _log = logs.logger("controller.quorum")
 
 ADDRESS_TIMEOUT_S = 1.0
-"""How long a voter may be without a connection before its other addresses are tried."""
+"""How long a voter may stay disconnected before its other addresses are tried."""
 
 WRONG_PEER_PAUSE_S = 0.25
 """How long to wait before reconnecting after the wrong node answered, since it may answer again."""
@@ -271,7 +271,7 @@ class GrpcPeers:
         return await _unless_failed(peer.stub.ReadIndex(request, timeout=timeout_s))
 
     async def describe(self, leader: NodeId, timeout_s: float) -> pb.DescribeQuorumResponse | None:
-        """Request the description of the quorum from the leader; None if that fails."""
+        """Ask the leader to describe the quorum. Returns None if the request fails."""
         peer = self._peers.get(leader)
         if peer is None:
             return None
@@ -411,7 +411,7 @@ class GrpcPeers:
             self._connect_all()
 
     def _remove(self, peer: "_Peer") -> bool:
-        """Close a connection. Returns False if it has been replaced already."""
+        """Close a peer's connection. Returns False if the connection was already replaced."""
         if self._peers.get(peer.node_id) is not peer:
             return False
         del self._peers[peer.node_id]
@@ -468,7 +468,7 @@ def _count_and_decode(answer: WireResponse) -> Response:
     """Decode a response, and count it in the metrics.
 
     Raises:
-        ValueError: It is invalid.
+        ValueError: The response is invalid.
     """
     metrics.RAFT_RESPONSES.inc()
     metrics.RAFT_RECEIVED_BYTES.inc(answer.ByteSize())
@@ -502,9 +502,9 @@ class _Peer:
         self.stub: pb_grpc.QuorumServiceAsyncStub = pb_grpc.QuorumServiceStub(self.channel)
         self._stream: _FetchStream | None = None
         self._snapshot: SnapshotCall | None = None
-        """The stream of a download, kept open between chunks."""
+        """The stream for downloading a snapshot, which stays open between chunks."""
         self._asked_s: float | None = None
-        """When the pending fetch, of records or of a snapshot, was sent; None if there is none."""
+        """When the pending Fetch or FetchSnapshot was sent, or None if no request is pending."""
         self._silence_watch: asyncio.Task[None] | None = None
         """The task that runs `_end_silent_streams` while pings are failing."""
         self.is_silent = False
@@ -634,7 +634,7 @@ class _Peer:
         return True
 
     async def wait_until_disconnected(self) -> None:
-        """Return when there is no connection."""
+        """Wait until the connection to the peer is lost."""
         while self.is_connected:
             await self.channel.wait_for_state_change(grpc.ChannelConnectivity.READY)
 
@@ -670,11 +670,13 @@ class _Peer:
             self._silence_watch = None
 
     async def _end_silent_streams(self) -> None:
-        """Close the stream each time a fetch is overdue, for PINGS_RETURN_MS after the first time.
+        """Close the fetch stream whenever a response is overdue.
 
-        Closing it once is not enough, because a leader that can send but not receive would announce
-        itself again. But this cannot continue forever, or a link that is merely too slow for pings
-        could never deliver a large response.
+        This continues for PINGS_RETURN_MS after the stream is first closed.
+
+        Closing the stream once is not enough, because a leader that can send but not receive would
+        announce itself again. But this cannot continue forever, or a link that is merely too slow
+        for pings could never deliver a large response.
         """
         await self._wait_silent()
         with suppress(TimeoutError):

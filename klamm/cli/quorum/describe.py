@@ -1,4 +1,4 @@
-"""`klamm quorum describe` and `transfer`."""
+"""The commands `klamm quorum describe` and `klamm quorum transfer`."""
 
 import json
 from datetime import UTC, datetime

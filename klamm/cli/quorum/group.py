@@ -1,4 +1,4 @@
-"""`klamm quorum` with all its commands."""
+"""Assembles the subcommands of `klamm quorum`."""
 
 from klamm.cli.quorum import events, recover, voters
 from klamm.cli.quorum.describe import app

@@ -1,7 +1,7 @@
 """The config keys of client metrics subscriptions (KIP-714).
 
 Brokers store and list subscriptions, but do not collect any metrics. They do not advertise the
-telemetry APIs, so clients never send them.
+telemetry APIs, so clients never send any metrics.
 """
 
 import re

@@ -1,6 +1,6 @@
 """The definition of a config key: its type, default and allowed values.
 
-Names, types and defaults are Kafka's; Klamm's own keys begin with `klamm.`.
+Names, types and defaults match Kafka's. Klamm's own keys begin with `klamm.`.
 
 Source: https://kafka.apache.org/documentation/#brokerconfigs and #topicconfigs.
 """

@@ -1,4 +1,4 @@
-"""Keys for TLS, SASL and authorization. They can be set for single listeners, too:
+"""The config keys for TLS, SASL and authorization, which can also be set per listener:
 
 ssl.keystore.location                                    all listeners
 listener.name.external.ssl.keystore.location             the listener EXTERNAL

@@ -3,8 +3,9 @@
 A connection is replaced when its host name resolves to a new IP address, when the wrong node
 responds on it, and when it breaks after certificates were renewed.
 
-Only `close` closes a channel, because that raises CancelledError in the tasks that wait for its
-calls, which would stop a broker. A replaced or dropped channel closes itself once nobody uses it.
+Only `close` closes a channel, because closing a channel raises CancelledError in the tasks that
+wait for its calls, which would stop a broker. A replaced or dropped channel closes itself once
+nobody uses it.
 """
 
 import asyncio

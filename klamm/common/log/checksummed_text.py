@@ -3,7 +3,8 @@
     {"leaderId":2,…,"crc32c":"89ab01cd"}        JSON: the last field, over all bytes before it
     version=1⏎…⏎checksum.crc32c=89ab01cd⏎       properties: the last line, over all lines before it
 
-Kafka and Klamm ignore unknown fields. A change that readers must not ignore needs another version.
+Kafka and Klamm ignore unknown fields. A format change that readers must not ignore therefore needs
+a new version number.
 """
 
 import json

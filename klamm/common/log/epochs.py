@@ -6,7 +6,7 @@
 If two logs have a record with the same offset and epoch, all records before it are equal, too
 (Raft, section 5.3: log matching). So a follower sends the epoch of its last record and its end
 offset. The leader returns the largest epoch that is not newer, with its end offset, and the
-follower truncates its log to what both have (KIP-101, KIP-279, KIP-595). Kafka stores the start
+follower truncates its log to the common prefix (KIP-101, KIP-279, KIP-595). Kafka stores the start
 offsets in `leader-epoch-checkpoint`.
 """
 

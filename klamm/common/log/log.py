@@ -49,7 +49,7 @@ SLICE_BYTES_MIN = 64 * 1024
 
 
 class Block(NamedTuple):
-    """A coarse position of the log's end (see `Log.block`)."""
+    """The approximate position of the log's end (see `Log.block`)."""
 
     changes: int
     base_offset: Offset
@@ -63,7 +63,7 @@ class Truncation(NamedTuple):
     kept_up_to: Offset
     """The lowest offset at which the log can end if a crash interrupts the truncation."""
     end_offset: Offset
-    """Where the log ends afterwards."""
+    """The log end offset after the truncation."""
 
 
 class _FailedAppend(NamedTuple):
@@ -115,14 +115,16 @@ class Log:
         self._changes = 0
         """Counts file changes and truncations, which the end offset alone would not reveal."""
         self.saved_version: Version | None = None
-        """The last `version` that is fully on disk, with the owner's files. Set by the owner."""
+        """The last `version` for which both the log and its owner's files are fully on disk. The
+        owner (the code that uses this log) sets it."""
         self.derived_block: Block | None = None
         """The `block` at which indexes and the owner's snapshot were last saved, if known.
 
         The owner sets this.
         """
         self.snapshot_end = LOG_START
-        """The offset that the owner's snapshot is known to cover. The owner advances it."""
+        """The offset that the owner's snapshot is known to cover. The owner (the code that uses
+        this log) advances it."""
         self.before_truncation: Callable[[Truncation], None] = lambda _: None
         """A hook for the owner to durably invalidate its files before records are truncated.
 
@@ -653,8 +655,8 @@ class Log:
         the epoch before that offset becomes unknown.
 
         Returns:
-            The new end offset. It is less than `offset` if that is within a batch, which is deleted
-            as a whole.
+            The new end offset. If `offset` falls inside a batch, the whole batch is deleted, so the
+                result is less than `offset`.
 
         Raises:
             CorruptLogError: The log is damaged. It is unchanged, or truncated if `stamp` has

@@ -54,7 +54,7 @@ from klamm.common.log.records import (
 
 HEADER_BYTES = 61
 LENGTH_END = 12
-"""The end of the field `batch_length`, which counts the bytes from here on."""
+"""The position just after a batch's `batch_length` field, which counts the bytes that follow."""
 MAGIC = 2
 """The batch format version. A batch with any other value is treated as damaged.
 

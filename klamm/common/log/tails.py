@@ -3,7 +3,7 @@
     ├── segment ──────▓▓┼── segment ──────▓▓┤
                       └ checked, from the last index entry on; the next segment has to begin there
 
-The epochs of their batches come from leader-epoch-checkpoint.
+The leader epochs of these segments' batches come from leader-epoch-checkpoint.
 """
 
 from collections.abc import Sequence

@@ -2,8 +2,8 @@
 
     header: cluster, end offset, epoch, time, controller │ state │ footer
 
-A controller's own snapshot, `OFFSET-EPOCH.checkpoint`, can be read too. Its name has the offset and
-epoch.
+A controller's own snapshot, `OFFSET-EPOCH.checkpoint`, can be read too. Its offset and epoch then
+come from the file name.
 """
 
 from dataclasses import dataclass

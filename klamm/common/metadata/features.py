@@ -1,9 +1,9 @@
-"""Feature levels: those that this version supports, and the effect of each.
+"""Defines the feature levels that this version supports, and the effect of each level.
 
-If the log sets a level that a node does not support, the node stops with an error that names it,
-since it might misread or ignore later records. So a level is raised only if all nodes support it:
-brokers report their features when they register, and voters when they are asked. Source: KIP-584,
-KIP-778.
+If the log sets a level that a node does not support, the node stops with an error that names the
+level, since the node might misread or ignore later records. So a level is raised only if all nodes
+support it: brokers report their features when they register, and voters when they are asked.
+Source: KIP-584, KIP-778.
 """
 
 from collections.abc import Iterable

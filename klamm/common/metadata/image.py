@@ -124,7 +124,7 @@ class MetadataImage:
     """
     configs: Map[ConfigResource, Map[str, str]] = field(default_factory=Map)
     quotas: Map[QuotaEntity, Map[str, float]] = field(default_factory=Map)
-    """Client quotas; no entry is empty."""
+    """The client quotas, by entity. An entity without any quotas has no entry."""
     features: Map[str, int] = field(default_factory=Map)
     next_producer_id: int = 0
     acls: Map[AccessControlEntry, None] = field(default_factory=Map)

@@ -80,9 +80,10 @@ class LogEnd(NamedTuple):
 
     replica: NodeId
     broker_epoch: Offset
-    """The broker epoch of the report. After another restart, the log may be shorter."""
+    """The broker's epoch when it made this report. If it has restarted since, its log may be
+    shorter."""
     last_epoch: Epoch
-    """The leader epoch of the last batch; NO_EPOCH if the log has none."""
+    """The leader epoch of the last batch, even if that batch was deleted; NO_EPOCH if unknown."""
     offset: Offset
     high_watermark: Offset
     """The highest high watermark that the replica knows. It exceeds `offset` after a loss."""
@@ -123,7 +124,7 @@ class PartitionImage(NamedTuple):
     elr: tuple[NodeId, ...] = ()
     """Eligible leader replicas (KIP-966): not in the ISR, but with all committed records."""
     last_known_leader: NodeId = NO_NODE
-    """The last leader, if there is none now."""
+    """The previous leader, while the partition has no leader."""
     unclean_epoch: Epoch = NO_EPOCH
     """The last leader epoch that began with an unclean election.
 
@@ -227,7 +228,7 @@ class ResourceType(IntEnum):
     GROUP = 32
 
     __hash__ = int.__hash__
-    """Faster than Enum's own: configs are looked up by this type."""
+    """A faster hash than Enum's default, because every config lookup hashes a resource type."""
 
 
 class ConfigRecord(NamedTuple):
@@ -261,7 +262,7 @@ class ClientQuotaRecord(NamedTuple):
 
     entity: QuotaEntity
     key: str
-    """Kafka's name, such as `producer_byte_rate`."""
+    """The quota's name in Kafka, such as `producer_byte_rate`."""
     value: float | None
     """The new limit, or None to remove the quota."""
 

@@ -4,9 +4,9 @@
     GET /readyz   200 ok | 503 and the reasons, one in each line     whether it can handle requests
     GET /metrics  200 metrics in Prometheus' text format
 
-Each connection has one request. With `Accept: application/json` or `?format=json`, the response is
-JSON, with a code for each reason:
-`{"ok": false, "reasons": ["no active controller is known"], "waits_for": ["other"]}`.
+Each connection serves one request. With `Accept: application/json` or `?format=json`, the response
+is JSON, with a code for each reason: `{"ok": false, "reasons": ["no active controller is known"],
+"waits_for": ["other"]}`.
 """
 
 import asyncio

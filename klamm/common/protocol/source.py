@@ -1,6 +1,6 @@
 """Builds the source of generated readers and writers: lines, names, and runs of fixed-size fields.
 
-To be fast, generated functions have no calls except for those of `struct` and `bytes`, and one pack
+For speed, the generated functions call only `struct` and `bytes` methods, with one pack
 or unpack for each run of fixed-size fields. A run may end with the length of the next field.
 """
 

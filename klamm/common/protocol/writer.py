@@ -6,7 +6,7 @@ For `FetchPartition` of version 9, within its loop:
         s7.log_start_offset, s7.partition_max_bytes)
 
 The result is a list of buffers, to be sent one after the other. Records of more than
-RECORDS_COPIED_MAX bytes are buffers of their own, and not copied.
+RECORDS_COPIED_MAX bytes get their own buffers, and are not copied.
 
 Fields that the version does not have are omitted silently, as Kafka does with ignorable fields.
 Tagged fields are omitted if they have their defaults.

@@ -7,6 +7,8 @@
     OverloadedError      OVERLOADED           RESOURCE_EXHAUSTED
     CompactedError       COMPACTED            OUT_OF_RANGE          first_offset
     IdentityMismatchError  WRONG_CLUSTER      FAILED_PRECONDITION   cluster_id, cluster_uid
+    NoMetadataError      NO_METADATA          UNAVAILABLE
+    UnreachableError     UNREACHABLE          UNAVAILABLE
     CommitUnknownError   COMMIT_UNKNOWN       DEADLINE_EXCEEDED
     (connection lost)    none                 UNAVAILABLE           definite if never connected
     (server stopped)     none                 CANCELLED             definite

@@ -6,7 +6,8 @@
     4. without any ACL for the resource, `allow.everyone.if.no.acl.found` decides
     5. otherwise it is forbidden
 
-Neither the order in which ACLs were added matters, nor how closely they match the resource's name.
+It does not matter in which order the ACLs were added, or how closely they match the resource's
+name.
 Source: Kafka's StandardAuthorizer.
 """
 

@@ -1,8 +1,8 @@
 """Finds out why a TLS connection to a gRPC server fails.
 
 A gRPC server that rejects a client's certificate closes the connection without a reason, so the
-client cannot tell it from a server that is down. This module makes another connection, on which it
-sees the details.
+client cannot tell it from a server that is down. This module therefore opens its own connection,
+which reveals the TLS error.
 """
 
 import asyncio

@@ -1,4 +1,7 @@
-"""The main function of the host. Its standard input is the control socket."""
+"""The entry point of the *host*, the helper process that runs a test's clusters.
+
+Its standard input is the control socket.
+"""
 
 import asyncio
 import os

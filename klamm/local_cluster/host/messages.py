@@ -1,4 +1,4 @@
-"""What a test process and its host send to each other.
+"""The messages between a test process and the host process that runs its clusters.
 
 Each call has a connection of its own, with one `Call` and one `Response`. So threads need no lock,
 and a caller cancels its call by closing the connection. The caller creates the connection as a pair

@@ -1,4 +1,4 @@
-"""Starts the host for this test process, and stops it when this process exits."""
+"""Starts the host process that runs the tests' clusters, and stops it when this process exits."""
 
 import _socket
 import atexit

@@ -1,6 +1,6 @@
 """DescribeShareGroupOffsets (key 90), versions 0-1: the start offsets of share groups (KIP-932).
 
-From version 1 on, the response has the lag (KIP-1226).
+From version 1 on, the response includes the lag (KIP-1226).
 """
 
 from klamm.common.protocol.schema import (

@@ -1,6 +1,6 @@
 """EndTxn (key 26), versions 0-5: commits or aborts a transaction (KIP-98).
 
-From version 5 on, the response has the epoch for the producer's next transaction (KIP-890).
+From version 5 on, the response includes the epoch for the producer's next transaction (KIP-890).
 """
 
 from klamm.common.protocol.schema import Bool, Int16, Int32, Int64, String, message, wire

@@ -1,4 +1,7 @@
-"""SaslHandshake (key 17), versions 0-1: choose a SASL mechanism. Never flexible."""
+"""SaslHandshake (key 17), versions 0-1: chooses a SASL mechanism.
+
+Neither version uses the flexible encoding.
+"""
 
 from klamm.common.protocol.schema import Int16, String, array, message
 
