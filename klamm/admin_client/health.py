@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import TYPE_CHECKING
 
-from klamm.common.quorum.status import QuorumStatus, Standing, Verdict, majority_of
+from klamm.common.quorum.status import ControllerState, QuorumState, QuorumStatus, majority_of
 
 if TYPE_CHECKING:  # Generated code takes a tenth of a second to import.
     from klamm.v1.metadata_pb2 import Broker, DescribeClusterResponse
@@ -123,11 +123,11 @@ def broker_state(broker: "Broker") -> str:
 
 
 def _metadata(quorum: QuorumStatus) -> Metadata:
-    if quorum.verdict is Verdict.LEADER:
+    if quorum.state is QuorumState.LEADER:
         return Metadata(answer=Answer.YES, severity=Severity.OK)
-    if quorum.verdict in (Verdict.NO_RESPONSE, Verdict.UNCONFIRMED_LEADER):
+    if quorum.state in (QuorumState.NO_RESPONSE, QuorumState.UNCONFIRMED_LEADER):
         return Metadata(answer=Answer.UNKNOWN, severity=Severity.UNKNOWN)
-    present_count = sum(voter.standing is Standing.LEADERLESS for voter in quorum.voters)
+    present_count = sum(voter.state is ControllerState.LEADERLESS for voter in quorum.voters)
     return Metadata(
         answer=Answer.NO,
         severity=Severity.OUTAGE,
@@ -166,7 +166,9 @@ def _tolerance(
     if writes.answer is Answer.YES:
         brokers = min(cluster.writable_partition_counts, default=len(active) - 1)
     absent = [
-        row.name for row in quorum.voters if row.is_absent or row.standing is Standing.LEADERLESS
+        row.name
+        for row in quorum.voters
+        if row.is_absent or row.state is ControllerState.LEADERLESS
     ]
     absent += _broker_names({row.broker_id for row in cluster.brokers} - active)
     if absent or 0 in (quorum.can_lose, brokers) or cluster.under_replicated_partition_count:

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 from klamm.admin_client.health import Answer, Health, Metadata, Tolerance, Writes
 from klamm.common.prose import counted, listed
-from klamm.common.quorum.status import QuorumStatus, Verdict
+from klamm.common.quorum.status import QuorumState, QuorumStatus
 
 if TYPE_CHECKING:
     from klamm.v1.metadata_pb2 import DescribeClusterResponse
@@ -54,11 +54,11 @@ def imbalance(cluster: "DescribeClusterResponse") -> list[str]:
 def _metadata(metadata: Metadata, quorum: QuorumStatus) -> Iterator[str]:
     if quorum.leader is not None:
         yield f"The active controller is {quorum.leader.name}, in epoch {quorum.epoch}."
-    elif quorum.verdict is Verdict.NO_RESPONSE:
+    elif quorum.state is QuorumState.NO_RESPONSE:
         yield "No active controller can be reached."
-    elif quorum.verdict is Verdict.UNCONFIRMED_LEADER:
+    elif quorum.state is QuorumState.UNCONFIRMED_LEADER:
         yield "No majority confirms the last leader. An election may be under way."
-    elif quorum.verdict is Verdict.NO_LEADER:
+    elif quorum.state is QuorumState.NO_LEADER:
         yield "The quorum has not elected a leader yet."
     elif quorum.electable:  # The controllers that did not respond may only be out of our reach.
         yield "The controllers that respond cannot reach a majority."

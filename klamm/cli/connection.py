@@ -23,7 +23,7 @@ from klamm.cli.options import (
 from klamm.cli.target import FOREVER_S, WithoutMajority
 from klamm.common.config.security import LinkSecurity
 from klamm.common.net import lookups
-from klamm.common.quorum.status import QuorumStatus, Verdict
+from klamm.common.quorum.status import QuorumState, QuorumStatus
 
 if TYPE_CHECKING:
     from klamm.admin_client.kafka_client import KafkaClient
@@ -100,10 +100,10 @@ class Connection:
             ask_each = partial(diagnosis.quorum_status, controllers, self.target.directory)
             status = await ask_each()
             has_waited = False
-            while status.verdict is not Verdict.LEADER and time.monotonic() < deadline_s:
+            while status.state is not QuorumState.LEADER and time.monotonic() < deadline_s:
                 # Controllers that have just started say so, too, until they have connected.
                 is_certain = has_waited or not status.electable
-                is_hopeless = status.verdict is Verdict.NO_MAJORITY and is_certain
+                is_hopeless = status.state is QuorumState.NO_MAJORITY and is_certain
                 if is_hopeless and self.without_majority is WithoutMajority.FAIL:
                     break
                 wait_s = min(diagnosis.ELECTION_S, deadline_s - time.monotonic())

@@ -12,10 +12,10 @@ from klamm.common.errors import CommandError, NoMajorityError, UnreachableError
 from klamm.common.prose import listed
 from klamm.common.quorum import wording
 from klamm.common.quorum.status import (
+    ControllerState,
     Process,
+    QuorumState,
     QuorumStatus,
-    Standing,
-    Verdict,
     combine,
     electable,
 )
@@ -97,45 +97,45 @@ def error_of(status: QuorumStatus, directory: Path | None) -> UnreachableError:
     advice = _advice(status) if directory is None else _local_advice(status, directory)
     if full := [row.name for row in status.voters if row.has_full_disk]:
         advice = f"Free some disk space for {listed(full)}. {advice}"
-    kind = NoMajorityError if status.verdict is Verdict.NO_MAJORITY else UnreachableError
+    kind = NoMajorityError if status.state is QuorumState.NO_MAJORITY else UnreachableError
     return kind(f"{problem} {advice}".rstrip())
 
 
 def _advice(status: QuorumStatus) -> str:
     """What to do; empty if a controller's own reason has said it."""
-    match status.verdict:
-        case Verdict.NO_RESPONSE:
+    match status.state:
+        case QuorumState.NO_RESPONSE:
             return (
                 "Check that these are the addresses of running controllers. To connect to a "
                 "broker, use --bootstrap-server. To wait longer, increase --timeout."
             )
-        case Verdict.UNCONFIRMED_LEADER:
+        case QuorumState.UNCONFIRMED_LEADER:
             return "An election may be under way. Try again, or increase --timeout."
-        case Verdict.NO_MAJORITY if _may_be_lost(status):
+        case QuorumState.NO_MAJORITY if _may_be_lost(status):
             return _LOST
     return ""
 
 
 def _may_be_lost(status: QuorumStatus) -> bool:
     """Whether the majority is missing, and lost disks may be a reason."""
-    lost = (Standing.DOWN, Standing.NO_VOTE)
-    suspects = (row for row in status.voters if row.standing in lost and not row.has_full_disk)
+    lost = (ControllerState.DOWN, ControllerState.NO_VOTE)
+    suspects = (row for row in status.voters if row.state in lost and not row.has_full_disk)
     return not status.electable and any(suspects)
 
 
 def _local_advice(status: QuorumStatus, directory: Path) -> str:
     """The commands that bring the controllers of a local cluster back."""
 
-    def command(verb: str, standing: Standing) -> str:
-        names = [row.name for row in status.voters if row.standing is standing]
+    def command(verb: str, state: ControllerState) -> str:
+        names = [row.name for row in status.voters if row.state is state]
         return f"`klamm {verb} {' '.join(names)} --dir {directory}`" if names else ""
 
     advice = []
     if status.local is not None and status.local.cuts:
         advice.append(f"To heal the network, run `klamm cut --heal --dir {directory}`.")
-    if resume := command("resume", Standing.PAUSED):
+    if resume := command("resume", ControllerState.PAUSED):
         advice.append(f"To resume the paused nodes, run {resume}.")
-    if start := command("start", Standing.DOWN):
+    if start := command("start", ControllerState.DOWN):
         advice.append(f"To start the stopped nodes, run {start}.")
     if _may_be_lost(status):
         advice.append(_LOST)
@@ -157,11 +157,11 @@ async def check_majority(
     try:
         while not await controllers.has_leader(round(wait_s * 1_000)):
             status = await quorum_status(controllers, directory)
-            if status.verdict is Verdict.LEADER:
+            if status.state is QuorumState.LEADER:
                 return
-            if status.verdict is Verdict.NO_MAJORITY or time.monotonic() >= deadline_s:
+            if status.state is QuorumState.NO_MAJORITY or time.monotonic() >= deadline_s:
                 raise error_of(status, directory)
-            if status.verdict is not Verdict.NO_LEADER:  # The link may be too slow for that time.
+            if status.state is not QuorumState.NO_LEADER:  # The link may be too slow for that time.
                 wait_s = max(ELECTION_S, min(2 * wait_s, deadline_s - time.monotonic()))
     finally:
         await controllers.close()
@@ -198,7 +198,7 @@ async def check_not_down(network: Network, addresses: Sequence[str], directory: 
     if electable([controller.name for controller in controllers], down):
         return
     status = await _status_at(network, addresses, directory)
-    if status.verdict is Verdict.NO_MAJORITY:
+    if status.state is QuorumState.NO_MAJORITY:
         raise error_of(status, directory)
 
 

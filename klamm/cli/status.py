@@ -20,10 +20,10 @@ from klamm.common.errors import KlammError, UnreachableError
 from klamm.common.prose import counted
 from klamm.common.quorum import wording
 from klamm.common.quorum.status import (
+    ControllerState,
     Process,
+    QuorumState,
     QuorumStatus,
-    Standing,
-    Verdict,
     combine,
 )
 from klamm.common.quorum.survey import SURVEY_TIMEOUT_MS, Survey
@@ -69,7 +69,7 @@ def status(
     except UnreachableError:
         _write(_without_leader(combine(Survey()), {}, directory), directory, format_)
         raise
-    if quorum.verdict is Verdict.LEADER:
+    if quorum.state is QuorumState.LEADER:
         if connection.controller is not None:
             # The given controllers may be cut off from the leader that the survey has found.
             confirmed = [view.address for view in quorum.survey.views if view.is_confirmed]
@@ -172,19 +172,19 @@ def _replicas(quorum: QuorumStatus) -> "list[ReplicaState]":
 
 
 def _quorum_json(quorum: QuorumStatus, other_notes: list[str]) -> dict[str, Any]:
-    has_leader = quorum.verdict is Verdict.LEADER
+    has_leader = quorum.state is QuorumState.LEADER
     description = quorum.leader_description
     heard = {row.node_id: row for row in _replicas(quorum) if row.is_heard}
     controllers = []
     for row in quorum.controllers:
-        is_stopped = row.standing in (Standing.PAUSED, Standing.DOWN)
-        is_unknown = row.standing is Standing.UNREACHABLE and not has_leader
+        is_stopped = row.state in (ControllerState.PAUSED, ControllerState.DOWN)
+        is_unknown = row.state is ControllerState.UNREACHABLE and not has_leader
         controllers.append(
             {
                 "id": row.id,
                 "grpc": row.address,
-                "state": row.standing,
-                "active": None if is_unknown else row.standing is Standing.ACTIVE,
+                "state": row.state,
+                "active": None if is_unknown else row.state is ControllerState.ACTIVE,
                 "offline": is_stopped or (None if description is None else row.id not in heard),
                 "records_behind": heard[row.id].records_behind if row.id in heard else None,
             }
@@ -254,12 +254,12 @@ def _is_behind(node: dict[str, Any]) -> bool:
 def _status_row(
     node: dict[str, Any], kind: str, address: str | None, leads: str | None, local: bool
 ) -> tuple[object, ...]:
-    standing = node["state"]
+    label = node["state"]
     if kind == "broker" and node.get("process", Process.RUNNING) is not Process.RUNNING:
-        standing = node["process"]
+        label = node["process"]
     elif _is_behind(node):
-        standing += f", metadata {node['records_behind']} records behind"
+        label += f", metadata {node['records_behind']} records behind"
     if not local:
-        return f"{kind}-{node['id']}", standing, address, leads
+        return f"{kind}-{node['id']}", label, address, leads
     name = node.get("name", f"{kind} {node['id']}")
-    return name, node["id"], standing, address, leads, node.get("pid")
+    return name, node["id"], label, address, leads, node.get("pid")

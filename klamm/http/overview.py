@@ -7,7 +7,7 @@ from typing import Any
 from klamm.admin_client import health_wording
 from klamm.admin_client.health import assess, broker_state
 from klamm.common.quorum import wording
-from klamm.common.quorum.status import ControllerStatus, QuorumStatus, Standing
+from klamm.common.quorum.status import ControllerState, ControllerStatus, QuorumStatus
 from klamm.v1 import metadata_pb2 as pb
 
 Json = dict[str, Any]
@@ -59,7 +59,7 @@ def _controller(row: ControllerStatus) -> Json:
     return {
         **row.to_json(),
         "role_text": wording.role(row),
-        "active": row.standing is Standing.ACTIVE,
+        "active": row.state is ControllerState.ACTIVE,
     }
 
 

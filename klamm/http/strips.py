@@ -129,7 +129,7 @@ def _strip(row: ControllerStatus, quorum: QuorumStatus, columns: list[tuple[int,
     own = _description(row)
     hears = [_hears(row, other) for other in quorum.controllers]
     if own is None:
-        caption = f"{row.standing}, log unknown"
+        caption = f"{row.state}, log unknown"
         return Strip(
             name=row.name,
             caption=caption,

@@ -14,7 +14,7 @@ from klamm.cli.connection import Connection, pass_connection
 from klamm.cli.options import Output, OutputOption
 from klamm.common.config.listeners import format_address
 from klamm.common.quorum import wording
-from klamm.common.quorum.status import QuorumStatus, Verdict
+from klamm.common.quorum.status import QuorumState, QuorumStatus
 from klamm.local_cluster.processes import cluster_file
 
 if TYPE_CHECKING:
@@ -77,7 +77,7 @@ def describe(
         replicas = _with_names(replicas, directory)
     controllers = [row.to_json() for row in quorum_status.controllers]
     described = {**status_json(answer), "replicas": replicas, "controllers": controllers}
-    has_leader = quorum_status.verdict is Verdict.LEADER
+    has_leader = quorum_status.state is QuorumState.LEADER
     if format_ is Output.JSON:
         output.write_json(described if has_leader else described | {"current_observers": None})
     elif status or replication or human_readable:
@@ -101,7 +101,7 @@ def _best_description(
 
     if status.leader_description is not None:
         return status.leader_description
-    if status.verdict is Verdict.LEADER:  # If the user lacks the right, the error will say so.
+    if status.state is QuorumState.LEADER:  # If the user lacks the right, the error will say so.
         return connection.ask(lambda asked: asked.describe_quorum_by_leader(connection.timeout_ms))
     description = DescribeQuorumResponse(leader_epoch=-1, high_watermark=-1)
     if status.latest_view is not None and status.latest_view.description is not None:

@@ -65,7 +65,7 @@ def _entries(controller: ControllerStatus) -> list[EventEntry] | None:
 def _controller_text(controller: ControllerStatus, names: Mapping[int, str], now: datetime) -> str:
     entries = _entries(controller)
     if entries is None:
-        return f"{controller.name} ({controller.standing}): its events are unknown"
+        return f"{controller.name} ({controller.state}): its events are unknown"
     lines = [controller.name if entries else f"{controller.name}: no events since it started"]
     for entry in entries:
         line = f"  {output.clock(entry.first_ms, now)}  {describe_event(entry.event, names)}"

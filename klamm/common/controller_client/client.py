@@ -48,7 +48,7 @@ from klamm.common.errors import (
 from klamm.common.identity import ANY_CLUSTER, Identity
 from klamm.common.ids import NO_EPOCH, NO_NODE, Epoch, NodeId
 from klamm.common.quorum import wording
-from klamm.common.quorum.status import Verdict
+from klamm.common.quorum.status import QuorumState
 from klamm.common.quorum.survey import SURVEY_TIMEOUT_MS, Survey
 from klamm.common.rpc.status import BadRequestError, CompactedError, ConnectionLostError, from_call
 from klamm.common.rpc.stream import MessageStream
@@ -442,7 +442,7 @@ class ControllerClient:
         """
         if self.controllers.leader is None:
             status = await self._discovery.ask_why_no_leader()
-            if status.verdict is Verdict.NO_MAJORITY:
+            if status.state is QuorumState.NO_MAJORITY:
                 raise NoMajorityError(wording.problem(status))
         request = metadata.MetadataServiceDescribeQuorumRequest()
 
@@ -911,7 +911,7 @@ class ControllerClient:
         failures = self._connections.describe()
         # A query that waits for a leader just times out, so ask separately for the reason.
         status = await self._discovery.ask_why_no_leader()
-        if status.verdict in (Verdict.NO_MAJORITY, Verdict.NO_LEADER):
+        if status.state in (QuorumState.NO_MAJORITY, QuorumState.NO_LEADER):
             return self._connections.describe()
         self._discovery.check_not_replaced()
         return failures

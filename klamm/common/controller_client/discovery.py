@@ -171,7 +171,7 @@ class Discovery:
 
     async def ask_why_no_leader(self) -> QuorumStatus:
         """Ask all controllers why there is no leader, for at most REASON_WAIT_MS. That is too short
-        to confirm one, so the verdict is never LEADER.
+        to confirm one, so the state is never LEADER.
 
         Raises:
             WrongClusterError: As `on_response`.

@@ -4,7 +4,7 @@ from collections.abc import Iterable
 
 from klamm.common.ids import NO_NODE
 from klamm.common.quorum import wording
-from klamm.common.quorum.status import QuorumStatus, Verdict, combine
+from klamm.common.quorum.status import QuorumState, QuorumStatus, combine
 from klamm.common.quorum.survey import OwnView, Survey
 from klamm.v1.metadata_pb2 import FindControllerResponse
 
@@ -40,7 +40,7 @@ class Observations:
         which says what to do."""
         parts = [f"{address}: {self.at(address)}" for address in addresses]
         status = self.status()
-        if status.verdict in (Verdict.NO_MAJORITY, Verdict.NO_LEADER) and status.explainer:
+        if status.state in (QuorumState.NO_MAJORITY, QuorumState.NO_LEADER) and status.explainer:
             parts.append(wording.problem(status))
         return "; ".join(parts)
 

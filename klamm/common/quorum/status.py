@@ -1,6 +1,6 @@
 """Derives the quorum's state from the controllers' reports and any local process information.
 
-The verdict is the first of these that applies:
+The state is the first of these that applies:
 
     LEADER              some controller names a leader that a majority has just confirmed
     NO_MAJORITY         stopped processes, network cuts or lost votes rule out any majority
@@ -52,7 +52,7 @@ class LocalControllers:
     """The names of the controllers that were removed from the cluster and stopped, by id."""
 
 
-class Verdict(Enum):
+class QuorumState(Enum):
     """The overall state of the quorum. The module docstring defines each value."""
 
     LEADER = auto()
@@ -62,7 +62,7 @@ class Verdict(Enum):
     NO_LEADER = auto()
 
 
-class Standing(StrEnum):
+class ControllerState(StrEnum):
     """The state of one controller. The values are shown to users."""
 
     ACTIVE = "active"
@@ -88,7 +88,7 @@ class ControllerStatus:
     address: str
     is_voter: bool
     """Whether the controller's id is in the voter set."""
-    standing: Standing
+    state: ControllerState
     view: OwnView | None
     """The controller's own report, or None if it did not respond."""
     no_vote: NoVote | None
@@ -97,7 +97,11 @@ class ControllerStatus:
     @property
     def is_absent(self) -> bool:
         """Whether the controller is down, paused or unreachable."""
-        return self.standing in (Standing.DOWN, Standing.PAUSED, Standing.UNREACHABLE)
+        return self.state in (
+            ControllerState.DOWN,
+            ControllerState.PAUSED,
+            ControllerState.UNREACHABLE,
+        )
 
     @property
     def has_full_disk(self) -> bool:
@@ -110,7 +114,7 @@ class ControllerStatus:
             "name": self.name,
             "id": self.id,
             "address": self.address,
-            "state": self.standing,
+            "state": self.state,
             "role": None if own is None else own.responder_role,
             "epoch": None if own is None else own.leader_epoch,
             "voted_for": None if own is None else own.responder_voted_id,
@@ -121,11 +125,11 @@ class ControllerStatus:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class QuorumStatus:
-    verdict: Verdict
+    state: QuorumState
     controllers: tuple[ControllerStatus, ...]
     """All voters, observers and local controllers, sorted by id."""
     epoch: int | None
-    """The epoch of the leader; None unless the verdict is LEADER."""
+    """The epoch of the leader; None unless the state is LEADER."""
     leader_description: "DescribeQuorumResponse | None"
     """The leader's view of the quorum. None if there is no leader or access was denied."""
     electable: tuple[str, ...]
@@ -135,8 +139,8 @@ class QuorumStatus:
 
     @property
     def leader(self) -> ControllerStatus | None:
-        """The active controller, if the verdict is LEADER."""
-        return next((row for row in self.controllers if row.standing is Standing.ACTIVE), None)
+        """The active controller, if the state is LEADER."""
+        return next((row for row in self.controllers if row.state is ControllerState.ACTIVE), None)
 
     @property
     def names(self) -> dict[int, str]:
@@ -151,7 +155,9 @@ class QuorumStatus:
     @property
     def healthy_count(self) -> int:
         """The number of voters that take part in commits."""
-        return sum(row.standing in (Standing.ACTIVE, Standing.STANDBY) for row in self.voters)
+        return sum(
+            row.state in (ControllerState.ACTIVE, ControllerState.STANDBY) for row in self.voters
+        )
 
     @property
     def can_lose(self) -> int | None:
@@ -225,32 +231,34 @@ def combine(survey: Survey, local: LocalControllers | None = None) -> QuorumStat
     confirmations = [
         view for view in survey.views if view.is_confirmed and view.leader_id not in stopped
     ]
-    witness = max(confirmations, key=_progress, default=None)
-    description = None if witness is None else _leader_description(survey, witness)
-    voters = _voters(survey, witness, processes.values())
+    confirmation = max(confirmations, key=_progress, default=None)
+    description = None if confirmation is None else _leader_description(survey, confirmation)
+    voters = _voters(survey, confirmation, processes.values())
     addresses = {
         **_observers(description, local),
         **voters,
         **{row.id: row.address for row in processes.values()},
         **{view.id: view.address for view in views.values()},
     }
-    if witness is not None and witness.leader_id is not None:
+    if confirmation is not None and confirmation.leader_id is not None:
         # A leader that is being removed is not in the voter set.
-        addresses.setdefault(witness.leader_id, "")
+        addresses.setdefault(confirmation.leader_id, "")
     controllers = []
     for node_id, address in sorted(addresses.items()):
         view = views.get(node_id)
         if node_id in stopped:
-            standing = Standing(stopped[node_id])
+            state = ControllerState(stopped[node_id])
         else:
-            standing = _standing(node_id, view, witness, description, is_voter=node_id in voters)
+            state = _controller_state(
+                node_id, view, confirmation, description, is_voter=node_id in voters
+            )
         controllers.append(
             ControllerStatus(
                 id=node_id,
                 name=name_of(node_id, local),
                 address=address,
                 is_voter=node_id in voters,
-                standing=standing,
+                state=state,
                 view=view,
                 no_vote=None if node_id in stopped else _no_vote(node_id, view, description),
             )
@@ -258,9 +266,11 @@ def combine(survey: Survey, local: LocalControllers | None = None) -> QuorumStat
     voteless = _voteless(controllers, survey)
     candidates = _electable(controllers, voteless, local)
     return QuorumStatus(
-        verdict=_verdict(survey, witness, voteless, is_electable=bool(candidates) or not voters),
+        state=_quorum_state(
+            survey, confirmation, voteless, is_electable=bool(candidates) or not voters
+        ),
         controllers=tuple(controllers),
-        epoch=None if witness is None else witness.epoch,
+        epoch=None if confirmation is None else confirmation.epoch,
         leader_description=description,
         electable=candidates,
         survey=survey,
@@ -268,20 +278,20 @@ def combine(survey: Survey, local: LocalControllers | None = None) -> QuorumStat
     )
 
 
-def _verdict(
-    survey: Survey, witness: OwnView | None, voteless: Collection[int], *, is_electable: bool
-) -> Verdict:
-    if witness is not None:
-        return Verdict.LEADER
+def _quorum_state(
+    survey: Survey, confirmation: OwnView | None, voteless: Collection[int], *, is_electable: bool
+) -> QuorumState:
+    if confirmation is not None:
+        return QuorumState.LEADER
     if not is_electable:
-        return Verdict.NO_MAJORITY
+        return QuorumState.NO_MAJORITY
     if not survey.views:
-        return Verdict.NO_RESPONSE
+        return QuorumState.NO_RESPONSE
     if any(view.leader_id is not None for view in survey.views):
-        return Verdict.UNCONFIRMED_LEADER
+        return QuorumState.UNCONFIRMED_LEADER
     if all(_lacks_majority(view, voteless) for view in survey.views):
-        return Verdict.NO_MAJORITY
-    return Verdict.NO_LEADER
+        return QuorumState.NO_MAJORITY
+    return QuorumState.NO_LEADER
 
 
 def _voteless(controllers: Iterable[ControllerStatus], survey: Survey) -> set[int]:
@@ -309,18 +319,18 @@ def _electable(
     local: LocalControllers | None,
 ) -> tuple[str, ...]:
     voters = [row for row in controllers if row.is_voter]
-    stopped = (Standing.PAUSED, Standing.DOWN)
-    missing = [row.name for row in voters if row.standing in stopped or row.id in voteless]
+    stopped = (ControllerState.PAUSED, ControllerState.DOWN)
+    missing = [row.name for row in voters if row.state in stopped or row.id in voteless]
     return electable([row.name for row in voters], missing, local.cut_links if local else ())
 
 
 def _voters(
-    survey: Survey, witness: OwnView | None, local: Iterable[LocalController]
+    survey: Survey, confirmation: OwnView | None, local: Iterable[LocalController]
 ) -> Mapping[int, str]:
     """Return the voters' addresses by id, from the most up-to-date source available."""
-    if witness is not None:
-        own = (view for view in survey.views if view.id == witness.leader_id)
-        return next(own, witness).voters
+    if confirmation is not None:
+        own = (view for view in survey.views if view.id == confirmation.leader_id)
+        return next(own, confirmation).voters
     informed = [view for view in survey.views if view.voters]
     if informed:
         return max(informed, key=_progress).voters
@@ -336,10 +346,10 @@ def _observers(
     return {node_id: address for node_id, address in observers.items() if node_id not in removed}
 
 
-def _leader_description(survey: Survey, witness: OwnView) -> "DescribeQuorumResponse | None":
+def _leader_description(survey: Survey, confirmation: OwnView) -> "DescribeQuorumResponse | None":
     for description in (*(view.description for view in survey.views), survey.forwarded):
         if description is not None and (
-            description.responder_id == description.leader_id == witness.leader_id
+            description.responder_id == description.leader_id == confirmation.leader_id
         ):
             return description
     return None
@@ -364,31 +374,35 @@ def _no_vote(
     return NoVote(reason=NoVoteReason.NEW_DISK if is_voter else NoVoteReason.OBSERVER)
 
 
-def _standing(
+def _controller_state(
     node_id: int,
     view: OwnView | None,
-    witness: OwnView | None,
+    confirmation: OwnView | None,
     description: "DescribeQuorumResponse | None",
     *,
     is_voter: bool,
-) -> Standing:
+) -> ControllerState:
     """Classify one controller.
 
     Args:
-        witness: A report that names a confirmed leader, if there is one.
+        confirmation: A report that names a confirmed leader, if there is one.
         description: That leader's description of the quorum, if available.
     """
-    if witness is not None and node_id == witness.leader_id:
-        return Standing.ACTIVE
+    if confirmation is not None and node_id == confirmation.leader_id:
+        return ControllerState.ACTIVE
     if _no_vote(node_id, view, description) is not None:
-        return Standing.NO_VOTE if is_voter else Standing.OBSERVER
-    if view is not None and (witness is None or view.leader_id != witness.leader_id):
-        return Standing.LEADERLESS
+        return ControllerState.NO_VOTE if is_voter else ControllerState.OBSERVER
+    if view is not None and (confirmation is None or view.leader_id != confirmation.leader_id):
+        return ControllerState.LEADERLESS
     if view is not None and not is_voter:
-        return Standing.OBSERVER
+        return ControllerState.OBSERVER
     if description is not None:
-        return Standing.STANDBY if node_id in _heard_voters(description) else Standing.UNREACHABLE
-    return Standing.UNREACHABLE if view is None else Standing.STANDBY
+        return (
+            ControllerState.STANDBY
+            if node_id in _heard_voters(description)
+            else ControllerState.UNREACHABLE
+        )
+    return ControllerState.UNREACHABLE if view is None else ControllerState.STANDBY
 
 
 def name_of(node_id: int, local: LocalControllers | None) -> str:

@@ -13,10 +13,10 @@ from klamm.common.errors import NO_MAJORITY
 from klamm.common.prose import listed
 from klamm.common.quorum.reasons import NoLeader, NoLeaderReason, NoVote, NoVoteReason
 from klamm.common.quorum.status import (
+    ControllerState,
     ControllerStatus,
+    QuorumState,
     QuorumStatus,
-    Standing,
-    Verdict,
     majority_of,
 )
 
@@ -47,9 +47,9 @@ _START_THEM = "Start them or repair the network"
 _IF_LOST = f"if they are lost permanently, {SEE_RECOVER}"
 
 _MISSING = {
-    Standing.DOWN: ("is down", "are down"),
-    Standing.PAUSED: ("is paused", "are paused"),
-    Standing.NO_VOTE: ("has no vote", "have no vote"),
+    ControllerState.DOWN: ("is down", "are down"),
+    ControllerState.PAUSED: ("is paused", "are paused"),
+    ControllerState.NO_VOTE: ("has no vote", "have no vote"),
 }
 """The singular and plural phrases for voters that cannot vote."""
 _FULL = ("has a full disk", "have full disks")
@@ -64,20 +64,20 @@ def sentence(clause: str) -> str:
 def problem(status: QuorumStatus, names: Names = NO_NAMES) -> str:
     """Explain why the quorum has no active controller, or return "" if it has one."""
     explainer = status.explainer
-    match status.verdict:
-        case Verdict.LEADER:
+    match status.state:
+        case QuorumState.LEADER:
             return ""
-        case Verdict.NO_RESPONSE:
+        case QuorumState.NO_RESPONSE:
             seen = failures(status)
             return f"no controller responded: {seen}" if seen else "no controller responded"
-        case Verdict.UNCONFIRMED_LEADER:
+        case QuorumState.UNCONFIRMED_LEADER:
             return _unconfirmed(status, names)
-        case Verdict.NO_MAJORITY if not status.electable:
+        case QuorumState.NO_MAJORITY if not status.electable:
             return _too_few(status)
     if explainer is None or explainer.no_leader is None:
         return "the quorum has no leader"
     why = explainer.no_leader
-    if status.verdict is Verdict.NO_MAJORITY and why.reason is NoLeaderReason.ELECTING:
+    if status.state is QuorumState.NO_MAJORITY and why.reason is NoLeaderReason.ELECTING:
         # The controller itself does not know that some of the voters that it reaches have no vote.
         return (
             f"{_too_few(status)}, and {_name(explainer.id, names)} cannot reach "
@@ -106,8 +106,8 @@ def _unconfirmed(status: QuorumStatus, names: Names) -> str:
 def _too_few(status: QuorumStatus) -> str:
     missing: dict[tuple[str, str], list[str]] = {}
     for voter in status.voters:
-        if voter.standing in _MISSING:
-            words = _FULL if voter.has_full_disk else _MISSING[voter.standing]
+        if voter.state in _MISSING:
+            words = _FULL if voter.has_full_disk else _MISSING[voter.state]
             missing.setdefault(words, []).append(voter.name)
     causes = [
         f"{listed(names)} {of_one if len(names) == 1 else of_several}"
@@ -215,8 +215,8 @@ def notes(status: QuorumStatus) -> list[str]:
             found.append(no_vote(row.id, row.no_vote, names))
         elif row.view is not None and row.view.no_leader is not None:
             found.append(_own_view(row.id, row.view.no_leader, names))
-    working = (Standing.ACTIVE, Standing.STANDBY)
-    hidden = [row for row in status.controllers if row.standing in working and not row.view]
+    working = (ControllerState.ACTIVE, ControllerState.STANDBY)
+    hidden = [row for row in status.controllers if row.state in working and not row.view]
     if hidden and status.local is None:
         seen = status.survey.failures
         causes = [f"{row.address}: {seen[row.address]}" for row in hidden if row.address in seen]
@@ -241,13 +241,13 @@ def _own_view(node_id: int, why: NoLeader, names: Names) -> str:
 def role(controller: ControllerStatus) -> str:
     """Return a controller's Raft role, qualified with "(no vote)" or "(unconfirmed)" if needed."""
     if controller.view is None or controller.view.description is None:
-        return controller.standing if controller.is_absent else "unknown"
+        return controller.state if controller.is_absent else "unknown"
     own = controller.view.description
-    if controller.standing is Standing.OBSERVER:
+    if controller.state is ControllerState.OBSERVER:
         return "observer"
-    if controller.standing is Standing.NO_VOTE:
+    if controller.state is ControllerState.NO_VOTE:
         return f"{own.responder_role} (no vote)"
-    if own.leader_id == controller.id and controller.standing is not Standing.ACTIVE:
+    if own.leader_id == controller.id and controller.state is not ControllerState.ACTIVE:
         # This leader has not yet noticed that it lost its majority.
         return f"{own.responder_role} (unconfirmed)"
     return own.responder_role

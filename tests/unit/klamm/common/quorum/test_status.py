@@ -7,7 +7,13 @@ import pytest
 
 from klamm.common.quorum import wording
 from klamm.common.quorum.reasons import NoLeader, NoLeaderReason, NoVote, NoVoteReason
-from klamm.common.quorum.status import LocalController, LocalControllers, Process, Verdict, combine
+from klamm.common.quorum.status import (
+    LocalController,
+    LocalControllers,
+    Process,
+    QuorumState,
+    combine,
+)
 from klamm.common.quorum.survey import OwnView, Survey
 from klamm.v1 import quorum_pb2 as pb
 from tests.unit.klamm.common.quorum.views import follower, leader, leaderless
@@ -30,126 +36,128 @@ CASES = {
     "healthy": (
         [leader(1), follower(2, 1), follower(3, 1)],
         None,
-        Verdict.LEADER,
+        QuorumState.LEADER,
         "active, standby, standby",
     ),
     "one is cut off": (
         [leaderless(1, 2, 3), leader(2, hears=(3,)), follower(3, 2)],
         None,
-        Verdict.LEADER,
+        QuorumState.LEADER,
         "leaderless, active, standby",
     ),
     "a leader is cut off, and has not noticed": (
         [leader(1, epoch=1, is_confirmed=False), leader(2, hears=(3,)), follower(3, 2)],
         None,
-        Verdict.LEADER,
+        QuorumState.LEADER,
         "leaderless, active, standby",
     ),
     "only the leader can be asked": (
         [leader(1, hears=(2,))],
         None,
-        Verdict.LEADER,
+        QuorumState.LEADER,
         "active, standby, unreachable",
     ),
     "the leader knows a new disk and an observer": (
         [leader(1, hears=(2,), observers=(3, 4))],
         None,
-        Verdict.LEADER,
+        QuorumState.LEADER,
         "active, standby, no vote, observer",
     ),
     "the leader still lists a controller that was removed and stopped": (
         [leader(1, observers=(4,))],
         replace(local("running running running"), removed={4: "c4"}),
-        Verdict.LEADER,
+        QuorumState.LEADER,
         "active, standby, standby",
     ),
     "a new disk follows": (
         [leader(1, hears=(2,), observers=(3,)), follower(3, 1, no_vote=NEW_DISK)],
         None,
-        Verdict.LEADER,
+        QuorumState.LEADER,
         "active, standby, no vote",
     ),
     "the old disk runs beside a new one": (
         [leader(1, observers=(3,)), follower(3, 1), follower(3, 1, no_vote=NEW_DISK)],
         None,
-        Verdict.LEADER,
+        QuorumState.LEADER,
         "active, standby, standby",
     ),
     "controllers were started by hand": (
         [leader(1), follower(2, 1)],
         local("down down down"),
-        Verdict.LEADER,
+        QuorumState.LEADER,
         "active, standby, down",
     ),
     "the leader was killed a moment ago": (
         [follower(2, 1)],
         local("down running running"),
-        Verdict.UNCONFIRMED_LEADER,
+        QuorumState.UNCONFIRMED_LEADER,
         "down, leaderless, unreachable",
     ),
     "two elect while one is cut off": (
         [leaderless(1, 2, 3), leaderless(2, 1), leaderless(3, 1)],
         None,
-        Verdict.NO_LEADER,
+        QuorumState.NO_LEADER,
         "leaderless, leaderless, leaderless",
     ),
     "one is left": (
         [leaderless(1, 2, 3)],
         None,
-        Verdict.NO_MAJORITY,
+        QuorumState.NO_MAJORITY,
         "leaderless, unreachable, unreachable",
     ),
     "a leader has not noticed that the others have stopped": (
         [leader(1, is_confirmed=False)],
         local("running paused down"),
-        Verdict.NO_MAJORITY,
+        QuorumState.NO_MAJORITY,
         "leaderless, paused, down",
     ),
     "one is down, and the others are cut off from each other": (
         [],
         local("running running down", "c1 c2"),
-        Verdict.NO_MAJORITY,
+        QuorumState.NO_MAJORITY,
         "unreachable, unreachable, down",
     ),
     "two have lost their disks": (
         [leaderless(1), *(leaderless(node, has_log=False, no_vote=RECOVERING) for node in (2, 3))],
         None,
-        Verdict.NO_MAJORITY,
+        QuorumState.NO_MAJORITY,
         "leaderless, no vote, no vote",
     ),
     "one has a new disk, and another one is gone": (
         [leaderless(2, 1, no_vote=NEW_DISK), leaderless(3, 1)],
         None,
-        Verdict.NO_MAJORITY,
+        QuorumState.NO_MAJORITY,
         "unreachable, no vote, leaderless",
     ),
     "one has a new disk, and the others elect": (
         [leaderless(1), leaderless(2, no_vote=NEW_DISK), leaderless(3)],
         None,
-        Verdict.NO_LEADER,
+        QuorumState.NO_LEADER,
         "leaderless, no vote, leaderless",
     ),
     "a new cluster begins": (
         [leaderless(node, has_log=False, no_vote=RECOVERING) for node in (1, 2, 3)],
         None,
-        Verdict.NO_LEADER,
+        QuorumState.NO_LEADER,
         "no vote, no vote, no vote",
     ),
-    "nobody responds": ([], None, Verdict.NO_RESPONSE, ""),
+    "nobody responds": ([], None, QuorumState.NO_RESPONSE, ""),
 }
 
 
-@pytest.mark.parametrize(("views", "known", "verdict", "standings"), CASES.values(), ids=CASES)
+@pytest.mark.parametrize(
+    ("views", "known", "state", "controller_states"), CASES.values(), ids=CASES
+)
 def test_the_status_does_not_depend_on_who_responds_first(
-    views: list[OwnView], known: LocalControllers | None, verdict: Verdict, standings: str
+    views: list[OwnView], known: LocalControllers | None, state: QuorumState, controller_states: str
 ) -> None:
     for ordered in permutations(views):
         status = combine(Survey(ordered), known)
-        assert status.verdict is verdict
-        assert ", ".join(row.standing for row in status.controllers) == standings
+        assert status.state is state
+        assert ", ".join(row.state for row in status.controllers) == controller_states
         problem = wording.problem(status, status.names)
-        assert bool(problem) == (verdict is not Verdict.LEADER)
-        assert ("no majority" in problem) == (verdict is Verdict.NO_MAJORITY)
+        assert bool(problem) == (state is not QuorumState.LEADER)
+        assert ("no majority" in problem) == (state is QuorumState.NO_MAJORITY)
 
 
 def test_a_controller_that_is_cut_off_gets_no_advice_about_the_quorum() -> None:
@@ -188,7 +196,7 @@ def test_a_caller_without_the_right_to_describe_learns_nothing_untrue() -> None:
     views = (leader(1), follower(2, 1), follower(3, 1, no_vote=NEW_DISK), follower(4, 1))
     status = combine(Survey(tuple(replace(view, description=None) for view in views)))
     assert status.can_lose is None
-    assert status.controllers[-1].standing == "observer"
+    assert status.controllers[-1].state == "observer"
 
 
 def test_a_healthy_quorum_has_no_notes() -> None:
