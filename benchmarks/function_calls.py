@@ -11,7 +11,6 @@ fewest calls that it had in any block.
 The last row counts an empty poll instead: a fetch that waits, and times out without records.
 """
 
-import argparse
 import asyncio
 import json
 import operator
@@ -24,12 +23,15 @@ from functools import partial, reduce
 from pathlib import Path
 
 from benchmarks import counted_broker, systems
-from benchmarks.nodes import BROKERS, NODES, Checkout, Nodes, run_with_nodes
+from benchmarks.command import conclude, new_parser, prepare, print_table
+from benchmarks.nodes import BROKERS, Checkout, Nodes, started
 from benchmarks.ordinary_clients import Clients, wait_until
+from benchmarks.results import markdown_table
 from benchmarks.wire_client import is_in_sync
 
 CASES = ("3:1", "300:1", "6:20")
 BLOCKS = 30
+SMALL_BLOCKS = 8
 BLOCK_SIZE = 6
 """The number of records, or empty polls, in a block."""
 POLLED_PARTITIONS = 10
@@ -67,68 +69,62 @@ def _has_line(file: Path) -> bool:
     return file.read_text().endswith("\n")
 
 
-def count(nodes: Nodes, case: str, top: int) -> None:
+def count(nodes: Nodes, case: str, block_count: int, top: int) -> list[list[str]]:
     partitions, consumers = map(int, case.split(":"))
     blocks = []
     with Clients(nodes) as clients:
         clients.consumer_settings["fetch.wait.max.ms"] = 30_000
         with clients.one_at_a_time(partitions, consumers) as round_trip:
-            for _ in range(1 + BLOCKS):
+            for _ in range(1 + block_count):
                 for _ in range(BLOCK_SIZE):
                     round_trip()
                 blocks.append(calls_since_last(nodes))
-    print_row(f"{partitions} | {consumers}", blocks, top)
+    return lines_of(partitions, str(consumers), blocks, top)
 
 
-async def count_empty_polls(nodes: Nodes, top: int) -> None:
+async def count_empty_polls(nodes: Nodes, block_count: int, top: int) -> list[list[str]]:
     topic = "empty"
     blocks = []
     with nodes.client() as client:
         await client.create([topic], POLLED_PARTITIONS * len(BROKERS))
         await client.wait_until([topic], is_in_sync)
-        for _ in range(1 + BLOCKS):
+        for _ in range(1 + block_count):
             for _ in range(BLOCK_SIZE):
                 await client.poll(topic, wait_ms=1)
             blocks.append(await asyncio.to_thread(calls_since_last, nodes))
-    print_row(f"{POLLED_PARTITIONS} | an empty poll", blocks, top)
+    return lines_of(POLLED_PARTITIONS, "an empty poll", blocks, top)
 
 
-def print_row(label: str, blocks: Sequence[Counter[str]], top: int) -> None:
+def lines_of(
+    partitions: int, consumers: str, blocks: Sequence[Counter[str]], top: int
+) -> list[list[str]]:
     """Add up each function's lowest count in any block. The first block is only a warm-up."""
     least = reduce(operator.and_, blocks[1:])
-    print(f"| {label} | {least.total() / BLOCK_SIZE:,.0f} |", flush=True)
-    for name, calls in least.most_common(top):
-        print(f"| | {name} | {calls / BLOCK_SIZE:,.1f} |")
+    return [
+        [str(partitions), consumers, f"{least.total() / BLOCK_SIZE:,.0f}"],
+        *(["", name, f"{calls / BLOCK_SIZE:,.1f}"] for name, calls in least.most_common(top)),
+    ]
 
 
-async def measure(cases: Sequence[str], top: int, nodes: Nodes) -> None:
-    for key, value in RARE_TIMERS.items():
-        nodes.configure(key, value)
-    nodes.start(*NODES)
-    with nodes.client() as client:
-        await client.wait_for_brokers()
-    print("| partitions | consumers | function calls |\n|---:|---:|---:|")
-    for case in cases:
-        await asyncio.to_thread(count, nodes, case, top)
-    await count_empty_polls(nodes, top)
-
-
-def main() -> None:
-    parser = argparse.ArgumentParser(
-        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
-    )
+def main() -> int:
+    parser = new_parser(__doc__, with_kafka=False)
     parser.add_argument("cases", nargs="*", metavar="CASE", help=f"default: {' '.join(CASES)}")
     parser.add_argument("--top", type=int, default=0, help="also list the most frequent functions")
     parser.add_argument("--checkout", type=Path, default=systems.ROOT, metavar="DIR")
-    arguments = parser.parse_args()
+    arguments = prepare(parser)
     for case in arguments.cases:
         partitions, _, consumers = case.partition(":")
         if not (partitions.isdigit() and consumers.isdigit() and int(partitions)):
             parser.error(f"a case must be PARTITIONS:CONSUMERS, such as 3:1, got {case}")
-    systems.prepare(parser, with_kafka=False)
-    work = partial(measure, arguments.cases or CASES, arguments.top)
-    asyncio.run(run_with_nodes(systems.KLAMM, work, machines=Counted(arguments.checkout)))
+    block_count = SMALL_BLOCKS if arguments.small else BLOCKS
+    lines = []
+    with started(systems.KLAMM, RARE_TIMERS, Counted(arguments.checkout)) as nodes:
+        for case in arguments.cases or CASES:
+            lines += count(nodes, case, block_count, arguments.top)
+        lines += asyncio.run(count_empty_polls(nodes, block_count, arguments.top))
+    print_table(markdown_table(("partitions", "consumers", "function calls"), lines))
+    return conclude()
 
 
 if __name__ == "__main__":
-    main()
+    sys.exit(main())

@@ -1,34 +1,20 @@
-"""Consumer groups of any running clusters: the duration of rebalances, and commits a second.
+"""The consumer groups of `throughput.py`.
 
-    python -m benchmarks.groups klamm=localhost:9092 kafka=localhost:19092
-    python -m benchmarks.groups --pause 30 klamm=localhost:9092
-
-first record     the time from the start of librdkafka to the first record of a new group; for the
-                 first group of a new cluster, this includes the creation of __consumer_offsets
-members join     members on separate connections, without a client library: the time until all have
-                 their assignments in one generation, at first and after a rebalance
-commits          COMMITTERS groups without members, each of which commits again and again
---pause          for this many seconds, a record is sent to each partition, read and committed with
-                 librdkafka; the result is the longest round. Kill the group's coordinator
-                 meanwhile, which is printed at the beginning
-
-A cluster is warmed up after its first group, which therefore meets a cold JVM.
-All clusters should have group.initial.rebalance.delay.ms=0, and the same number of partitions of
-__consumer_offsets.
+Joins and offset commits use plain connections, so that a client library is not the bottleneck.
 """
 
 import asyncio
-import statistics
 import struct
-import sys
 import time
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager
 from typing import Any
 from uuid import uuid4
 
 from confluent_kafka import Consumer, KafkaException, Producer
-from confluent_kafka.admin import AdminClient, NewTopic
+from confluent_kafka.admin import AdminClient
 
-from benchmarks.warm_up import WARM_UP_S
+from benchmarks.records import PARTITIONS, TIMEOUT_S, flush
 from klamm.common.errors import ErrorCode
 from klamm.common.protocol import codec, header
 from klamm.common.protocol.api import ApiKey
@@ -42,14 +28,7 @@ from klamm.common.protocol.messages.offset_commit import (
 )
 from klamm.common.protocol.messages.sync_group import SyncGroupRequest, SyncGroupRequestAssignment
 
-ROUNDS = 5
-MEMBERS = (3, 100)
-COMMITTERS = 16
-COMMITS = 500
-"""For each group."""
 HEARTBEAT_S = 0.1
-PARTITIONS = 6
-TIMEOUT_S = 60.0
 
 VERSIONS = {
     ApiKey.FIND_COORDINATOR: 4,
@@ -151,33 +130,40 @@ def _join(group: str, member_id: str) -> JoinGroupRequest:
 
 
 async def rebalance_s(where: str, count: int) -> float:
+    """Time how long `count` members of a new group take to get their assignments."""
     group = uuid4().hex
     generations = dict[str, int]()
     began_s = time.perf_counter()
-    await asyncio.gather(*(member(where, group, generations, count) for _ in range(count)))
+    async with asyncio.timeout(TIMEOUT_S):
+        await asyncio.gather(*(member(where, group, generations, count) for _ in range(count)))
     return time.perf_counter() - began_s
 
 
-async def commits_a_second(where: str, topic: str) -> float:
+async def commits_per_s(where: str, topic: str, group_count: int, commits: int) -> float:
+    """Let groups without members commit `commits` times each. Return the total rate."""
+
     async def commit(connection: Connection, group: str) -> None:
         row = OffsetCommitRequestPartition(partition_index=0, committed_offset=1)
         request = OffsetCommitRequest(
             group_id=group, topics=[OffsetCommitRequestTopic(name=topic, partitions=[row])]
         )
         frame = encoded(ApiKey.OFFSET_COMMIT, request)
-        for _ in range(COMMITS):  # Already encoded, to measure only the broker.
+        for _ in range(commits):  # Already encoded, to measure only the broker.
             answer = await connection.send(frame)
+        connection.close()
         (told,) = decoded(ApiKey.OFFSET_COMMIT, answer).topics
         assert told.partitions[0].error_code == ErrorCode.NONE, told
 
-    groups = [uuid4().hex for _ in range(COMMITTERS)]
-    connections = [await coordinator(where, group) for group in groups]
-    began_s = time.perf_counter()
-    await asyncio.gather(*map(commit, connections, groups))
-    return COMMITTERS * COMMITS / (time.perf_counter() - began_s)
+    groups = [uuid4().hex for _ in range(group_count)]
+    async with asyncio.timeout(TIMEOUT_S):
+        connections = [await coordinator(where, group) for group in groups]
+        began_s = time.perf_counter()
+        await asyncio.gather(*map(commit, connections, groups))
+    return group_count * commits / (time.perf_counter() - began_s)
 
 
 def first_record_s(where: str, topic: str) -> float:
+    """Time how long a new librdkafka consumer in a new group takes to read its first record."""
     began_s = time.perf_counter()
     consumer = Consumer(
         {"bootstrap.servers": where, "group.id": uuid4().hex, "auto.offset.reset": "earliest"}
@@ -191,85 +177,40 @@ def first_record_s(where: str, topic: str) -> float:
     return took_s
 
 
-async def longest_pause_s(where: str, seconds: float) -> float:
-    """The longest time until a round of records, one in each partition, was read and committed."""
-    topic = f"bench-{uuid4().hex}"
-    group = uuid4().hex
-    admin = AdminClient({"bootstrap.servers": where})
-    replicas = min(3, len(admin.list_topics(timeout=TIMEOUT_S).brokers))
-    admin.create_topics([NewTopic(topic, PARTITIONS, replicas)])[topic].result(TIMEOUT_S)
-    producer = Producer({"bootstrap.servers": where})
-    settings = {"group.id": group, "auto.offset.reset": "earliest", "enable.auto.commit": False}
-    consumer = Consumer({"bootstrap.servers": where, **settings})
-    consumer.subscribe([topic])
+@contextmanager
+def committing(servers: str, topic: str) -> Iterator[tuple[int, Callable[[], None]]]:
+    """Yield the id of a new group's coordinator, and a function that makes the group commit.
 
-    def one_round() -> float:
-        began_s = time.perf_counter()
+    The function sends a record to each partition, reads them all, and commits their offsets.
+    """
+    group = uuid4().hex
+    common = {"bootstrap.servers": servers, "log_level": "0"}
+    settings = {"group.id": group, "auto.offset.reset": "earliest", "enable.auto.commit": False}
+    admin = AdminClient({**common})
+    producer = Producer(common)
+
+    def commit() -> None:
+        deadline_s = time.monotonic() + TIMEOUT_S
         for partition in range(PARTITIONS):
             producer.produce(topic, b"one", partition=partition)
-        assert producer.flush(TIMEOUT_S) == 0, f"not acknowledged within {TIMEOUT_S} s"
+        flush(producer)
         unread = set(range(PARTITIONS))
         while unread:
             message = consumer.poll(TIMEOUT_S)
-            assert message is not None, f"no record within {TIMEOUT_S} s"
+            if message is None or time.monotonic() > deadline_s:
+                raise TimeoutError(f"partitions {unread} were not read within {TIMEOUT_S} s")
             if message.error() is None:
                 unread.discard(message.partition())
         while True:
             try:
                 consumer.commit(asynchronous=False)
-                return time.perf_counter() - began_s
-            except KafkaException as error:
-                print(f"  the commit is tried again: {error.args[0].str()}", flush=True)
+                return
+            except KafkaException:
+                if time.monotonic() > deadline_s:
+                    raise
 
-    one_round()
-    described = admin.describe_consumer_groups([group])[group].result(TIMEOUT_S)
-    print(f"the coordinator is broker {described.coordinator.id}", flush=True)
-    end_s = time.perf_counter() + seconds
-    longest_s = 0.0
-    while time.perf_counter() < end_s:
-        longest_s = max(longest_s, one_round())
-    consumer.close()
-    return longest_s
-
-
-async def measure(where: str) -> dict[str, float]:
-    """Returns milliseconds, and commits a second."""
-    topic = f"bench-{uuid4().hex}"
-    admin = AdminClient({"bootstrap.servers": where})
-    await asyncio.wrap_future(admin.create_topics([NewTopic(topic, 6)])[topic])
-    producer = Producer({"bootstrap.servers": where})
-    producer.produce(topic, b"one")
-    producer.flush()
-    found = {"first record of the first group": 1_000 * first_record_s(where, topic)}
-    warm_s = time.monotonic() + WARM_UP_S
-    while time.monotonic() < warm_s:
-        first_record_s(where, topic)
-        await rebalance_s(where, max(MEMBERS))
-        await commits_a_second(where, topic)
-    again = [first_record_s(where, topic) for _ in range(ROUNDS)]
-    found["first record of the next"] = 1_000 * statistics.median(again)
-    for count in MEMBERS:
-        took = [await rebalance_s(where, count) for _ in range(ROUNDS)]
-        found[f"{count} members join"] = 1_000 * statistics.median(took)
-    rates = [await commits_a_second(where, topic) for _ in range(ROUNDS)]
-    found["commits a second"] = statistics.median(rates)
-    return found
-
-
-def main(arguments: list[str]) -> None:
-    clusters = dict(argument.split("=", 1) for argument in arguments if "=" in argument)
-    if not clusters:
-        raise SystemExit(__doc__)
-    if arguments[0] == "--pause":
-        for name, where in clusters.items():
-            pause_s = asyncio.run(longest_pause_s(where, float(arguments[1])))
-            print(f"{name:10} longest pause: {1_000 * pause_s:.0f} ms")
-        return
-    measured = {name: asyncio.run(measure(where)) for name, where in clusters.items()}
-    print(f"{'':34}" + "".join(f"{name:>12}" for name in measured))
-    for what in next(iter(measured.values())):
-        print(f"{what:34}" + "".join(f"{figures[what]:12,.0f}" for figures in measured.values()))
-
-
-if __name__ == "__main__":
-    main(sys.argv[1:])
+    with closing(Consumer({**common, **settings})) as consumer:
+        consumer.subscribe([topic])
+        commit()
+        described = admin.describe_consumer_groups([group])[group].result(TIMEOUT_S)
+        yield described.coordinator.id, commit

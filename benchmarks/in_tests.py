@@ -1,7 +1,6 @@
 """A Kafka cluster within tests: Klamm, compared with the broker of Testcontainers' Kafka module.
 
     python -m benchmarks.in_tests
-    python -m benchmarks.in_tests --kafka-jars /opt/kafka/libs
 
 start       the time until a client gets a response about topics
 memory      of all nodes together, where shared pages are counted proportionally (PSS)
@@ -11,8 +10,8 @@ Apache Kafka is started directly with the module's options, so the time for an i
 is not included.
 """
 
-import argparse
 import subprocess
+import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator
@@ -23,12 +22,15 @@ from uuid import uuid4
 from confluent_kafka import Consumer, KafkaException, Producer
 from confluent_kafka.admin import AdminClient, NewTopic
 
+from benchmarks import command, systems
+from benchmarks.results import Results, Row, Table, Unit
 from klamm.local_cluster.processes import cluster_file
 from klamm.testing import Cluster
 
-ROUNDS = 2
+START = Row("start", is_cold=True)
+TESTS = Row("ten tests", is_cold=True)
+MEMORY = Row("memory", Unit.MEGABYTES, is_cold=True)
 TIMEOUT_S = 60.0
-KAFKA_PORT = 29892
 KAFKA_PROPERTIES = """
 process.roles=broker,controller
 node.id=1
@@ -64,7 +66,7 @@ Started = AbstractContextManager[tuple[str, list[int]]]
 def one_test(where: str) -> None:
     topic = f"test-{uuid4().hex}"
     admin = AdminClient({"bootstrap.servers": where})
-    admin.create_topics([NewTopic(topic, 1)])[topic].result()
+    admin.create_topics([NewTopic(topic, 1)])[topic].result(TIMEOUT_S)
     producer = Producer({"bootstrap.servers": where, "linger.ms": 0})
     for number in range(10):
         producer.produce(topic, str(number))
@@ -95,53 +97,56 @@ def klamm(nodes: int) -> Iterator[tuple[str, list[int]]]:
 
 
 @contextmanager
-def kafka(jars: Path) -> Iterator[tuple[str, list[int]]]:
+def kafka() -> Iterator[tuple[str, list[int]]]:
+    port, controller_port = systems.free_ports(2)
     with tempfile.TemporaryDirectory() as directory:
         properties = Path(directory) / "server.properties"
         properties.write_text(
             KAFKA_PROPERTIES.format(
-                port=KAFKA_PORT, controller_port=KAFKA_PORT + 1, data=f"{directory}/data"
+                port=port, controller_port=controller_port, data=f"{directory}/data"
             )
         )
-        java = ("java", "-Xmx1G", "-Xms1G", "-XX:+UseG1GC", "-cp", f"{jars}/*")
-        format_it = ("format", "-t", "MkU3OEVBNTcwNTJENDM2Qg", "-c", str(properties))
+        java = ("java", "-Xmx1G", "-Xms1G", "-XX:+UseG1GC", "-cp", f"{systems.JARS}/*")
+        format_it = ("format", "-t", systems.CLUSTER_ID, "-c", str(properties))
         quiet = {"stdout": subprocess.DEVNULL, "stderr": subprocess.DEVNULL}
         subprocess.run([*java, "kafka.tools.StorageTool", *format_it], check=True, **quiet)  # type: ignore[call-overload]
         process = subprocess.Popen([*java, "kafka.Kafka", str(properties)], **quiet)  # type: ignore[call-overload]
         try:
-            yield f"localhost:{KAFKA_PORT}", [process.pid]
+            yield f"localhost:{port}", [process.pid]
         finally:
             process.kill()
             process.wait()
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(
-        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
-    )
-    parser.add_argument("--kafka-jars", type=Path, help="of the broker, with all it needs")
-    jars = parser.parse_args().kafka_jars
-    peers: dict[str, Callable[[], Started]] = {
-        "klamm, 1 + 1 nodes": lambda: klamm(1),
-        "klamm, 3 + 3 nodes": lambda: klamm(3),
-    }
-    if jars is not None:
-        peers["apache kafka, 1 node"] = lambda: kafka(jars)
-    for _ in range(ROUNDS):
-        for name, started in peers.items():
-            began_s = time.monotonic()
-            with started() as (where, pids):
-                wait_for(where)
-                up_s = time.monotonic()
-                for _ in range(10):
-                    one_test(where)
-                end_s = time.monotonic()
-                print(
-                    f"{name:22} start {up_s - began_s:5.1f} s   ten tests {end_s - up_s:5.1f} s"
-                    f"   memory {memory_mb(pids):6.0f} MB",
-                    flush=True,
-                )
+def measure(cluster: Started, results: Results) -> None:
+    began_s = time.monotonic()
+    with cluster as (where, pids):
+        wait_for(where)
+        up_s = time.monotonic()
+        for _ in range(10):
+            one_test(where)
+        results.note(TESTS, time.monotonic() - up_s)
+        results.note(START, up_s - began_s)
+        results.note(MEMORY, memory_mb(pids))
+
+
+def main() -> int:
+    options = command.prepare(command.new_parser(__doc__))
+    clusters: dict[str, Callable[[], Started]] = {}
+    for system in systems.chosen(options.only, systems.DEFAULT_KAFKA_HEAP_GB):
+        if system is systems.KLAMM:
+            clusters["Klamm, one controller and one broker"] = lambda: klamm(1)
+            clusters["Klamm, three of each"] = lambda: klamm(3)
+        else:
+            clusters[f"{systems.title(system)}, one node"] = kafka
+    columns = [Results(title) for title in clusters]
+    for _ in command.rounds(options.small):
+        for results in columns:
+            with results.part("a new cluster"):
+                measure(clusters[results.system](), results)
+    note = "Klamm's first start is slower, because it also starts the process that forks nodes."
+    return command.report(Table("", (START, TESTS, MEMORY), columns, note))
 
 
 if __name__ == "__main__":
-    main()
+    sys.exit(main())

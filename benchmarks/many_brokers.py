@@ -1,22 +1,21 @@
-"""How many imitated brokers the controllers carry, with and without `klamm.fast.failover.enable`.
+"""How many stub brokers the controllers carry, with and without `klamm.fast.failover.enable`.
 
-    python -m benchmarks.many_brokers                       at most four minutes
+    python -m benchmarks.many_brokers
     python -m benchmarks.many_brokers 450 475 500 --fast-failover false
 
 The cluster is that of `scale.py`, without partitions, and with the default session timeout. Every
 broker sends heartbeats and follows the metadata log. Brokers are added in steps, until the
-controllers no longer carry them, or the time is over. They carry them if
+controllers no longer carry them. They carry them if
 
 - there is no election, and no broker is fenced,
 - every broker keeps up with the metadata log,
 - no change of the metadata takes more than a second, and
 - brokers get responses to at least three quarters of the heartbeats that are due.
 
-All brokers are imitated by this one process. If it takes nearly a core, or all processes together
+All stub brokers run in this one process. If it takes nearly a core, or all processes together
 take the whole machine, then the controllers could carry more on machines of their own.
 """
 
-import argparse
 import asyncio
 import statistics
 import sys
@@ -25,7 +24,7 @@ import time
 from dataclasses import dataclass
 from pathlib import Path
 
-from benchmarks import systems
+from benchmarks import command, systems
 from benchmarks.results import markdown_table
 from benchmarks.scale import Run
 from benchmarks.scale_quorums import Klamm, KlammWithoutPings
@@ -36,6 +35,9 @@ STEPS = {
     "true": [100, 150, 200, 250, 300, 400, 500, 600],
     "false": [200, 300, 400, 500, 600],
 }
+SMALL_STEPS = [5]
+SETTING_S_MAX = 400
+"""The time limit for all steps with one setting."""
 FIRST_BROKER_ID = 100
 JOINING_AT_ONCE = 10
 SESSION_TIMEOUT_MS = 9_000
@@ -50,7 +52,7 @@ HEAD = (
     "brokers",
     "cores: active controller",
     "other controllers",
-    "imitation",
+    "stub brokers",
     "heartbeats",
     "a change: median",
     "slowest",
@@ -65,7 +67,7 @@ class Step:
     brokers: int
     active_cores: float
     standby_cores: float
-    imitation_cores: float
+    stub_cores: float
     heartbeat_share: float
     changes_s: list[float]
     elections: int
@@ -92,7 +94,7 @@ class Step:
             f"{self.brokers:,}",
             f"{self.active_cores:.2f}",
             f"{self.standby_cores:.2f}",
-            f"{self.imitation_cores:.2f}",
+            f"{self.stub_cores:.2f}",
             f"{100 * self.heartbeat_share:.0f} %",
             f"{statistics.median(self.changes_s):.3f} s",
             f"{max(self.changes_s):.3f} s",
@@ -144,7 +146,7 @@ class GrowingRun(Run):
         began_s = time.monotonic()
         active_before_s = systems.cpu_s(active_pid)
         all_before_s = self._cpu_s()
-        imitation_before_s = time.process_time()
+        stub_before_s = time.process_time()
         heartbeats_before = self._heartbeat_count
         changes_s = []
         while time.monotonic() < began_s + WINDOW_S:
@@ -157,7 +159,7 @@ class GrowingRun(Run):
             brokers=len(self.brokers),
             active_cores=active_cores,
             standby_cores=(self._cpu_s() - all_before_s) / took_s - active_cores,
-            imitation_cores=(time.process_time() - imitation_before_s) / took_s,
+            stub_cores=(time.process_time() - stub_before_s) / took_s,
             heartbeat_share=(self._heartbeat_count - heartbeats_before) / heartbeats_due,
             changes_s=changes_s,
             elections=max(0, len(self._epochs) - 1),
@@ -166,19 +168,19 @@ class GrowingRun(Run):
         )
 
 
-async def measure(kind: type[Klamm], counts: list[int], seconds: float) -> str:
+async def measure(kind: type[Klamm], counts: list[int]) -> str:
     """Returns a table of the steps, and the conclusion."""
     steps: list[Step] = []
-    end_s = time.monotonic() + seconds
+    end_s = time.monotonic() + SETTING_S_MAX
     with tempfile.TemporaryDirectory(prefix="many-brokers-") as directory:
         run = GrowingRun(kind(Path(directory), SESSION_TIMEOUT_MS))
         try:
-            await asyncio.wait_for(run.grow(counts, steps), seconds)
+            await asyncio.wait_for(run.grow(counts, steps), SETTING_S_MAX)
         except TimeoutError:
+            if not steps or time.monotonic() >= end_s:
+                raise
             active = sum(not broker.is_fenced for broker in run.brokers)
-            is_over = time.monotonic() >= end_s
-            reason = "the time was over" if is_over else "no more could join"
-            ending = f"{reason} when {active:,} had joined"
+            ending = f"no more could join when {active:,} had joined"
         else:
             ending = f"not {steps[-1].brokers:,}" if steps[-1].problem() else "no more were tried"
         finally:
@@ -192,30 +194,35 @@ async def measure(kind: type[Klamm], counts: list[int], seconds: float) -> str:
     return f"{table}\n\nThe quorum carried {carried:,} brokers; {ending}."
 
 
-async def measure_all(settings: list[str], counts: list[int], seconds: float) -> None:
-    """On one event loop, because gRPC keeps calling back into the first one."""
-    end_s = time.monotonic() + seconds
-    for number, setting in enumerate(settings):
-        share_s = (end_s - time.monotonic()) / (len(settings) - number)
-        report = await measure(KINDS[setting], counts or STEPS[setting], share_s)
-        print(f"\nklamm.fast.failover.enable={setting}\n\n{report}", flush=True)
+async def measure_all(settings: list[str], counts: list[int]) -> list[str]:
+    """Print a table for each setting, and return the problems.
+
+    All settings use one event loop, because gRPC keeps calling back into the first one.
+    """
+    problems = []
+    for setting in settings:
+        name = f"klamm.fast.failover.enable={setting}"
+        try:
+            report = await measure(KINDS[setting], counts or STEPS[setting])
+        except TimeoutError:
+            problems.append(f"{name}: timed out before the limit was found")
+        else:
+            command.print_table(f"With `{name}`:\n\n{report}")
+    return problems
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(
-        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
-    )
+def main() -> int:
+    parser = command.new_parser(__doc__, with_kafka=False)
     add = parser.add_argument
     add("brokers", type=int, nargs="*", help="the steps; the default depends on the setting")
     add("--fast-failover", choices=KINDS, help="default: true, and then false")
-    add("--seconds", type=float, default=235, help="the time for everything; default: %(default)s")
-    options = parser.parse_args()
+    options = command.prepare(parser)
     if any(count < 3 for count in options.brokers):
         parser.error(f"each step must have at least 3 brokers, got {min(options.brokers)}")
-    systems.prepare(parser, with_kafka=False)
     settings = [options.fast_failover] if options.fast_failover else list(KINDS)
-    asyncio.run(measure_all(settings, sorted(options.brokers), options.seconds))
+    counts = sorted(options.brokers) or (SMALL_STEPS if options.small else [])
+    return command.conclude(asyncio.run(measure_all(settings, counts)))
 
 
 if __name__ == "__main__":
-    main()
+    sys.exit(main())

@@ -13,18 +13,22 @@ import argparse
 import asyncio
 import itertools
 import os
+import shutil
+import statistics
 import subprocess
 import sys
 import time
 from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 from typing import NamedTuple, TypeVar
 
 from confluent_kafka import Producer
 
 from benchmarks import systems
-from benchmarks.figures import figure
+from benchmarks.command import measure_systems, missing_as_root, new_parser, prepare, report, rounds
 from benchmarks.nodes import BROKERS, NODES, Machines, Nodes, run_with_nodes
-from benchmarks.results import Results, Row, Unit, markdown
+from benchmarks.results import Results, Row, Table, Unit, p99
+from benchmarks.warm_up import until_warm
 from benchmarks.wire_client import DEADLINE_S, Partition, does_without, is_in_sync
 from klamm.admin_client import reassignments, topics
 from klamm.admin_client.kafka_client import KafkaClient
@@ -40,7 +44,8 @@ SOURCES = (1, 2)
 DESTINATION = 3
 RECORD_BYTES = 1_000
 PAUSE_S = 0.02
-WARM_UP_S = 5
+MEGABYTES = 80
+SMALL_MEGABYTES = 10
 QUEUE_MS = 50
 """How long a packet can wait for a link before it is dropped."""
 
@@ -56,8 +61,8 @@ class Case(NamedTuple):
     def named(cls, name: str) -> "Case":
         return cls(
             Row(f"{name}: the copy's share of the link", Unit.PERCENT),
-            Row(f"{name}: a write, median"),
-            Row(f"{name}: a write, 99th percentile"),
+            Row(f"{name}: a write, median", Unit.MILLISECONDS),
+            Row(f"{name}: a write, 99th percentile", Unit.MILLISECONDS),
         )
 
 
@@ -93,24 +98,29 @@ class Run:
     def __init__(self, nodes: Nodes, options: argparse.Namespace, results: Results) -> None:
         self._nodes = nodes
         self._options = options
+        self._is_small = options.small
         self._results = results
         self._link_bytes_per_s = options.mbit * 10**6 // 8
 
     async def measure(self, machines: LinkedMachines) -> None:
         await self._start()
         machines.limit(self._options.mbit)
-        await self._measure(MOVE, lambda: self._move(BROKERS))
-        await self._move(SOURCES)
-        async with asyncio.timeout(DEADLINE_S):
-            while await self._size_bytes(DESTINATION):  # noqa: ASYNC110 - another process deletes it
-                await asyncio.sleep(PAUSE_S)
+        await self._measure_moves(MOVE)
         copy = reassignments.Move(frozenset(SOURCES), frozenset({DESTINATION}))
         moves = dict.fromkeys(LARGE, copy)
         rate = self._link_bytes_per_s // 4
         await self._ask(lambda admin: reassignments.limit_moves(admin, moves, rate))
-        await self._measure(THROTTLED_MOVE, lambda: self._move(BROKERS))
+        await self._measure_moves(THROTTLED_MOVE)
         await self._replace_disk()
         await self._measure(NEW_DISK, lambda: self._wait_for(BROKERS))
+
+    async def _measure_moves(self, case: Case) -> None:
+        for _ in rounds(self._is_small):
+            await self._move(SOURCES)
+            async with asyncio.timeout(DEADLINE_S):
+                while await self._size_bytes(DESTINATION):  # noqa: ASYNC110 - a broker deletes it
+                    await asyncio.sleep(PAUSE_S)
+            await self._measure(case, lambda: self._move(BROKERS))
 
     async def _start(self) -> None:
         """Start the nodes, fill the large topic, and warm up."""
@@ -122,8 +132,7 @@ class Run:
             await self._ask(lambda admin: topics.create(admin, "large", assignment=assignment))
             await client.create(["small"], len(SMALL))
             await asyncio.to_thread(self._fill)
-            end_s = time.monotonic() + WARM_UP_S
-            while time.monotonic() < end_s:
+            for _ in until_warm(self._nodes, self._results, "writes", self._is_small):
                 await client.write(SMALL)
 
     def _fill(self) -> None:
@@ -165,10 +174,9 @@ class Run:
                     break
         copying.result()
         rate = missing_bytes / (time.monotonic() - began_s)
-        writes = figure("writes", waits_s)
         self._results.note(case.rate, 100 * rate / self._link_bytes_per_s)
-        self._results.note(case.median, writes.median_s)
-        self._results.note(case.p99, writes.p99_s)
+        self._results.note(case.median, 1_000 * statistics.median(waits_s))
+        self._results.note(case.p99, 1_000 * p99(waits_s))
 
     async def _move(self, replicas: Sequence[int]) -> None:
         await self._ask(lambda admin: reassignments.alter(admin, dict.fromkeys(LARGE, replicas)))
@@ -189,7 +197,7 @@ class Run:
         return await KafkaClient.call(self._nodes.address(SOURCES[0]), DEADLINE_S, PLAIN_TEXT, work)
 
 
-def measure(system: systems.System, options: argparse.Namespace, results: Results) -> None:
+def measure(system: systems.System, results: Results, options: argparse.Namespace) -> None:
     with network(BROKERS) as links:
         machines = LinkedMachines(links)
 
@@ -199,28 +207,23 @@ def measure(system: systems.System, options: argparse.Namespace, results: Result
         asyncio.run(run_with_nodes(system, work, machines=machines))
 
 
+def missing() -> list[str]:
+    """List what this machine lacks to limit the links between network namespaces."""
+    return missing_as_root("ip", "tc", "iptables" if shutil.which("iptables") else "nft")
+
+
 def main() -> int:
-    parser = argparse.ArgumentParser(
-        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
-    )
+    parser = new_parser(__doc__)
     add = parser.add_argument
-    add("--only", choices=("klamm", "kafka"), help="default: klamm, and then kafka")
     add("--mbit", type=int, default=100, help="of each link; default: %(default)s")
-    add("--mb", type=int, default=60, help="of the large topic; default: %(default)s")
-    add("--batch-kb", type=int, default=1_000, help="of its batches; default: %(default)s")
-    options = parser.parse_args()
-    if min(options.mbit, options.mb, options.batch_kb) < 1:
-        parser.error("--mbit, --mb and --batch-kb must be positive")
-    systems.prepare(parser, with_kafka=options.only != "klamm")
-    columns = []
-    for system in systems.chosen(options.only, systems.DEFAULT_KAFKA_HEAP_GB):
-        results = Results(systems.title(system))
-        columns.append(results)
-        with results.part("moves"):
-            measure(system, options, results)
+    add("--batch-kb", type=int, default=1_000, help="of the large topic; default: %(default)s")
+    options = prepare(parser, missing())
+    if min(options.mbit, options.batch_kb) < 1:
+        parser.error("--mbit and --batch-kb must be positive")
+    options.mb = SMALL_MEGABYTES if options.small else MEGABYTES
+    columns = measure_systems(options.only, partial(measure, options=options))
     title = f"{options.mb} MB in batches of {options.batch_kb:,} kB, at {options.mbit} Mbit/s"
-    print(markdown(title, [*MOVE, *THROTTLED_MOVE, *NEW_DISK], columns))
-    return 1 if any(results.errors for results in columns) else 0
+    return report(Table(title, [*MOVE, *THROTTLED_MOVE, *NEW_DISK], columns))
 
 
 if __name__ == "__main__":

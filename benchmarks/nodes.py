@@ -2,36 +2,24 @@
 
 Both systems get the same properties, which name only roles, ports and directories. All other
 settings are the defaults, except for a system's own `timeouts`.
-
-For the benchmarks that take the address of a running cluster, this starts one, prints its address,
-and deletes it after Ctrl-C. Its new groups do not wait for more members, or `groups.py` would only
-measure that delay:
-
-    python -m benchmarks.nodes klamm
-    python -m benchmarks.nodes kafka
 """
 
-import argparse
 import asyncio
 import shutil
 import signal
 import subprocess
 import tempfile
-import threading
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
-from contextlib import ExitStack, closing, contextmanager, suppress
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 
 from benchmarks.systems import (
     CLUSTER_ID,
-    DEFAULT_KAFKA_HEAP_GB,
     HOST,
     System,
-    chosen,
     cpu_s,
     memory_mb,
-    prepare,
 )
 from benchmarks.wire_client import DEADLINE_S, Client
 from klamm.local_cluster.processes.ports import PortLocks, choose_ports
@@ -40,8 +28,8 @@ BROKERS = (1, 2, 3)
 CONTROLLERS = (101, 102, 103)
 NODES = (*CONTROLLERS, *BROKERS)
 WATCH_S = 0.5
-THROTTLE_PERIOD_S = 0.1
-"""As for the CPU limit of a container."""
+NO_REBALANCE_DELAY = {"group.initial.rebalance.delay.ms": "0"}
+"""Keeps a new group from waiting for more members, which would hide everything else it does."""
 LOG_TAIL_CHARACTERS = 1_000
 PROPERTIES = """
 process.roles={role}
@@ -80,7 +68,7 @@ class Checkout(Machines):
 
 
 class Nodes:
-    """The processes of a cluster, by node id. Create it with `run_with_nodes`."""
+    """The processes of a cluster, by node id. Create it with `run_with_nodes` or `started`."""
 
     def __init__(
         self, system: System, directory: Path, ports: dict[int, int], machines: Machines
@@ -160,30 +148,6 @@ class Nodes:
     def resume(self, *nodes: int) -> None:
         self._signal(signal.SIGCONT, *nodes)
 
-    @contextmanager
-    def throttled(self, nodes: Iterable[int], share: float) -> Iterator[None]:
-        """Let these nodes run for only this share of the time, also after they are restarted."""
-        is_over = threading.Event()
-        chosen_nodes = list(nodes)
-
-        def send(number: signal.Signals) -> None:
-            for process in filter(None, map(self._processes.get, chosen_nodes)):
-                process.send_signal(number)
-
-        def throttle() -> None:
-            while not is_over.wait(share * THROTTLE_PERIOD_S):
-                send(signal.SIGSTOP)
-                is_over.wait((1 - share) * THROTTLE_PERIOD_S)
-                send(signal.SIGCONT)
-
-        thread = threading.Thread(target=throttle, name="throttle")
-        thread.start()
-        try:
-            yield
-        finally:
-            is_over.set()
-            thread.join()
-
     def client(self, *, avoid: int | None = None) -> Client:
         """A new client, which gets its metadata from another broker than `avoid`."""
         source = next(broker for broker in BROKERS if broker != avoid)
@@ -215,17 +179,21 @@ class Nodes:
         lines = self.system.fencing.findall(logs)
         return Counter(int(broker) for line in lines for broker in line.split(","))
 
-    async def watch(self) -> None:
-        """Run until a node exits by itself.
+    def check(self) -> None:
+        """Check that no node has exited by itself.
 
         Raises:
-            NodeFailedError: With the end of its log.
+            NodeFailedError: With the end of that node's log.
         """
+        for node, process in self._processes.items():
+            if node not in self._stopping and process.poll() is not None:
+                raise self._failure(node, f"has exited with status {process.returncode}")
+
+    async def watch(self) -> None:
+        """Repeat `check` until it fails."""
         while True:
             await asyncio.sleep(WATCH_S)
-            for node, process in self._processes.items():
-                if node not in self._stopping and process.poll() is not None:
-                    raise self._failure(node, f"has exited with status {process.returncode}")
+            self.check()
 
     def _home(self, node: int) -> Path:
         return self._directory / str(node)
@@ -261,6 +229,47 @@ async def run_with_nodes(
     Raises:
         NodeFailedError: A node has failed, and `work` was cancelled.
     """
+    with _formatted(system, keep, machines) as nodes:
+        await _watched(nodes, work(nodes))
+
+
+@contextmanager
+def started(
+    system: System, properties: Mapping[str, str], machines: Machines | None = None
+) -> Iterator[Nodes]:
+    """Run a cluster with these additional properties, for a benchmark with blocking clients.
+
+    Raises:
+        NodeFailedError: A node did not start, or had exited by itself at the end of the block.
+    """
+
+    async def wait_for_brokers(nodes: Nodes) -> None:
+        with nodes.client() as client:
+            await _watched(nodes, client.wait_for_brokers())
+
+    with _formatted(system, None, machines) as nodes:
+        for key, value in properties.items():
+            nodes.configure(key, value)
+        nodes.start(*NODES)
+        asyncio.run(wait_for_brokers(nodes))
+        yield nodes
+        nodes.check()
+
+
+async def _watched(nodes: Nodes, work: Awaitable[None]) -> None:
+    """Await `work`, but cancel it if a node exits by itself."""
+    tasks = [asyncio.ensure_future(work), asyncio.ensure_future(nodes.watch())]
+    try:
+        finished, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+        finished.pop().result()
+    finally:
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+
+@contextmanager
+def _formatted(system: System, keep: Path | None, machines: Machines | None) -> Iterator[Nodes]:
     with ExitStack() as stack:
         directory = keep or Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="nodes-")))
         locks = stack.enter_context(closing(PortLocks()))
@@ -273,36 +282,4 @@ async def run_with_nodes(
         )
         stack.callback(nodes.kill_all)
         nodes.format()
-        tasks = [asyncio.ensure_future(work(nodes)), asyncio.ensure_future(nodes.watch())]
-        try:
-            finished, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-            finished.pop().result()
-        finally:
-            for task in tasks:
-                task.cancel()
-            await asyncio.gather(*tasks, return_exceptions=True)
-
-
-async def serve(nodes: Nodes) -> None:
-    nodes.configure("group.initial.rebalance.delay.ms", "0")
-    nodes.start(*NODES)
-    with nodes.client() as client:
-        await client.wait_for_brokers()
-    print(f"{nodes.system.name.lower()}={nodes.address(BROKERS[0])}", flush=True)
-    await asyncio.Event().wait()
-
-
-def main() -> None:
-    parser = argparse.ArgumentParser(
-        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
-    )
-    parser.add_argument("system", choices=("klamm", "kafka"))
-    name = parser.parse_args().system
-    prepare(parser, with_kafka=name == "kafka")
-    (system,) = chosen(name, DEFAULT_KAFKA_HEAP_GB)
-    with suppress(KeyboardInterrupt):
-        asyncio.run(run_with_nodes(system, serve))
-
-
-if __name__ == "__main__":
-    main()
+        yield nodes

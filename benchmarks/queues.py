@@ -1,6 +1,6 @@
 """A queue with a backlog, rejections and several workers; Klamm and Apache Kafka.
 
-    python -m benchmarks.queues                 about eight minutes
+    python -m benchmarks.queues
 
 Three controllers and three brokers (`nodes.py`), one system at a time. Jobs of 10 bytes wait in 12
 partitions with three replicas. Each job is a batch, as if they were sent one at a time. Four
@@ -8,8 +8,7 @@ workers of a share group, with librdkafka's defaults, accept 19 of 20 jobs. They
 which are copied to a dead-letter topic.
 
 In each round a new group works off the same backlog. A round is timed from its first job until all
-jobs are acknowledged and all dead letters are written. The rounds of the first half minute only
-warm up the cluster.
+jobs are acknowledged and all dead letters are written. The first rounds only warm up the cluster.
 
 Then one worker keeps up with a wide topic: in each wave, every one of 150 partitions gets a job,
 and the worker accepts them. So an acknowledgement changes the state of many partitions.
@@ -17,9 +16,7 @@ and the worker accepts them. So an acknowledgement changes the state of many par
 Prints a table for docs/explanation/performance.md.
 """
 
-import argparse
 import asyncio
-import statistics
 import sys
 import threading
 import time
@@ -38,11 +35,11 @@ from confluent_kafka.admin import (
 )
 from confluent_kafka.cimpl import NewTopic
 
-from benchmarks import systems
+from benchmarks import command, systems
 from benchmarks.nodes import BROKERS, NODES, Nodes, run_with_nodes
 from benchmarks.ordinary_clients import wait_until
-from benchmarks.results import Results, Row, Unit, longest_steps, markdown
-from benchmarks.warm_up import warm_up
+from benchmarks.results import Results, Row, Table, Unit, longest_steps
+from benchmarks.warm_up import measure_warm
 from benchmarks.wire_client import Partition, is_in_sync
 
 JOBS = "jobs"
@@ -50,6 +47,10 @@ DEAD = "dlq.jobs"
 PARTITIONS = 12
 WIDE = "wide"
 WIDE_PARTITIONS = 150
+BACKLOG = 2_000
+"""The number of jobs in each partition."""
+SMALL_BACKLOG = 100
+WAVES = 10
 WORKERS = 4
 WRITERS = 8
 REJECTS_EVERY = 20
@@ -68,12 +69,12 @@ GROUP_CONFIGS = {
     "errors.deadletterqueue.copy.record.enable": "true",
 }
 
-RATE = Row("jobs a second", Unit.COUNT)
+RATE = Row("jobs per second", Unit.COUNT)
 CPU = Row("CPU time of the brokers for 100,000 jobs")
 MEMORY = Row("memory of the largest broker afterwards", Unit.MEGABYTES)
 BACKLOG_ROWS = RATE, CPU, MEMORY
 
-WIDE_RATE = Row("wide topic: jobs a second", Unit.COUNT)
+WIDE_RATE = Row("wide topic: jobs per second", Unit.COUNT)
 WIDE_COMMIT = Row("wide topic: time to acknowledge a job in each partition")
 WIDE_CPU = Row("wide topic: CPU time of the brokers for 100,000 jobs")
 WIDE_ROWS = WIDE_RATE, WIDE_COMMIT, WIDE_CPU
@@ -219,27 +220,17 @@ def wide_round(
     }
 
 
-def note_medians(
-    options: argparse.Namespace, results: Results, run: Callable[[], dict[Row, float]]
-) -> None:
-    if not options.cold:
-        warm_up(results.system, run)
-    results.say("measuring")
-    rounds = [run() for _ in range(options.rounds)]
-    for row in rounds[0]:
-        results.note(row, statistics.median(figures[row] for figures in rounds))
-
-
-async def measure_backlog(options: argparse.Namespace, results: Results, nodes: Nodes) -> None:
+async def measure_backlog(is_small: bool, results: Results, nodes: Nodes) -> None:
     results.say("writing the jobs")
     await asyncio.to_thread(create_topics, nodes, NewTopic(JOBS, PARTITIONS, 3))
-    counts = (len(range(first, options.backlog, WRITERS)) for first in range(WRITERS))
+    backlog = SMALL_BACKLOG if is_small else BACKLOG
+    counts = (len(range(first, backlog, WRITERS)) for first in range(WRITERS))
     await asyncio.gather(*(write_jobs(nodes, count) for count in counts))
-    run = partial(one_round, nodes, options.backlog)
-    await asyncio.to_thread(note_medians, options, results, run)
+    run = partial(one_round, nodes, backlog)
+    await asyncio.to_thread(measure_warm, nodes, results, "a backlog", is_small, run)
 
 
-async def measure_wide(options: argparse.Namespace, results: Results, nodes: Nodes) -> None:
+async def measure_wide(is_small: bool, results: Results, nodes: Nodes) -> None:
     await asyncio.to_thread(create_topics, nodes, NewTopic(WIDE, WIDE_PARTITIONS, 3))
     settings = await asyncio.to_thread(new_group, nodes.address(BROKERS[0]))
     settings["fetch.wait.max.ms"] = str(FETCH_WAIT_MS)
@@ -252,15 +243,15 @@ async def measure_wide(options: argparse.Namespace, results: Results, nodes: Nod
     def work() -> None:
         with ShareConsumer(settings) as worker:
             worker.subscribe([WIDE])
-            run = partial(wide_round, nodes, worker, write_wave, options.waves)
-            note_medians(options, results, run)
+            run = partial(wide_round, nodes, worker, write_wave, 1 if is_small else WAVES)
+            measure_warm(nodes, results, "a wide topic", is_small, run)
 
     with nodes.client() as client:
         await client.wait_until([WIDE], is_in_sync)
         await asyncio.to_thread(work)
 
 
-async def measure(options: argparse.Namespace, results: Results, nodes: Nodes) -> None:
+async def measure(is_small: bool, results: Results, nodes: Nodes) -> None:
     nodes.configure("group.share.min.heartbeat.interval.ms", str(HEARTBEAT_MS))
     nodes.configure("group.share.heartbeat.interval.ms", str(HEARTBEAT_MS))
     nodes.configure("group.share.assignment.interval.ms", "0")
@@ -269,39 +260,22 @@ async def measure(options: argparse.Namespace, results: Results, nodes: Nodes) -
         await client.wait_for_brokers()
     allowed = {"errors.deadletterqueue.group.enable": "true"}
     await asyncio.to_thread(create_topics, nodes, NewTopic(DEAD, 1, 3, config=allowed))
-    if options.backlog:
-        await measure_backlog(options, results, nodes)
-    await measure_wide(options, results, nodes)
+    await measure_backlog(is_small, results, nodes)
+    await measure_wide(is_small, results, nodes)
     if nodes.system is systems.KLAMM:
         step_s = max(systems.longest_step_s(nodes.log(broker)) for broker in BROKERS)
-        results.remarks.append(longest_steps({"broker": step_s}))
+        results.remarks.append(longest_steps(results.system, {"broker": step_s}))
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(
-        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
-    )
-    parser.add_argument("--only", choices=("klamm", "kafka"), help="default: both")
-    parser.add_argument(
-        "--backlog",
-        type=int,
-        default=5_000,
-        help="jobs in each partition (default %(default)s); 0: measure only the wide topic",
-    )
-    parser.add_argument("--waves", type=int, default=10, help="per round (default %(default)s)")
-    parser.add_argument("--rounds", type=int, default=3, help="default: %(default)s")
-    parser.add_argument("--cold", action="store_true", help="skip the warm-up, for a quick trial")
-    options = parser.parse_args()
-    systems.prepare(parser, with_kafka=options.only != "klamm")
-    columns = []
-    for system in systems.chosen(options.only, systems.DEFAULT_KAFKA_HEAP_GB):
-        results = Results(systems.title(system))
-        columns.append(results)
-        with results.part("a queue"):
-            asyncio.run(run_with_nodes(system, partial(measure, options, results)))
-    rows = (*BACKLOG_ROWS, *WIDE_ROWS) if options.backlog else WIDE_ROWS
-    print(markdown(f"a backlog of {PARTITIONS * options.backlog:,} jobs", rows, columns))
-    return int(any(column.errors for column in columns))
+    options = command.prepare(command.new_parser(__doc__))
+
+    def measure_system(system: systems.System, results: Results) -> None:
+        asyncio.run(run_with_nodes(system, partial(measure, options.small, results)))
+
+    columns = command.measure_systems(options.only, measure_system)
+    title = f"a backlog of {PARTITIONS * (SMALL_BACKLOG if options.small else BACKLOG):,} jobs"
+    return command.report(Table(title, (*BACKLOG_ROWS, *WIDE_ROWS), columns))
 
 
 if __name__ == "__main__":

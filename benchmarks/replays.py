@@ -1,35 +1,35 @@
 """What reading old records from a slow disk does to a writer on another topic.
 
-Broker 1 has a large topic that is not in the page cache, and may read only 60 MB and 3,000 times a
+Broker 1 has a large topic that is not in the page cache, and gets only 60 MB and 3,000 reads per
 second, which is half of a cloud's default volume. First four consumers replay that topic, and then
 broker 2 copies it. Meanwhile a writer sends a small record with acks=all to another topic, and the
 next one 20 ms after the response.
 
     python -m benchmarks.replays
-    python -m benchmarks.replays --only klamm --mb 100
 
 Needs root, loop devices, the blkio controller of cgroup v1, and for Kafka `make kafka-jars`.
 """
 
-import argparse
 import asyncio
 import itertools
 import os
+import statistics
 import sys
 import tempfile
 import time
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
 from confluent_kafka import Consumer, Producer
 from confluent_kafka import TopicPartition as Position
 
-from benchmarks import systems
-from benchmarks.figures import figure
+from benchmarks import command, systems
 from benchmarks.nodes import NODES, Nodes, run_with_nodes
-from benchmarks.results import Results, Row, markdown
+from benchmarks.results import Results, Row, Table, Unit, p99
+from benchmarks.warm_up import until_warm
 from benchmarks.wire_client import DEADLINE_S, Partition
 from klamm.admin_client import reassignments, topics
 from klamm.admin_client.kafka_client import KafkaClient
@@ -44,11 +44,11 @@ LIVE = [Partition("live", number) for number in range(3)]
 SOURCE = 1
 DESTINATION = 2
 RECORD_BYTES = 16 * 1024
-MB_MAX = 400
+SMALL_MEGABYTES = 20
+MEGABYTES = 400
 """Two copies have to fit on the loop device."""
 PAUSE_S = 0.02
-CALM_S = 10
-WARM_UP_S = 15
+CALM_S = 5
 
 
 class Case(NamedTuple):
@@ -61,8 +61,8 @@ class Case(NamedTuple):
     @classmethod
     def named(cls, name: str) -> "Case":
         return cls(
-            Row(f"{name}: a write, median"),
-            Row(f"{name}: a write, 99th percentile"),
+            Row(f"{name}: a write, median", Unit.MILLISECONDS),
+            Row(f"{name}: a write, 99th percentile", Unit.MILLISECONDS),
             Row(f"{name}: its duration"),
         )
 
@@ -99,19 +99,23 @@ def slow_reads(disk: Disk, pid: int) -> Iterator[None]:
 class Run:
     """The measurements of one system."""
 
-    def __init__(self, nodes: Nodes, disk: Disk, megabytes: int, results: Results) -> None:
+    def __init__(self, nodes: Nodes, disk: Disk, is_small: bool, results: Results) -> None:
         self._nodes = nodes
         self._disk = disk
-        self._megabytes = megabytes
+        self._is_small = is_small
+        self._megabytes = SMALL_MEGABYTES if is_small else MEGABYTES
         self._results = results
         self._address = nodes.address(SOURCE)
 
     async def measure(self) -> None:
         await self._start()
-        await self._measure(CALM, lambda: asyncio.sleep(CALM_S))
-        for case, load in (REPLAY, self._replay), (COPY, self._copy):
+        for _ in command.rounds(self._is_small):
+            await self._measure(CALM, lambda: asyncio.sleep(CALM_S))
             with slow_reads(self._disk, self._nodes.pid(SOURCE)):
-                await self._measure(case, load)
+                await self._measure(REPLAY, self._replay)
+        # Only once, because Kafka keeps a deleted replica for a minute, and the disk would fill up.
+        with slow_reads(self._disk, self._nodes.pid(SOURCE)):
+            await self._measure(COPY, self._copy)
 
     async def _start(self) -> None:
         """Start the nodes, fill the large topic, and warm up."""
@@ -123,8 +127,7 @@ class Run:
             await client.create(["live"], len(LIVE))
             await asyncio.to_thread(self._fill)
             await self._replay()
-            end_s = time.monotonic() + WARM_UP_S
-            while time.monotonic() < end_s:
+            for _ in until_warm(self._nodes, self._results, "writes", self._is_small):
                 await client.write(LIVE)
 
     def _fill(self) -> None:
@@ -148,9 +151,8 @@ class Run:
                 if loading.done():
                     break
         loading.result()
-        writes = figure("writes", waits_s)
-        self._results.note(case.median, writes.median_s)
-        self._results.note(case.p99, writes.p99_s)
+        self._results.note(case.median, 1_000 * statistics.median(waits_s))
+        self._results.note(case.p99, 1_000 * p99(waits_s))
         self._results.note(case.duration, time.monotonic() - began_s)
 
     async def _replay(self) -> None:
@@ -187,37 +189,27 @@ class Run:
         await KafkaClient.call(self._address, DEADLINE_S, PLAIN_TEXT, work)
 
 
-def measure(system: systems.System, megabytes: int, results: Results) -> None:
+def measure(system: systems.System, results: Results, is_small: bool) -> None:
     with tempfile.TemporaryDirectory() as directory, new_disk(Path(directory, "disk")) as disk:
 
         async def work(nodes: Nodes) -> None:
-            await Run(nodes, disk, megabytes, results).measure()
+            await Run(nodes, disk, is_small, results).measure()
 
         asyncio.run(run_with_nodes(system, work, keep=disk.path / "nodes"))
 
 
+def missing() -> list[str]:
+    """List what this machine lacks to create a slow disk."""
+    paths = {"the blkio controller of cgroup v1": BLKIO, "loop devices": Path("/dev/loop-control")}
+    unusable = [what for what, path in paths.items() if not os.access(path, os.W_OK)]
+    return command.missing_as_root("mkfs.ext4", "mount") + unusable
+
+
 def main() -> int:
-    parser = argparse.ArgumentParser(
-        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
-    )
-    add = parser.add_argument
-    add("--only", choices=("klamm", "kafka"), help="default: klamm, and then kafka")
-    add("--mb", type=int, default=MB_MAX, help="of the large topic; default: %(default)s")
-    options = parser.parse_args()
-    if not 1 <= options.mb <= MB_MAX:
-        parser.error(f"--mb must be between 1 and {MB_MAX}, got {options.mb}")
-    if not os.access(BLKIO, os.W_OK):
-        parser.error(f"needs root, and the blkio controller of cgroup v1 at {BLKIO}")
-    systems.prepare(parser, with_kafka=options.only != "klamm")
-    columns = []
-    for system in systems.chosen(options.only, systems.DEFAULT_KAFKA_HEAP_GB):
-        results = Results(systems.title(system))
-        columns.append(results)
-        with results.part("replays"):
-            measure(system, options.mb, results)
-    rows = [CALM.median, CALM.p99, *REPLAY, *COPY]
-    print(markdown(f"{options.mb} MB from a slow disk", rows, columns))
-    return 1 if any(results.errors for results in columns) else 0
+    options = command.prepare(command.new_parser(__doc__), missing())
+    columns = command.measure_systems(options.only, partial(measure, is_small=options.small))
+    title = f"{SMALL_MEGABYTES if options.small else MEGABYTES} MB from a slow disk"
+    return command.report(Table(title, [CALM.median, CALM.p99, *REPLAY, *COPY], columns))
 
 
 if __name__ == "__main__":

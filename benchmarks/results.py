@@ -1,5 +1,6 @@
-"""The results of benchmarks that run on both Klamm and Apache Kafka, and their Markdown tables."""
+"""The results of benchmarks, and their Markdown tables."""
 
+import statistics
 import sys
 import time
 import traceback
@@ -20,6 +21,8 @@ class Unit(Enum):
     MILLISECONDS = "ms"
     CORES = "cores"
     MEGABYTES = "MB"
+    MB_PER_S = "MB/s"
+    PER_S = "per second"
     PERCENT = "%"
     COUNT = ""
 
@@ -32,12 +35,19 @@ class Row(NamedTuple):
     is_cold: bool = False
     """Whether Kafka's JVM has had no time to compile the code."""
 
-    def cell(self, value: float) -> str:
-        """The value and its unit: two digits for times and cores, else a whole number."""
+    def cell(self, samples: Sequence[float]) -> str:
+        """Format the median with its unit, and the range if the samples differ."""
+        median = f"{self._number(statistics.median(samples))} {self.unit.value}".strip()
+        lowest = self._number(min(samples))
+        highest = self._number(max(samples))
+        return median if lowest == highest else f"{median} ({lowest} to {highest})"
+
+    def _number(self, value: float) -> str:
+        """Format times and cores with at least two digits, and anything else as a whole number."""
         decimals = 0
         if self.unit in (Unit.SECONDS, Unit.MILLISECONDS, Unit.CORES) and value < 9.95:
             decimals = 1 if value >= 0.995 else 2 if value >= 0.0995 else 3
-        return f"{value:,.{decimals}f} {self.unit.value}".strip()
+        return f"{value:,.{decimals}f}"
 
 
 @dataclass
@@ -45,10 +55,11 @@ class Results:
     """The figures of one system. Progress is reported on stderr."""
 
     system: str
-    figures: dict[Row, float] = field(default_factory=dict)
+    figures: dict[Row, list[float]] = field(default_factory=dict)
+    """For each row, one sample from each time that it was measured."""
     errors: list[str] = field(default_factory=list)
     remarks: list[str] = field(default_factory=list)
-    """Sentences with figures that the other system has no counterpart for."""
+    """Sentences to print below the table."""
     left_out: set[Row] = field(default_factory=set)
     """Rows that are not meant to have a figure of this system."""
 
@@ -59,8 +70,9 @@ class Results:
         return "" if row in self.left_out else MISSING
 
     def note(self, row: Row, value: float) -> None:
-        self.figures[row] = value
-        self.say(f"{row.what}: {row.cell(value)}")
+        """Add a sample to a row."""
+        self.figures.setdefault(row, []).append(value)
+        self.say(f"{row.what}: {row.cell([value])}")
 
     def say(self, text: str) -> None:
         print(f"{time.strftime('%T')} {self.system}: {text}", file=sys.stderr, flush=True)
@@ -76,10 +88,15 @@ class Results:
             self.errors.append(f"{self.system}, {name}: {type(error).__name__}: {error}")
 
 
-def longest_steps(by_role_s: Mapping[str, float]) -> str:
+def p99(samples: Sequence[float]) -> float:
+    """Return the 99th percentile. With up to a hundred samples, that is the maximum."""
+    return sorted(samples)[int(len(samples) * 0.99)]
+
+
+def longest_steps(system: str, by_role_s: Mapping[str, float]) -> str:
     """The remark on the longest step of each kind of node."""
     steps = ", ".join(f"{1_000 * step_s:.0f} ms on a {role}" for role, step_s in by_role_s.items())
-    return f"The longest step of Klamm's event loops, in CPU time: {steps}."
+    return f"The longest event loop step of {system}, in CPU time: {steps}."
 
 
 def markdown_table(head: Sequence[str], lines: Iterable[Sequence[str]]) -> str:
@@ -88,24 +105,31 @@ def markdown_table(head: Sequence[str], lines: Iterable[Sequence[str]]) -> str:
     return "\n".join(f"| {' | '.join(cells)} |" for cells in (head, alignment, *lines))
 
 
-def markdown(title: str, rows: Iterable[Row], columns: Sequence[Results]) -> str:
-    """A table with a column for each system, and their remarks."""
-    lines = []
-    for row in rows:
-        cells = (column.cell(row) for column in columns)
-        lines.append([f"{row.what} {COLD}" if row.is_cold else row.what, *cells])
-    table = markdown_table([title, *(column.system for column in columns)], lines)
-    return "\n\n".join([table, *(remark for column in columns for remark in column.remarks)])
+class Table(NamedTuple):
+    """A table with a column for each system."""
 
+    title: str
+    rows: Sequence[Row]
+    columns: Sequence[Results]
+    note: str = ""
 
-def as_json(rows: Iterable[Row], columns: Sequence[Results]) -> list[dict[str, object]]:
-    """For each row its text, its unit, and the figure of each system; None if that is missing."""
-    return [
-        {
-            "what": row.what,
-            "unit": row.unit.value,
-            "cold": row.is_cold,
-            "figures": {column.system: column.figures.get(row) for column in columns},
-        }
-        for row in rows
-    ]
+    def markdown(self) -> str:
+        """Format the table, followed by its notes and the systems' remarks."""
+        lines = []
+        for row in self.rows:
+            cells = (column.cell(row) for column in self.columns)
+            lines.append([f"{row.what} {COLD}" if row.is_cold else row.what, *cells])
+        table = markdown_table([self.title, *(column.system for column in self.columns)], lines)
+        cold_note = COLD_NOTE if any(row.is_cold for row in self.rows) else ""
+        remarks = (remark for column in self.columns for remark in column.remarks)
+        return "\n\n".join(filter(None, [table, cold_note, self.note, *remarks]))
+
+    def problems(self) -> list[str]:
+        """List the figures that are missing, and then the parts that failed."""
+        missing = [
+            f'{column.system} has no figure for "{row.what}"'
+            for column in self.columns
+            for row in self.rows
+            if row not in column.figures and row not in column.left_out
+        ]
+        return missing + [error for column in self.columns for error in column.errors]

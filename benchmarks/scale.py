@@ -1,33 +1,23 @@
-"""The controllers alone, at the size for which KRaft was made, beside Apache Kafka's.
+"""The controllers alone, at the size for which KRaft was made, for `beside_kafka.py`.
 
-    python -m benchmarks.scale                          100,000 partitions, both systems
-    python -m benchmarks.scale 100000 1000000 --plot failover.svg
-    python -m benchmarks.scale 1000000 --only klamm --lost 33
-
-Three real controllers, and imitated brokers (`scale_quorums.py`). Topics have 100 partitions with 3
-replicas. Each time ends when a small change is committed after the step: a topic with 1 partition.
-The failover and the controlled shutdown of one broker are medians of three brokers. They take
-turns, because a JVM is slower in the first few, whichever they are.
-Needs Linux; for Kafka, Java and `make kafka-jars`; for the plot, `pip install --group plot`.
+Three real controllers manage stub brokers (`scale_quorums.py`). Topics have 100 partitions with 3
+replicas. Each step is timed until a small change is committed after it: a topic with 1 partition.
+Failovers and controlled shutdowns of single brokers take turns, because a JVM is slower in the
+first few steps, whichever they are.
 """
 
-import argparse
 import asyncio
 import itertools
-import json
 import statistics
-import sys
 import tempfile
 import time
-from collections.abc import Awaitable, Callable
-from contextlib import closing, nullcontext
-from importlib import import_module
+from collections.abc import Awaitable
+from contextlib import closing
 from pathlib import Path
+from typing import NamedTuple
 
-from rich.console import Console
-from rich.table import Table
-
-from benchmarks import systems
+from benchmarks import command, systems
+from benchmarks.results import Results, Row, Unit, longest_steps
 from benchmarks.scale_quorums import RETRY_S, Broker, Kafka, Klamm, KlammWithoutPings, Quorum
 from klamm.common.log.record_batch import iter_batches
 
@@ -36,40 +26,56 @@ TOPICS_OF_A_REQUEST = 50
 FOLLOWERS = 3
 """The number of brokers that follow the metadata log."""
 QUIET_CORES = 0.15
-QUIET_WAIT_S = 60
 """A step begins when the controllers use no more than this beyond what they do when idle."""
+QUIET_WAIT_S = 15
+LOST_BROKERS = 10
+SMALL_CHANGES = 200
 
-SYSTEMS: dict[str, type[Quorum]] = {
-    kind.NAME.lower(): kind for kind in (Klamm, KlammWithoutPings, Kafka)
-}
-REPEATS = 3
-"""The number of brokers that are fenced one at a time, and of those that shut down."""
-SPARE_BROKERS = 2 * REPEATS + 3
-"""Needed besides the lost brokers: those of the earlier steps, and three that stay active."""
+QUORUMS: dict[str, type[Quorum]] = {kind.NAME: kind for kind in (Klamm, KlammWithoutPings, Kafka)}
 
-CREATED = "create all partitions"
-MEMORY = "MB of the largest controller"
-SMALL_CHANGE = "a small change, median"
-FENCED = "one broker fenced"
-SHUT_DOWN = "controlled shutdown"
-LOST = "brokers lost at once"
-ELECTIONS = "elections without a cause"
-KILLED = "active controller killed"
-RESTARTED = "all controllers start again"
-FENCINGS = "brokers fenced without a cause"
-LONGEST_STEP = "longest step of the event loop, CPU time"
-Results = dict[str, float]
-"""Figures by what they measure; seconds, unless that names another unit."""
+CREATED = Row("Create all partitions", is_cold=True)
+MEMORY = Row("Memory of the largest controller", Unit.MEGABYTES)
+SMALL_CHANGE = Row(f"Create one more topic, median of {SMALL_CHANGES}")
+FENCED = Row("One broker is fenced")
+SHUT_DOWN = Row("Controlled shutdown of one broker")
+LOST = Row(f"{LOST_BROKERS} brokers are lost at once")
+KILLED = Row("The active controller is killed, until the next change")
+RESTARTED = Row("All controllers start again, until the next change", is_cold=True)
+ELECTIONS = Row("Elections without a cause", Unit.COUNT)
+FENCINGS = Row("Healthy brokers fenced", Unit.COUNT)
+ROWS = (
+    CREATED,
+    MEMORY,
+    SMALL_CHANGE,
+    FENCED,
+    SHUT_DOWN,
+    LOST,
+    KILLED,
+    RESTARTED,
+    ELECTIONS,
+    FENCINGS,
+)
+
+
+class Plan(NamedTuple):
+    """The size of the benchmark."""
+
+    partitions: int = 1_000_000
+    brokers: int = 100
+    rounds: int = command.ROUNDS
+    settle_s: int = 10
+    """A pause after the start, in which a JVM finishes compiling."""
+
+
+SMALL_PLAN = Plan(partitions=1_000, brokers=15, rounds=1, settle_s=1)
 
 
 class Run:
     """One system at one size."""
 
-    def __init__(self, quorum: Quorum, quiet_wait_s: float = QUIET_WAIT_S) -> None:
-        self.results: Results = {}
+    def __init__(self, quorum: Quorum) -> None:
         self.brokers: list[Broker] = []
         self._quorum = quorum
-        self._quiet_wait_s = quiet_wait_s
         self._heartbeat_count = 0
         self._numbers = itertools.count()
         self._idle_cores = 0.0
@@ -77,45 +83,44 @@ class Run:
         """The leader epochs in the metadata log."""
         self._wrongly_fenced: set[int] = set()
 
-    async def measure(self, broker_count: int, partitions: int, lost: int) -> None:
+    async def measure(self, plan: Plan, results: Results) -> None:
         quorum = self._quorum
         brokers = self.brokers
         quorum.start()
-        for broker_id in range(100, 100 + broker_count):
+        for broker_id in range(100, 100 + plan.brokers):
             await self._add_broker(broker_id, follows=len(brokers) < FOLLOWERS)
-        await asyncio.sleep(10)  # For the JVM to finish compiling.
+        await asyncio.sleep(plan.settle_s)
         self._idle_cores = await self._cores()
         elections = len(self._epochs)
-        await self._time(CREATED, self._create(partitions))
-        self._note(MEMORY, self._memory_mb())
-        times_s = [await self._small_change() for _ in range(200)]
-        self._note(SMALL_CHANGE, statistics.median(times_s))
+        results.note(CREATED, await self._time(self._create(plan.partitions)))
+        results.note(MEMORY, self._memory_mb())
+        times_s = [await self._small_change() for _ in range(SMALL_CHANGES)]
+        results.note(SMALL_CHANGE, statistics.median(times_s))
         victims = iter(brokers)
-        await self._time_in_turns(
-            {
-                FENCED: lambda: quorum.fence([next(victims)]),
-                SHUT_DOWN: lambda: self._shut_down(next(victims)),
-            }
-        )
-        await self._time(LOST, quorum.lose(list(itertools.islice(victims, lost))))
-        self._note(ELECTIONS, len(self._epochs) - elections)
+        for _ in range(plan.rounds):
+            results.note(FENCED, await self._time(quorum.fence([next(victims)])))
+            results.note(SHUT_DOWN, await self._time(self._shut_down(next(victims))))
+        lost = list(itertools.islice(victims, LOST_BROKERS))
+        results.note(LOST, await self._time(quorum.lose(lost)))
+        results.note(ELECTIONS, len(self._epochs) - elections)
         if quorum.SYSTEM is systems.KLAMM:
             logs = map(quorum.log, quorum.processes)
-            self._note(LONGEST_STEP, max(map(systems.longest_step_s, logs)))
+            step_s = max(map(systems.longest_step_s, logs))
+            results.remarks.append(longest_steps(results.system, {"controller": step_s}))
         quorum.kill([quorum.active])
-        self._note(KILLED, await self._small_change())
+        results.note(KILLED, await self._small_change())
         await self._wait_until_quiet()
         quorum.kill(quorum.processes)
         quorum.start()
-        self._note(RESTARTED, await self._small_change())
+        results.note(RESTARTED, await self._small_change())
         await asyncio.sleep(quorum.HEARTBEAT_S + 1)  # Each broker learns whether it is fenced.
-        self._note(FENCINGS, len(self._wrongly_fenced))
+        results.note(FENCINGS, len(self._wrongly_fenced))
         for task in (task for broker in brokers for task in broker.tasks):
             if task.done() and not task.cancelled():
                 task.result()
 
     def close(self) -> None:
-        """End the imitated brokers, and kill the controllers."""
+        """Stop the stub brokers, and kill the controllers."""
         for broker in self.brokers:
             broker.end()
         self._quorum.kill(self._quorum.processes)
@@ -162,32 +167,19 @@ class Run:
         await self._quorum.ask(self._quorum.create, [f"small-{next(self._numbers)}"], 1)
         return time.monotonic() - began_s
 
-    async def _time(self, what: str, step: Awaitable[None]) -> None:
+    async def _time(self, step: Awaitable[None]) -> float:
         began_s = time.monotonic()
         await step
         await self._small_change()
-        self._note(what, time.monotonic() - began_s)
+        took_s = time.monotonic() - began_s
         await self._wait_until_quiet()
-
-    async def _time_in_turns(self, steps: dict[str, Callable[[], Awaitable[None]]]) -> None:
-        """Note the median time of each step."""
-        times_s: dict[str, list[float]] = {what: [] for what in steps}
-        for number, what in itertools.product(range(1, REPEATS + 1), steps):
-            attempt = f"{what}, {number} of {REPEATS}"
-            await self._time(attempt, steps[what]())
-            times_s[what].append(self.results.pop(attempt))
-        for what in steps:
-            self._note(what, statistics.median(times_s[what]))
+        return took_s
 
     async def _wait_until_quiet(self) -> None:
-        deadline_s = time.monotonic() + self._quiet_wait_s
+        deadline_s = time.monotonic() + QUIET_WAIT_S
         while await self._cores() > self._idle_cores + QUIET_CORES:
             if time.monotonic() > deadline_s:
                 break
-
-    def _note(self, what: str, value: float) -> None:
-        self.results[what] = round(value, 3)
-        print(f"{self._quorum.NAME}: {what}: {self.results[what]:g}", file=sys.stderr)
 
     async def _cores(self) -> float:
         """The CPU time that the controllers take in the next second."""
@@ -203,66 +195,12 @@ class Run:
         return round(max(systems.memory_mb(process.pid) for process in processes))
 
 
-async def run(kind: type[Quorum], partitions: int, options: argparse.Namespace) -> Results:
-    kept = options.keep and nullcontext(options.keep)
-    with kept or tempfile.TemporaryDirectory(prefix="scale-") as directory:
-        quorum = kind(Path(directory) / f"{kind.NAME}-{partitions}")
-        with closing(Run(quorum)) as measured:
-            await measured.measure(options.brokers, partitions, options.lost)
-    return measured.results
+def measure(system: systems.System, results: Results, plan: Plan) -> None:
+    """Measure one system into `results`."""
 
+    async def work(directory: Path) -> None:
+        with closing(Run(QUORUMS[system.name](directory))) as run:
+            await run.measure(plan, results)
 
-def show(results: dict[str, dict[int, Results]]) -> None:
-    columns = sorted((size, name == Kafka.NAME, name) for name in results for size in results[name])
-    table = Table("seconds", *(f"{name}\n{size:,}" for size, _, name in columns))
-    cells = [results[name][size] for size, _, name in columns]
-    for what in cells[0]:
-        table.add_row(what, *(f"{column[what]:g}" if what in column else "" for column in cells))
-    Console().print(table)
-
-
-def plot(results: dict[str, dict[int, Results]], lost: int, file: Path) -> None:
-    """Draw the time of a failover over the number of partitions."""
-    pyplot = import_module("matplotlib.pyplot")
-    pyplot.rcParams["svg.fonttype"] = "none"
-    figure, both = pyplot.subplots(1, 2, figsize=(8, 3), layout="constrained")
-    for axes, what, title in zip(both, (FENCED, LOST), (FENCED, f"{lost} {LOST}"), strict=True):
-        for name, by_size in results.items():
-            times_s = [figures[what] for figures in by_size.values()]
-            axes.plot(list(by_size), times_s, marker="o", label=name)
-        axes.set(title=title, xlabel="partitions", ylabel="seconds", xlim=0, ylim=0)
-        axes.xaxis.set_major_formatter("{x:,.0f}")
-        axes.locator_params(nbins=4)
-        axes.legend()
-    figure.savefig(file, metadata={"Date": None})
-
-
-def main() -> None:
-    parser = argparse.ArgumentParser(
-        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
-    )
-    parser.add_argument("partitions", type=int, nargs="*", default=[100_000])
-    parser.add_argument("--brokers", type=int, default=100, help="default: 100")
-    parser.add_argument("--lost", type=int, default=10, help="brokers lost at once; default: 10")
-    parser.add_argument("--only", choices=SYSTEMS, help="default: klamm, and then kafka")
-    parser.add_argument("--keep", metavar="DIRECTORY", help="keep the data and logs there")
-    parser.add_argument("--plot", type=Path, metavar="FILE", help="draw the times of failovers")
-    parser.add_argument("-o", "--output", choices=("table", "json"), default="table")
-    options = parser.parse_args()
-    if options.brokers < options.lost + SPARE_BROKERS:
-        parser.error(f"--brokers must be at least {SPARE_BROKERS} more than --lost")
-    kinds = [SYSTEMS[options.only]] if options.only else [Klamm, Kafka]
-    systems.prepare(parser, with_kafka=Kafka in kinds)
-    results: dict[str, dict[int, Results]] = {kind.NAME: {} for kind in kinds}
-    for partitions, kind in itertools.product(options.partitions, kinds):
-        results[kind.NAME][partitions] = asyncio.run(run(kind, partitions, options))
-    if options.output == "json":
-        print(json.dumps(results))
-    else:
-        show(results)
-    if options.plot:
-        plot(results, options.lost, options.plot)
-
-
-if __name__ == "__main__":
-    main()
+    with tempfile.TemporaryDirectory(prefix="scale-") as directory:
+        asyncio.run(work(Path(directory)))

@@ -1,6 +1,6 @@
-"""Three controllers of Klamm or of Apache Kafka, and brokers that are imitated, for `scale.py`.
+"""Three controllers of Klamm or of Apache Kafka, and stub brokers, for `scale.py`.
 
-An imitated broker registers and sends heartbeats as often as a real one: by gRPC to Klamm, and with
+A stub broker registers and sends heartbeats as often as a real one: by gRPC to Klamm, and with
 Kafka's protocol to Kafka. With Klamm, it also keeps its connections with pings and has a port. It
 stores nothing. One that follows the metadata log fetches its bytes, and does not replay them.
 """
@@ -24,8 +24,7 @@ import grpc
 from kio.serial import entity_reader, entity_writer
 
 from benchmarks import systems
-from benchmarks.etcd import free_ports
-from benchmarks.systems import CLUSTER_ID, HOST
+from benchmarks.systems import CLUSTER_ID, HOST, free_ports
 from klamm.common.errors import ErrorCode
 from klamm.common.metadata.codec import features_to_proto
 from klamm.common.metadata.features import supported
@@ -44,7 +43,7 @@ T = TypeVar("T")
 
 NODES = (1, 2, 3)
 CAUGHT_UP = 2**40
-"""The offset up to which imitated brokers claim to have applied the metadata."""
+"""The offset up to which stub brokers claim to have applied the metadata."""
 KAFKA_HEAP_GB = 4
 DEADLINE_S = 900
 LONG_SESSION_MS = 60_000
@@ -73,16 +72,12 @@ class RefusedError(Exception):
     """The controller is not the active one, or has not responded in time."""
 
 
-class OverloadedError(Exception):
-    """The active controller has reached a limit, and is asked again."""
-
-
 RETRIED = (RefusedError, grpc.aio.AioRpcError, asyncio.InvalidStateError, OSError, EOFError)
 
 
 @dataclass
 class Broker:
-    """An imitated broker."""
+    """A stub broker."""
 
     broker_id: int
     epoch: int = -1
@@ -165,8 +160,6 @@ class Quorum(ABC):
             node = self.active
             try:
                 return await request(node, *arguments)
-            except OverloadedError:
-                pass
             except RETRIED:
                 if self.active == node:
                     self.active = node % len(NODES) + 1
@@ -329,30 +322,6 @@ class Klamm(Quorum):
         if response.HasField("snapshot_id"):
             broker.log_end = response.snapshot_id.offset, response.snapshot_id.epoch
         return bytes(response.batches)
-
-    async def download_snapshot(self, node: int, broker: Broker) -> int:
-        """Download the snapshot that a broker without metadata gets. Returns its size in bytes."""
-        snapshot_id = (await self._fetch(node, broker)).snapshot_id
-        assert snapshot_id.offset, "the active controller has no snapshot"
-        request = quorum_pb2.FetchSnapshotRequest(
-            caller=_caller(node, broker),
-            snapshot_id=snapshot_id,
-            max_bytes=FETCH_BYTES,
-            observer=True,
-        )
-        stub = quorum_pb2_grpc.QuorumServiceStub
-        try:
-            while True:
-                response = await self._exchange(broker, "FetchSnapshot", stub, node, request)
-                if response.error:
-                    raise OverloadedError
-                request.position += len(response.chunk)
-                if request.position >= response.size_bytes:
-                    broker.log_end = snapshot_id.offset, snapshot_id.epoch
-                    return request.position
-        finally:
-            if (stream := broker.streams.pop(f"FetchSnapshot {node}", None)) is not None:
-                stream.cancel()
 
     async def high_watermark(self) -> int:
         stub: Any = quorum_pb2_grpc.QuorumServiceStub(self._channels[self.active])

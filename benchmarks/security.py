@@ -1,82 +1,51 @@
-"""The cost of TLS and ACLs: a cluster with one broker, with and without them, measured in turns.
+"""Measure the cost of TLS and ACLs.
 
     python -m benchmarks.security
 
-records sent and read    MB a second, with records of 1 KB
-one record at a time     milliseconds until it is acknowledged, with acks=all
+Two Klamm clusters with one broker each are measured in turns: one with TLS and ACLs, and one
+without. The client is librdkafka.
 """
 
-import statistics
-import time
-from typing import Any
+import sys
 
-from confluent_kafka import Consumer, Producer, TopicPartition
-
+from benchmarks import command, records
+from benchmarks.results import Results, Row, Table, Unit
 from klamm.testing import Cluster
 
-ROUNDS = 5
-RECORDS = 60_000
 RECORD_BYTES = 1_000
-SINGLE = 300
-TIMEOUT_S = 60.0
+PRODUCE = Row("throughput of a producer", Unit.PERCENT)
+CONSUME = Row("throughput of a consumer", Unit.PERCENT)
+LATENCY = Row("time until a single record is acknowledged", Unit.PERCENT)
+ROWS = (PRODUCE, CONSUME, LATENCY)
 
 
-def sent(settings: dict[str, Any], topic: str) -> float:
-    """Returns MB a second."""
-    producer = Producer({**settings, "queue.buffering.max.messages": 2 * RECORDS})
-    producer.list_topics(topic, TIMEOUT_S)
-    record = b"x" * RECORD_BYTES
-    began = time.monotonic()
-    for _ in range(RECORDS):
-        producer.produce(topic, record)
-    assert producer.flush(TIMEOUT_S) == 0
-    return RECORDS * RECORD_BYTES / 1e6 / (time.monotonic() - began)
+def one_round(cluster: Cluster, is_small: bool) -> dict[Row, float]:
+    """Measure the absolute figures, of which the table shows ratios."""
+    settings = cluster.client_settings
+    megabytes = 5 if is_small else 200
+    with records.new_topic(settings) as topic:
+        return {
+            PRODUCE: records.produce(settings, topic, RECORD_BYTES, megabytes),
+            CONSUME: records.consume(settings, topic, RECORD_BYTES, megabytes),
+            LATENCY: records.latency_s(settings, topic, 10 if is_small else 1_000),
+        }
 
 
-def read(settings: dict[str, Any], topic: str) -> float:
-    """Returns MB a second."""
-    consumer = Consumer({**settings, "group.id": "bench"})
-    consumer.assign([TopicPartition(topic, 0, 0)])
-    left = RECORDS - len(consumer.consume(1, TIMEOUT_S))
-    began = time.monotonic()
-    while left > 0:
-        left -= len(consumer.consume(10_000, 0.1))
-    took_s = time.monotonic() - began
-    consumer.close()
-    return RECORDS * RECORD_BYTES / 1e6 / took_s
-
-
-def single(settings: dict[str, Any], topic: str) -> float:
-    """Returns the median in milliseconds."""
-    producer = Producer({**settings, "linger.ms": 0})
-    took = []
-    for _ in range(SINGLE):
-        began = time.monotonic()
-        producer.produce(topic, b"x")
-        producer.flush(TIMEOUT_S)
-        took.append((time.monotonic() - began) * 1_000)
-    return statistics.median(took)
-
-
-def main() -> None:
-    figures: dict[tuple[str, str], list[float]] = {}
+def main() -> int:
+    options = command.prepare(command.new_parser(__doc__, with_kafka=False))
+    results = Results("Klamm")
     with (
-        Cluster(brokers=1, controllers=1) as plain,
-        Cluster(brokers=1, controllers=1, secure=True) as secure,
+        results.part("TLS and ACLs"),
+        Cluster(brokers=1, controllers=1) as plain_cluster,
+        Cluster(brokers=1, controllers=1, secure=True) as secure_cluster,
     ):
-        clusters = {"plain": plain, "secure": secure}
-        for number in range(ROUNDS):
-            for name, cluster in clusters.items():
-                topic = f"bench-{number}"
-                cluster.create_topic(topic)
-                for what, measure in (("send", sent), ("read", read), ("single", single)):
-                    value = measure(cluster.client_settings, topic)
-                    figures.setdefault((what, name), []).append(value)
-    for what, unit in (("send", "MB/s"), ("read", "MB/s"), ("single", "ms")):
-        told = {name: statistics.median(figures[what, name]) for name in clusters}
-        ratio = told["secure"] / told["plain"]
-        print(f"{what:8}{told['plain']:8.1f}{told['secure']:8.1f} {unit:5} {ratio:.2f}")
+        for _ in command.rounds(options.small):
+            plain = one_round(plain_cluster, options.small)
+            secure = one_round(secure_cluster, options.small)
+            for row in ROWS:
+                results.note(row, 100 * secure[row] / plain[row])
+    return command.report(Table("with TLS and ACLs, relative to plaintext", ROWS, [results]))
 
 
 if __name__ == "__main__":
-    main()
+    sys.exit(main())

@@ -13,7 +13,6 @@ open files  file descriptors at the end
 Needs Linux.
 """
 
-import argparse
 import asyncio
 import os
 import re
@@ -27,7 +26,7 @@ from pathlib import Path
 
 from confluent_kafka import Consumer, Producer, TopicPartition
 
-from benchmarks import systems
+from benchmarks import command, systems
 from benchmarks.nodes import BROKERS, CONTROLLERS, NODES, NodeFailedError, Nodes, run_with_nodes
 from benchmarks.systems import HOST
 from benchmarks.wire_client import REQUEST_TIMEOUT_MS, Partition, is_in_sync
@@ -48,6 +47,8 @@ BACKLOG_MAX = 90_000
 FETCH_WAIT_MS = 500
 """The default of Kafka's consumers."""
 WARM_UP_S = 5
+OBSERVE_S = 20
+SMALL_OBSERVE_S = 2
 FLUSH_S = 75
 """Brokers flush new partitions at their next checkpoint, which is no part of a steady load."""
 
@@ -64,7 +65,7 @@ class Load:
 
     def __str__(self) -> str:
         counts = {field.name: getattr(self, field.name) for field in fields(self)}
-        units = {"connections": "idle connections", "records": "records a second"}
+        units = {"connections": "idle connections", "records": "records per second"}
         return ", ".join(f"{n:,} {units.get(name, name)}" for name, n in counts.items() if n)
 
 
@@ -72,7 +73,7 @@ MEANINGS = {
     "replicas": "on each broker, with one record each",
     "connections": "to each broker, which are idle after one request",
     "consumers": "on each broker, which wait for records that do not come",
-    "records": f"of 1 KB a second in all, to {BUSY_PARTITIONS} partitions, which a consumer reads",
+    "records": f"of 1 KB per second, to {BUSY_PARTITIONS} partitions, which a consumer reads",
     "watchers": "of the metadata, on each controller",
 }
 
@@ -90,6 +91,7 @@ LOADS = (
     Load(records=10_000),
     CHART_LOAD,
 )
+SMALL_LOAD = Load(connections=200, consumers=5, records=50, watchers=40)
 HEAD = (
     "| load | broker: cores | MiB | open files | controller: cores | MiB | open files |\n"
     "|---|---|---|---|---|---|---|"
@@ -180,8 +182,8 @@ def peak_memory_mib(pid: int) -> float:
     return int(kib) / 1_024
 
 
-async def measure(load: Load, seconds: int, nodes: Nodes) -> None:
-    """Put a new cluster under a load, and print its row of the table."""
+async def measure(load: Load, seconds: int, lines: list[str], nodes: Nodes) -> None:
+    """Put a new cluster under a load, and append its row of the table to `lines`."""
     nodes.start(*NODES)
     idle_partitions = await fill(nodes, load.replicas)
     if load.replicas > PARTITIONS_PER_TOPIC:
@@ -200,7 +202,7 @@ async def measure(load: Load, seconds: int, nodes: Nodes) -> None:
         if load.records:
             clients.append(group.create_task(send_and_read(nodes.ports[BROKERS[0]], load.records)))
         await asyncio.sleep(WARM_UP_S)
-        print(f"| {load} | {await observe(nodes, seconds)} |", flush=True)
+        lines.append(f"| {load} | {await observe(nodes, seconds)} |")
         for client in clients:
             client.cancel()
     if fencings := nodes.fencings().total():
@@ -208,30 +210,28 @@ async def measure(load: Load, seconds: int, nodes: Nodes) -> None:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(
-        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
-    )
+    parser = command.new_parser(__doc__, with_kafka=False)
     for name, meaning in MEANINGS.items():
         parser.add_argument(f"--{name}", type=int, metavar="N", help=meaning)
-    parser.add_argument("--seconds", type=int, default=20, help="to watch each load; default: 20")
-    options = vars(parser.parse_args())
-    given = {name: count for name, count in options.items() if count is not None}
+    options = command.prepare(parser)
+    given = {name: count for name in MEANINGS if (count := getattr(options, name)) is not None}
     for name, count in given.items():
         if count <= 0:
             parser.error(f"--{name} must be positive, got {count}")
     if (replicas := given.get("replicas", 0)) % PARTITIONS_PER_TOPIC:
         parser.error(f"--replicas must be a multiple of {PARTITIONS_PER_TOPIC}, got {replicas}")
-    seconds = given.pop("seconds")
-    systems.prepare(parser, with_kafka=False)
-    print(HEAD)
-    status = 0
-    for load in [Load(**given)] if given else LOADS:
+    seconds = SMALL_OBSERVE_S if options.small else OBSERVE_S
+    default_loads = [SMALL_LOAD] if options.small else LOADS
+    lines = [HEAD]
+    problems = []
+    for load in [Load(**given)] if given else default_loads:
+        print(f"{load}…", file=sys.stderr)
         try:
-            asyncio.run(run_with_nodes(systems.KLAMM, partial(measure, load, seconds)))
+            asyncio.run(run_with_nodes(systems.KLAMM, partial(measure, load, seconds, lines)))
         except* (OSError, NodeFailedError) as errors:
-            print(f"{load}: too much for this machine: {errors.exceptions[0]}", file=sys.stderr)
-            status = 1
-    return status
+            problems.append(f"{load}: too much for this machine: {errors.exceptions[0]}")
+    command.print_table("\n".join(lines))
+    return command.conclude(problems)
 
 
 if __name__ == "__main__":

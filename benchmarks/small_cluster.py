@@ -6,12 +6,12 @@ include none of its own timeouts.
 """
 
 import asyncio
-import statistics
 import time
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from uuid import uuid4
 
+from benchmarks import command
 from benchmarks.nodes import BROKERS, CONTROLLERS, NODES, Nodes, run_with_nodes
 from benchmarks.results import Results, Row, Unit
 from benchmarks.systems import System
@@ -37,19 +37,19 @@ ROWS = (START, MEMORY, BROKER_MEMORY, CONTROLLER_MEMORY, *FAILOVERS)
 class Run:
     """The measurements of one system."""
 
-    def __init__(self, nodes: Nodes, repeats: int, results: Results) -> None:
+    def __init__(self, nodes: Nodes, rounds: range, results: Results) -> None:
         self._nodes = nodes
-        self._repeats = repeats
+        self._rounds = rounds
         self._results = results
 
     async def measure(self) -> None:
-        await self._start()
+        await self.start()
         await self._warm_up()
-        await self._note_median(MACHINE_LOST, self._lose_machine)
-        await self._note_median(CONTROLLER_KILLED, self._kill_controller)
-        await self._note_median(BROKER_KILLED, self._kill_broker)
+        await self._repeat(MACHINE_LOST, self._lose_machine)
+        await self._repeat(CONTROLLER_KILLED, self._kill_controller)
+        await self._repeat(BROKER_KILLED, self._kill_broker)
 
-    async def _start(self) -> None:
+    async def start(self) -> None:
         with self._nodes.client() as client:
             began_s = time.monotonic()
             self._nodes.start(*NODES)
@@ -71,20 +71,15 @@ class Run:
                     for _ in range(20):
                         await client.write(PARTITIONS)
 
-    async def _note_median(
-        self, row: Row, fail_over: Callable[[int, int], Awaitable[float]]
-    ) -> None:
+    async def _repeat(self, row: Row, fail_over: Callable[[int, int], Awaitable[float]]) -> None:
         """`fail_over` gets the broker that leads most partitions, and the active controller."""
-        times_s = []
-        for number in range(1, self._repeats + 1):
+        for _ in self._rounds:
             await asyncio.sleep(SETTLE_S)
             with self._nodes.client() as client:
                 controller = await client.wait_for_quorum()
                 await client.wait_until([TOPIC], is_in_sync)
                 ((broker, _),) = Counter(client.leaders.values()).most_common(1)
-            times_s.append(await fail_over(broker, controller))
-            self._results.say(f"{row.what}, {number} of {self._repeats}: {row.cell(times_s[-1])}")
-        self._results.note(row, statistics.median(times_s))
+            self._results.note(row, await fail_over(broker, controller))
 
     async def _kill_broker(self, broker: int, _: int) -> float:
         return await self._outage([broker], self._nodes.kill, self._nodes.start)
@@ -116,6 +111,9 @@ class Run:
         return took_s
 
 
-def measure(system: System, repeats: int, results: Results) -> None:
-    """Measure one system into `results`. Each failover is the median of `repeats`."""
-    asyncio.run(run_with_nodes(system, lambda nodes: Run(nodes, repeats, results).measure()))
+def measure(system: System, results: Results, is_small: bool) -> None:
+    """Measure one system. Each start needs a new cluster, and the last one gets the failovers."""
+    rounds = command.rounds(is_small)
+    for _ in rounds[1:]:
+        asyncio.run(run_with_nodes(system, lambda nodes: Run(nodes, rounds, results).start()))
+    asyncio.run(run_with_nodes(system, lambda nodes: Run(nodes, rounds, results).measure()))

@@ -1,16 +1,16 @@
 """How the nodes of Klamm and of Apache Kafka are started, and what Linux says about them."""
 
 import argparse
-import compileall
 import os
 import re
 import resource
-import shutil
-import signal
 import sys
 import urllib.request
+from contextlib import closing, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
+
+from klamm.local_cluster.processes.ports import PortLocks, choose_ports
 
 ROOT = Path(__file__).parent.parent
 JARS = ROOT / "build" / "kafka-jars"
@@ -113,22 +113,9 @@ def title(system: System) -> str:
     return name + TUNED if system.timeouts else name
 
 
-def prepare(
-    parser: argparse.ArgumentParser, *, with_kafka: bool, replicas_per_broker: int = 0
-) -> None:
-    """Prepare this process for starting nodes. Exits with a usage error if Kafka cannot run."""
+def check_kafka_limits(parser: argparse.ArgumentParser, replicas_per_broker: int) -> None:
+    """Exit with a usage error if Linux would not let a Kafka broker hold this many replicas."""
     _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
-    # So that the nodes are stopped after SIGTERM, too.
-    signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))
-    signal.signal(signal.SIGINT, signal.default_int_handler)  # A background job ignores it.
-    # As pip does when it installs Klamm. Otherwise a start would include the compiler's time.
-    for package in ("klamm", "controller", "broker"):
-        compileall.compile_dir(ROOT / package, quiet=1)
-    if not with_kafka:
-        return
-    if not JARS.exists() or shutil.which("java") is None:
-        parser.error("Kafka needs Java and its jars: run `make kafka-jars`, or use --only klamm")
     # For each replica, Kafka keeps the segment open and maps two indexes.
     reserve = 2_000
     if files_max < (files := replicas_per_broker + reserve):
@@ -138,10 +125,28 @@ def prepare(
         parser.error(f"Kafka needs vm.max_map_count of at least {maps}, got {maps_max}")
 
 
+def free_ports(count: int) -> list[int]:
+    """Find distinct ports that were free a moment ago."""
+    with closing(PortLocks()) as locks:
+        return list(choose_ports(0, count, locks)[:count])
+
+
 def cpu_s(pid: int) -> float:
     """The CPU time that a process has used since its start, in seconds."""
     fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
     return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+
+
+def compilers_s(pid: int) -> dict[int, float]:
+    """Read the CPU seconds of a JVM's JIT compilers, by thread id. Other processes have none."""
+    times_s = {}
+    for thread in Path(f"/proc/{pid}/task").iterdir():
+        with suppress(OSError):  # The thread has ended.
+            name, _, rest = (thread / "stat").read_text().rpartition(")")
+            if "Compiler" in name:
+                ticks = sum(map(int, rest.split()[11:13]))
+                times_s[int(thread.name)] = ticks / os.sysconf("SC_CLK_TCK")
+    return times_s
 
 
 def memory_mb(pid: int) -> float:

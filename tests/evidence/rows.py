@@ -22,6 +22,7 @@ class Row(NamedTuple):
 
 ROOT_USER = Need("root", 'test "$(id -u)" = 0')
 KAFKA = Need("Java and `make kafka-jars`", "java -version && test -d build/kafka-jars")
+CGROUP_V1 = Need("root and the blkio controller of cgroup v1", "test -w /sys/fs/cgroup/blkio")
 MAVEN = Need("Maven", "mvn --version")
 NPM = Need("npm", "npm --version")
 DOCKER = Need("a Docker engine", "docker info")
@@ -30,6 +31,10 @@ KUBERNETES = Need("Helm and a Kubernetes cluster", "helm version && kubectl get 
 
 def _long_tests(selection: str) -> str:
     return f'make test-long PYTEST_ARGS="{selection}"'
+
+
+def _benchmark(name: str, minutes_max: float, module: str, *needs: Need) -> Row:
+    return Row(name, minutes_max, f"python -m benchmarks.{module}", needs, keeps_output=True)
 
 
 CHECKS = (
@@ -51,6 +56,17 @@ CHECKS = (
     Row("yardstick", 120, "python -m benchmarks.yardstick --needed", (NPM,), keeps_output=True),
 )
 
-BENCHMARKS = (Row("compare", 60, "python -m benchmarks.beside_kafka", (KAFKA,), keeps_output=True),)
+BENCHMARKS = (
+    _benchmark("compare", 120, "beside_kafka", KAFKA),
+    _benchmark("throughput", 40, "throughput", KAFKA),
+    _benchmark("queues", 20, "queues", KAFKA),
+    _benchmark("moves", 25, "moves", KAFKA, ROOT_USER),
+    _benchmark("replays", 15, "replays", KAFKA, CGROUP_V1),
+    _benchmark("in-tests", 10, "in_tests", KAFKA),
+    _benchmark("sizing", 25, "sizing"),
+    _benchmark("many-brokers", 15, "many_brokers"),
+    _benchmark("security", 10, "security"),
+    _benchmark("function-calls", 10, "function_calls"),
+)
 
 ROWS = (*CHECKS, *BENCHMARKS)

@@ -36,7 +36,7 @@ def run(row: Row, root: Path, commit: str) -> Result:
         command=row.command,
         commit=commit,
         date=time.strftime("%Y-%m-%d"),
-        machine=_machine(),
+        machine=describe_machine(),
         seconds=round(time.monotonic() - began_s),
         summary=summary,
     )
@@ -107,7 +107,8 @@ def _read(path: Path, root: Path) -> str:
     return text.replace(f"{tempfile.gettempdir()}/", "$TMPDIR/")
 
 
-def _machine() -> str:
+def describe_machine() -> str:
+    """Describe this machine's processor, operating system and Python in one line."""
     models = []
     with suppress(OSError):
         models = re.findall(r"model name\s*: (.*)", Path("/proc/cpuinfo").read_text())

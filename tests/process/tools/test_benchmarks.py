@@ -1,94 +1,97 @@
-"""The benchmarks behind the README's table and other figures work. No time is judged."""
+"""Every benchmark runs to its end with --small. No time is judged."""
 
-import json
 import os
-import shutil
+import platform
 import subprocess
 import sys
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
+from benchmarks import moves, replays
+from benchmarks.sizing import SMALL_LOAD
+
 ROOT = Path(__file__).resolve().parents[3]
-SMALL = ("--partitions", "100", "--imitated", "1000", "--brokers", "20", "--repeats", "1")
+COMMANDS = sorted(
+    path.stem
+    for path in (ROOT / "benchmarks").glob("*.py")
+    if '__name__ == "__main__"' in path.read_text() and path.stem != "counted_broker"
+)
+"""Found in the directory, so that a new benchmark cannot be left out."""
+MISSING = {"moves": moves.missing, "replays": replays.missing}
+
+Table = list[list[str]]
+"""The cells of each row, without the header."""
 
 pytestmark = [
     pytest.mark.process,
-    pytest.mark.long,
-    pytest.mark.skipif(sys.platform != "linux", reason="the benchmark reads /proc"),
+    pytest.mark.skipif(sys.platform != "linux", reason="the benchmarks read /proc"),
 ]
 
 
-def test_the_comparison_has_a_figure_in_every_row() -> None:
-    command = [sys.executable, "-m", "benchmarks.beside_kafka", "--only", "klamm", "-o", "json"]
-    done = subprocess.run([*command, *SMALL], cwd=ROOT, capture_output=True, text=True, check=False)
-    assert done.returncode == 0, done.stderr
-    report = json.loads(done.stdout)
-    tables = [report["summary"], *report["tables"].values()]
-    assert len(tables) == 4
-    assert [row for table in tables for row in table if row["figures"]["Klamm"] is None] == []
+def run(name: str, *arguments: str, **variables: str) -> subprocess.CompletedProcess[str]:
+    command = [sys.executable, "-m", f"benchmarks.{name}", *arguments]
+    environment = os.environ | variables
+    return subprocess.run(
+        command, cwd=ROOT, env=environment, capture_output=True, text=True, check=False
+    )
 
 
-def test_sizing_counts_the_files_of_replicas_and_connections() -> None:
-    load = ("--connections=200", "--consumers=5", "--records=50", "--watchers=40", "--seconds=2")
-    command = [sys.executable, "-m", "benchmarks.sizing", *load]
-    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
-    assert done.returncode == 0, done.stderr
-    _, _, _, broker_files, _, _, controller_files = done.stdout.splitlines()[-1].split(" | ")
-    assert int(broker_files) > 100 + 200 + 5
-    assert int(controller_files.strip(" |")) > 40
+def check_comparison(tables: list[Table]) -> None:
+    assert len(tables) == 5
 
 
-@pytest.mark.skipif(
-    os.geteuid() != 0 or not shutil.which("tc"),
-    reason="only root can limit links, with tc; .ci/run installs it",
-)
-def test_moves_are_measured_on_limited_links() -> None:
-    command = [sys.executable, "-m", "benchmarks.moves", "--only=klamm", "--mb=10", "--batch-kb=16"]
-    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
-    assert done.returncode == 0, done.stderr
-    assert "missing" not in done.stdout
+def check_sizing_counts_open_files(tables: list[Table]) -> None:
+    [[(_, _, _, broker_files, _, _, controller_files)]] = tables
+    assert int(broker_files) > SMALL_LOAD.replicas + SMALL_LOAD.connections + SMALL_LOAD.consumers
+    assert int(controller_files) > SMALL_LOAD.watchers
 
 
-@pytest.mark.skipif(
-    not os.access("/sys/fs/cgroup/blkio", os.W_OK),
-    reason="only root can limit a disk, with cgroup v1",
-)
-@pytest.mark.may_skip
-def test_replays_are_measured_on_a_slow_disk() -> None:
-    command = [sys.executable, "-m", "benchmarks.replays", "--only=klamm", "--mb=20"]
-    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
-    assert done.returncode == 0, done.stderr
-    assert "missing" not in done.stdout
-
-
-def test_a_queue_is_worked_off() -> None:
-    command = [sys.executable, "-m", "benchmarks.queues", "--only=klamm", "--backlog=100", "--cold"]
-    command += ["--rounds=1", "--waves=1"]
-    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
-    assert done.returncode == 0, done.stderr
-    assert "missing" not in done.stdout
-
-
-def test_small_requests_have_a_figure_in_every_row() -> None:
-    command = [sys.executable, "-m", "benchmarks.small_requests", "--only=klamm", "--seconds=1"]
-    command += ["wide", "single", "compaction"]
-    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
-    assert done.returncode == 0, done.stderr
-    assert "beside a compaction: p99" in done.stdout
-
-
-def test_quiet_partitions_cause_few_function_calls() -> None:
-    command = [sys.executable, "-m", "benchmarks.function_calls", "3:1", "300:1"]
-    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
-    assert done.returncode == 0, done.stderr
-    rows = done.stdout.splitlines()[2:]
-    narrow, wide, empty_poll = (int(row.split()[-2].replace(",", "")) for row in rows)
+def check_quiet_partitions_cause_few_calls(tables: list[Table]) -> None:
+    narrow, wide, _, empty_poll = (int(row[-1].replace(",", "")) for row in tables[0])
     assert wide < 2 * narrow
     assert 0 < empty_poll < narrow
 
 
-def test_controllers_accept_the_snapshot_that_the_benchmark_makes() -> None:
-    command = [sys.executable, "-m", "benchmarks.snapshot", "--topics=300", "--seconds=3"]
-    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+CHECKS: dict[str, Callable[[list[Table]], None]] = {
+    "beside_kafka": check_comparison,
+    "sizing": check_sizing_counts_open_files,
+    "function_calls": check_quiet_partitions_cause_few_calls,
+}
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    "name",
+    # No package provides cgroup v1, which `replays` needs.
+    [
+        pytest.param(name, marks=pytest.mark.may_skip if name == "replays" else ())
+        for name in sorted({*COMMANDS, *CHECKS})
+    ],
+)
+def test_benchmark_prints_complete_tables(name: str) -> None:
+    if name in MISSING and (missing := MISSING[name]()):
+        pytest.skip(f"needs {', '.join(missing)}")
+    only_klamm = ["--only=klamm"] if "--only" in run(name, "--help").stdout else []
+    done = run(name, "--small", *only_klamm)
     assert done.returncode == 0, done.stderr
+    print(done.stdout)
+    tables = [
+        [line[2:-2].split(" | ") for line in paragraph.splitlines()[2:]]
+        for paragraph in done.stdout.split("\n\n")
+        if paragraph.startswith("|")
+    ]
+    assert tables
+    assert all(tables)
+    assert not {"", "missing"} & {cell for table in tables for row in table for cell in row}
+    assert done.stdout.count(f"Python {platform.python_version()}") == len(tables)
+    if name in CHECKS:
+        CHECKS[name](tables)
+
+
+def test_benchmark_names_all_missing_tools_before_it_starts(tmp_path: Path) -> None:
+    done = run("moves", PATH=str(tmp_path))
+    assert (done.returncode, done.stdout) == (2, "")
+    assert "`tc`" in done.stderr
+    assert "Java" in done.stderr

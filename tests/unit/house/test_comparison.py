@@ -1,19 +1,27 @@
 """The README's table is put together from the results of all parts of `make compare`."""
 
-from benchmarks import many_partitions, small_cluster
-from benchmarks.beside_kafka import Measured, real_part, small_part, summarize
-from benchmarks.results import Results, markdown
+import pytest
+
+from benchmarks import command, many_partitions, small_cluster
+from benchmarks.beside_kafka import Measured, failovers_part, partitions_part, summarize
+from benchmarks.results import Results, Row, Table
 from benchmarks.systems import TUNED
 
 
 def test_the_tuned_kafka_has_only_the_failovers_and_a_failure_is_not_left_blank() -> None:
-    all_rows = dict.fromkeys(small_cluster.ROWS, 9.0)
-    tuned = Results("Kafka" + TUNED, {small_cluster.START: 8.0, small_cluster.BROKER_KILLED: 1.0})
+    all_rows = {row: [9.0] for row in small_cluster.ROWS}
+    tuned = Results(
+        "Kafka" + TUNED, {small_cluster.START: [8.0], small_cluster.BROKER_KILLED: [1.0]}
+    )
     measured: Measured = [
-        (small_part(1), [Results("Kafka", all_rows), tuned]),
-        (real_part(100), [Results("Kafka", {many_partitions.CREATE: 7.0})]),
+        (failovers_part(is_small=True), [Results("Kafka", all_rows), tuned]),
+        (
+            partitions_part(many_partitions.SMALL_PLAN),
+            [Results("Kafka", {many_partitions.CREATE: [7.0]})],
+        ),
     ]
-    assert markdown("", *summarize(measured)).splitlines() == [
+    table, *_ = summarize(measured).markdown().split("\n\n")
+    assert table.splitlines() == [
         "|  | Kafka | Kafka, tuned |",
         "| --- | ---: | ---: |",
         "| Start, until the first write is acknowledged † | 9.0 s |  |",
@@ -24,3 +32,14 @@ def test_the_tuned_kafka_has_only_the_failovers_and_a_failure_is_not_left_blank(
         "| 100 partitions: create them, and write to each † | 7.0 s |  |",
         "| 100 partitions: a broker is killed, until each takes a write | missing |  |",
     ]
+
+
+def test_repeated_measurement_shows_median_and_range() -> None:
+    assert Row("a start").cell([9.0, 1.5, 2.0]) == "2.0 s (1.5 to 9.0)"
+
+
+def test_missing_figure_fails_the_benchmark(capsys: pytest.CaptureFixture[str]) -> None:
+    row = Row("a start")
+    assert command.report(Table("", [row], [Results("Kafka", left_out={row})])) == 0
+    assert command.report(Table("", [row], [Results("Kafka")])) == 1
+    assert 'Kafka has no figure for "a start"' in capsys.readouterr().err
