@@ -18,7 +18,11 @@ class LongWork:
     def __init__(self) -> None:
         self.turns = Turns()
         self.fetches = asyncio.Semaphore(REQUESTS_MAX)
-        """A separate limit for fetches, because other requests may be waiting for followers."""
+        """Limits how many expensive Fetch requests are handled at a time.
+
+        Fetches have their own limit because other requests, such as Produce, may wait for followers
+        to fetch. With a shared limit, those requests could block the fetches that they need.
+        """
         self.others = asyncio.Semaphore(REQUESTS_MAX)
         self.large_batches = asyncio.Semaphore()
         """Allows one search of a large batch at a time, since it holds all records in memory."""

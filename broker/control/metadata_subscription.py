@@ -256,10 +256,10 @@ class MetadataFollower:
         )
 
     def _check(self, response: pb.FetchResponse, address: str) -> None:
-        """Check that the response is from a leader whose log continues this broker's image.
+        """Check that the responder is the leader, and that its log matches the loaded metadata.
 
         Raises:
-            StartError: Another cluster responds at most addresses.
+            StartError: More than half of the controller addresses belong to a different cluster.
             OverloadedError: The controller has reached one of its limits.
             ConnectionLostError: The response cannot be used for any other reason.
         """

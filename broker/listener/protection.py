@@ -1,7 +1,8 @@
 """Creates the TLS and SASL settings of one listener from its configuration.
 
-ListenerSecurity ──▶ a TLS context, reloaded when its files change
-                └──▶ identify: finds out the client's user, or begins its SASL authentication
+The settings include a TLS context, which is reloaded when the certificate files change, and an
+`identify` function for new connections. That function starts SASL authentication if the listener
+uses SASL. Otherwise, it derives the client's principal from the client's TLS certificate.
 """
 
 import asyncio

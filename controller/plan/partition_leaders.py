@@ -106,7 +106,7 @@ def change_to(
 def _common_change(
     partition: PartitionImage, update: Update, may_lead: MayLead, rules: Rules
 ) -> PartitionChange | None:
-    """A fast path for `_any_change` that is five times faster and covers most of a failover.
+    """A fast path for `_any_change` that handles most partitions in a failover.
 
     It applies when only the ISR changes, and the new ISR is large enough and contains a possible
     leader. Returns None in all other cases.
