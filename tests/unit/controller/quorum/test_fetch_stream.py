@@ -33,6 +33,7 @@ class StreamServer:
         self.response: Response | Exception = LEADER
         self.posted: list[object] = []
         self.calls = self
+        self.state = SimpleNamespace(role=None)
         self.stream = _FetchStream(cast("Any", self), cast("Any", self))
 
     # ── The service ──
@@ -49,7 +50,7 @@ class StreamServer:
         self.limited += 1
 
     def validate(self, request: pb.FetchRequest) -> object:
-        return (TWO, request) if self.wrong is None else self.wrong
+        return (SimpleNamespace(node_id=TWO), request) if self.wrong is None else self.wrong
 
     def refused(self, error: Any) -> pb.FetchResponse:
         return pb.FetchResponse(error=error)

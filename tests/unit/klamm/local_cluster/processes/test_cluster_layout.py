@@ -134,6 +134,7 @@ def test_the_format_of_cluster_json(directory: Path) -> None:
         ],
         "cuts": [],
         "cut_links": [],
+        "can_cut": False,
         "node_events": [],
     }
     told = cluster_file.read(directory)
