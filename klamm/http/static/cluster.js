@@ -76,7 +76,7 @@ function show(view) {
   showNetwork(view.can_cut ? Object.keys(processes) : null);
   const nodes = [...view.controllers.map(({name}) => name), ...view.brokers.map(({id}) => `broker-${id}`)];
   showHistory(view.history, view.raft.strips, nodes);
-  showGrid(view.topics, view.brokers, view.topic_count);
+  showGrid(view.topics, view.brokers, view.topic_count, Boolean(view.leader));
   tell(view.groups.length ? "" : view.are_groups_current ? "none yet" : "unavailable", "no-group");
   tell(view.omitted_group_count ? `… and ${counted(view.omitted_group_count, "more group")}` : "", "more-groups");
   by("group-table").hidden = !view.groups.length;

@@ -8,11 +8,13 @@ const COLUMNS_MAX = 12;   // More partitions continue in another table, so that 
 
 const expanded = new Set();   // The healthy internal topics that the user has opened.
 
-export function showGrid(topics, brokers, topicCount) {
+export function showGrid(topics, brokers, topicCount, isCurrent) {
   if (!topics) return fill(by("topics"), [element("p", "unavailable")]);
   const made = topics.map(topic => ofTopic(topic, brokers.map(({id}) => id)));
   if (!topics.length) made.push(element("p", "none yet"));
   if (topicCount > topics.length) made.push(element("p", `… and ${topicCount - topics.length} more topics`, "quiet"));
+  // A partition's history needs an active controller.
+  if (!isCurrent) for (const why of made.flatMap(topic => [...topic.querySelectorAll(".partition")])) why.disabled = true;
   fill(by("topics"), made);
 }
 

@@ -397,6 +397,7 @@ def test_the_loss_of_the_majority_is_shown(page: webdriver.Chrome, directory: st
             shows(page, "verdict", r"(?s)change\?\sNo\s.*written\?\sUnknown")
             assert "active" not in text(page, "controllers") + text(page, "brokers")
             assert "last known state" in text(page, "h-topics")
+            assert not page.find_elements(By.CSS_SELECTOR, ".partition:enabled")
             shows(page, "h-history", "last known")
             shows(page, "timeline", "(?s)created orders.*no active controller can be reached")
 
