@@ -46,7 +46,8 @@ def imbalance(cluster: "DescribeClusterResponse") -> list[str]:
         return []
     note = (
         f"{_have(cluster.non_preferred_leader_count)} a leader other than the preferred replica. "
-        "By default, leadership is rebalanced every 5 minutes; `kafka-leader-election` does it now."
+        "By default, leadership is rebalanced every 5 minutes. To do that sooner, see "
+        "`kafka-leader-election --help`."
     )
     return [note]
 
@@ -106,15 +107,11 @@ def _writes(writes: Writes, metadata: Metadata) -> Iterator[str]:
 def _spare_nodes(tolerance: Tolerance) -> str:
     if tolerance.brokers is None:
         return "Unknown"
-    brokers = counted(tolerance.brokers, "broker") if tolerance.brokers else "no broker"
-    if tolerance.controllers is None:
-        return brokers.capitalize()
-    if not tolerance.controllers:
-        return f"{brokers}, but no controller" if tolerance.brokers else "No"
-    controllers = counted(tolerance.controllers, "controller")
-    if not tolerance.brokers:
-        return f"{controllers}, but no broker"
-    return f"Yes: {controllers} and {brokers}"
+    counts = {"controller": tolerance.controllers, "broker": tolerance.brokers}
+    spare = " and ".join(counted(count, kind) for kind, count in counts.items() if count)
+    if not spare:
+        return "Unknown" if tolerance.controllers is None else "No"
+    return f"Yes: {spare}" if all(counts.values()) else f"It can lose only {spare}"
 
 
 def _tolerance(health: Health) -> Iterator[str]:

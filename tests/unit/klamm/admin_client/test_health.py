@@ -42,7 +42,7 @@ def answers(description: pb.DescribeClusterResponse | None, *views: OwnView) -> 
         pytest.param(
             cluster(4, writable_partition_counts={0: 6}, under_replicated_partition_count=6),
             "ok: Yes. Writes with acks=all work on all 6 partitions.",
-            "warning: 1 controller, but no broker. 6 partitions have no in-sync replica to spare. "
+            "warning: It can lose only 1 controller. 6 partitions have no in-sync replica to spare. "
             "Bring back broker-4.",
             id="one dead broker",
         ),
@@ -50,7 +50,7 @@ def answers(description: pb.DescribeClusterResponse | None, *views: OwnView) -> 
             cluster(4, under_min_isr_partition_count=6, missing_broker_ids=[4, 5]),
             "outage: No. Writes with acks=all fail on all 6 partitions: 6 have too few in-sync "
             "replicas. Bring back broker-4. Replicas on broker-5 have yet to catch up.",
-            "warning: 1 controller, but no broker. ",
+            "warning: It can lose only 1 controller. ",
             id="below the minimum ISR",
         ),
         pytest.param(
@@ -59,13 +59,13 @@ def answers(description: pb.DescribeClusterResponse | None, *views: OwnView) -> 
             ),
             "outage: Partly. Writes with acks=all fail on 1 of 6 partitions: 1 has no leader. "
             "Bring back broker-9. See `klamm topics describe --unavailable-partitions`.",
-            "warning: 1 controller, but no broker. ",
+            "warning: It can lose only 1 controller. ",
             id="the only replica is on an unregistered broker",
         ),
         pytest.param(
             cluster(4, 5, 6, partition_count=0),
             "outage: No. No broker is active. Bring back broker-4, broker-5 and broker-6.",
-            "warning: 1 controller, but no broker. ",
+            "warning: It can lose only 1 controller. ",
             id="no topics and no brokers",
         ),
         pytest.param(
@@ -85,7 +85,7 @@ def test_failed_brokers(
 
 def test_a_failed_standby_is_a_warning() -> None:
     *_, tolerance = answers(HEALTHY, leader(1, hears=(2,)))
-    assert tolerance.startswith("warning: 1 broker, but no controller.")
+    assert tolerance.startswith("warning: It can lose only 1 broker.")
     assert tolerance.endswith("Bring back controller-3.")
 
 
