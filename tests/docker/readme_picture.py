@@ -68,12 +68,12 @@ def shows(page: webdriver.Chrome, patterns: dict[str, str]) -> bool:
 
 
 def save_picture(page: webdriver.Chrome) -> None:
-    """Save the page from its top to the end of the timeline."""
+    """Save the page from its top to the end of the partitions."""
     page.execute_cdp_cmd("Emulation.setScrollbarsHidden", {"hidden": True})
     screen = {"width": WIDTH, "height": 0, "deviceScaleFactor": 1, "mobile": False}
     page.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", screen)
-    timeline = page.find_element(By.ID, "history").rect
-    screen["height"] = round(timeline["y"] + timeline["height"]) + 12
+    partitions = page.find_element(By.CSS_SELECTOR, "section:has(#topics)").rect
+    screen["height"] = round(partitions["y"] + partitions["height"]) + 8
     page.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", screen)
     page.save_screenshot(str(PICTURE))
 
