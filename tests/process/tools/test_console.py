@@ -32,8 +32,10 @@ pytestmark = [pytest.mark.process, pytest.mark.system]
 
 
 @pytest.fixture(scope="module")
-def directory(tmp_path_factory: pytest.TempPathFactory) -> str:
-    return str(tmp_path_factory.mktemp("console"))
+def directory(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    with pytest.MonkeyPatch.context() as patch:  # Keep this cluster out of the user's own list.
+        patch.setenv("KLAMM_STATE_DIR", str(tmp_path_factory.mktemp("state")))
+        yield str(tmp_path_factory.mktemp("console"))
 
 
 @pytest.fixture(scope="module")

@@ -42,8 +42,8 @@ def answers(description: pb.DescribeClusterResponse | None, *views: OwnView) -> 
         pytest.param(
             cluster(4, writable_partition_counts={0: 6}, under_replicated_partition_count=6),
             "ok: Yes. Writes with acks=all work on all 6 partitions.",
-            "warning: It can lose only 1 controller. 6 partitions have no in-sync replica to spare. "
-            "Bring back broker-4.",
+            "warning: It can lose only 1 controller. 6 partitions have no in-sync replica to "
+            "spare. Bring back broker-4.",
             id="one dead broker",
         ),
         pytest.param(
