@@ -5,10 +5,10 @@ from klamm.common.faults.added_time import AddedTime
 
 
 class AdvancedClock:
-    """A clock that includes the time that a test has added.
+    """A clock that a test can move forward, to trigger timeouts without waiting for them.
 
     Session and rebalance deadlines are based on `monotonic_ms`, so they expire sooner when a test
-    adds time for clients. `wall_ms` is not affected.
+    adds time to `clients`. `wall_ms` is not affected.
     """
 
     def __init__(self, clock: Clock) -> None:

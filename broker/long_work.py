@@ -1,7 +1,9 @@
 """Limits the CPU time and memory that expensive requests can take from a broker.
 
-All expensive requests share one `Turns`, so a hundred of them delay other clients no more than one
-does. Only a few are decoded at a time, because a 1 MB request can occupy 50 MB once decoded.
+Expensive requests run in short time slices, and other work runs in between. They all share one
+queue for those slices (a `Turns`), so a hundred expensive requests delay other clients no more than
+one does. Only a few of them are decoded at a time, because a 1 MB request can occupy 50 MB once
+decoded.
 """
 
 import asyncio
@@ -9,7 +11,7 @@ import asyncio
 from klamm.common.turns import Turns
 
 REQUESTS_MAX = 8
-"""How many long fetches, and how many other long requests, may be decoded at the same time."""
+"""How many expensive requests may be handled at a time. Fetches are counted separately."""
 
 
 class LongWork:
@@ -25,4 +27,7 @@ class LongWork:
         """
         self.others = asyncio.Semaphore(REQUESTS_MAX)
         self.large_batches = asyncio.Semaphore()
-        """Allows one search of a large batch at a time, since it holds all records in memory."""
+        """Lets only one ListOffsets lookup at a time search inside a large batch.
+
+        Such a search holds all of the batch's records in memory.
+        """

@@ -1,8 +1,8 @@
 """Sends requests to other brokers, using one connection per broker and one request at a time.
 
 Every inter-broker connection takes its client id from `broker_client_id`, which lets fault
-injection distinguish brokers from clients. An import contract prevents other modules from opening
-their own connections.
+injection distinguish brokers from clients. A lint rule on imports prevents other modules from
+opening their own connections.
 """
 
 import asyncio
@@ -163,8 +163,9 @@ class Peers:
     async def _expire_when_fenced(self, broker_id: NodeId, limit: asyncio.Timeout) -> None:
         """Time out a pending request as soon as the destination broker is fenced.
 
-        A fenced broker may hang for a long time, and other brokers have taken over its roles. It
-        still gets FENCED_CHECK_S to respond, because this broker's image may be out of date.
+        A fenced broker may hang for a long time, and other brokers have taken over its roles. A
+        destination that is already fenced still gets FENCED_CHECK_S to respond, because the
+        sender's metadata may be out of date.
         """
         while True:
             await asyncio.sleep(FENCED_CHECK_S)

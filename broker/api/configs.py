@@ -312,7 +312,7 @@ async def _alter(
 
 
 def _add(wire: pb.IncrementalAlterConfigsRequest, resource: AlterConfigsResource) -> None:
-    """Add a resource. `add` takes half the time of a list of messages; there can be a thousand."""
+    """Add a resource to the request in place, which is faster than building a list of messages."""
     row = wire.resources.add(
         resource_type=records_pb2.ConfigResourceType.ValueType(resource.resource_type),
         resource_name=resource.resource_name,

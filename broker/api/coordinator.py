@@ -1,7 +1,8 @@
 """FindCoordinator (key 10): the broker that coordinates a group or a transactional id.
 
-The coordinator is the leader of the key's partition of `__consumer_offsets` or
-`__transaction_state`. These topics are created with the first request.
+Each group id or transactional id is hashed to a partition of `__consumer_offsets` or
+`__transaction_state`. That partition's leader is the coordinator. Each of these topics is created
+when a request first needs it.
 """
 
 from collections.abc import Awaitable

@@ -1,8 +1,9 @@
 """Rejects Produce requests that were already in flight when a fault rejected an earlier one.
 
-A broker that really has lost a partition's leadership rejects every request for it. A fault that
-injects NOT_LEADER_OR_FOLLOWER must do the same until the client sees the error. Otherwise the next
-batch would overtake the rejected one.
+A *fault* is a failure that a test injects (see `broker/faults`). A broker that really has lost a
+partition's leadership rejects every request for that partition. A fault that injects
+NOT_LEADER_OR_FOLLOWER must do the same until the client sees the error. Otherwise the next batch
+would overtake the rejected one.
 
 A batch counts as in flight if it is for the same partition, on the same connection, and had started
 to arrive when the injected error was sent. Other injected errors do not affect later requests,

@@ -7,8 +7,8 @@ This happens when the controllers have lost their data and started over. The rul
   when they reject it, so the next start is rejected too.
 - `publish` checks new metadata, because a running broker may load a snapshot from the new
   controllers before it registers again.
-- `check` asks the controllers directly. A running broker might otherwise never contact them,
-  because it waits for a leader with a higher epoch and they have restarted from epoch 1.
+- `check` asks the controllers directly. Controllers that start over begin at epoch 1. A running
+  broker has seen a higher epoch, so it ignores their leader and might otherwise never contact them.
 
 The guard also stops a broker if, while it was disconnected, another broker with the same id and a
 different directory replaced it.

@@ -1,4 +1,7 @@
-"""Reports lost records, and the log ends of leaderless partitions, to the active controller.
+"""Tells the active controller which of this broker's replicas have lost records.
+
+For a partition that has no leader, the broker also reports where its log ends, which helps the
+controller choose a leader.
 
 Reports are batched, with one request in flight at a time. Each report is retried until a controller
 has committed the resulting changes (see `controller/plan/losses.py`).

@@ -4,15 +4,16 @@
           ▲                            │
           └────────────────────────────┘ the stream fails or stalls, or the leader changes
 
-The broker never fetches from a standby. A standby keeps responding even when it is partitioned from
-the leader or its disk is full, so the broker could not tell that its metadata was going stale. A
-partitioned leader also keeps responding until it resigns. Therefore, whenever the log stops
-advancing, the broker asks the other controllers whether there is a newer leader. While there is no
-active controller, the broker keeps using its current image.
+The broker never fetches from a standby controller. A standby keeps responding even when it is
+partitioned from the leader or its disk is full, so the broker could not tell that its metadata was
+going stale. A partitioned leader also keeps responding until it resigns. Therefore, whenever the
+log stops advancing, the broker asks the other controllers whether there is a newer leader. While
+there is no active controller, the broker keeps using its current *image*, which is its in-memory
+copy of the metadata.
 
 If the controller has already deleted records that the broker needs, it responds with a snapshot id.
-The broker downloads the snapshot, publishes it as a single delta, and resumes fetching from the
-snapshot's end offset (see `snapshots`).
+The broker downloads the snapshot, applies it as a single metadata change, and resumes fetching from
+the snapshot's end offset (see `snapshots`).
 
 The broker keeps the metadata only in memory, since it is small and every controller has a copy.
 Observers receive only committed records, so they never need to truncate. If the controllers' log
@@ -58,8 +59,9 @@ FETCH_WAIT_MS = 500
 STALLED_MS = 700
 """How long the log may stall before the broker asks the other controllers for a newer leader.
 
-This is longer than the default metadata.max.idle.interval.ms, after which a healthy leader writes a
-NoOp record, and shorter than the time needed to replace a lost leader.
+A healthy leader writes a NoOp record whenever the log has been idle for
+metadata.max.idle.interval.ms. This limit is longer than that setting's default, so an idle log does
+not look stalled. It is also shorter than the time needed to replace a lost leader.
 """
 
 RESPONSE_TIMEOUT_MS = 1_500
@@ -108,7 +110,8 @@ class MetadataFollower:
     ) -> None:
         """Create a follower of the metadata log.
 
-        `wait_applied` must return once the loader's publishers are ready for more batches.
+        `wait_applied` is awaited before each fetch. It must return once the broker has applied the
+        batches that were loaded so far.
         """
         self._wait_applied = wait_applied
         self._controllers = controllers
@@ -123,9 +126,15 @@ class MetadataFollower:
         """The number of streams that have failed since the last successful fetch."""
         self._retries = RetryLog(_log, "fetch metadata from the active controller")
         self._foreign: set[str] = set()
-        """The addresses at which another cluster has responded since we last reached our own."""
+        """The controller addresses that turned out to belong to a different cluster.
+
+        The set is cleared whenever a controller of this broker's own cluster responds.
+        """
         self.high_watermark = LOG_START
-        """The highest high watermark received. It is ahead of the loader during catch-up."""
+        """The highest high watermark that a controller has reported.
+
+        While the broker is catching up, this is beyond the last record that it has loaded.
+        """
         self.divergence = ""
         """Why this broker can no longer follow the controllers' log, or an empty string if it
         can."""

@@ -4,7 +4,8 @@
 
 A *publication* applies one change. It is an iterator that yields before each small step, such as
 assigning one partition its role. Each publication finishes before the next one starts. The broker
-reports an offset as applied only after the whole change is done, which its lease depends on.
+reports an offset as applied only after the whole change is done. Otherwise, it could use a lease
+(see `lease`) to acknowledge writes to a partition that it no longer leads.
 
 The remaining steps run in a dedicated task. They cannot run in the task that fetches the metadata,
 because that task is cancelled whenever the active controller changes.

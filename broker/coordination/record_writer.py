@@ -1,7 +1,7 @@
 """Appends a coordinator's records to its partition, and reports when they are committed.
 
 `append` writes immediately. `write_soon` combines all writes from one event loop iteration into a
-single batch, which matters because the append accounts for a third of the cost of an offset commit.
+single batch, so that concurrent offset commits share the cost of one append.
 
 Records are appended, and callbacks are called, in the order in which they were submitted.
 """

@@ -1,4 +1,7 @@
-"""Finds the records or committed offsets in a request that a fault affects, for a test's report."""
+"""Finds the records or offsets that a request would write, when an injected fault affects it.
+
+They are listed in the test's report.
+"""
 
 from base64 import b64encode
 from functools import partial

@@ -4,8 +4,9 @@
                  waits                      error, lost, held, late              lost, held, late
 
 Faults affect only the partitions, groups and transactions that this broker leads or coordinates.
-For the others, clients get NOT_LEADER_OR_FOLLOWER or NOT_COORDINATOR as usual. While there are no
-faults and no recording, the original handlers are in place, so that fault injection costs nothing.
+For the others, clients get NOT_LEADER_OR_FOLLOWER or NOT_COORDINATOR as usual. Unless a test is
+injecting faults or recording requests, the broker calls its handlers directly, so fault injection
+costs nothing.
 """
 
 import asyncio

@@ -3,8 +3,9 @@
     a partition is cold ──▶ is there room? ── yes ──▶ admitted ──▶ read, and released
                                  └─ no ──▶ waiting ───────┘ in the order of arrival
 
-Loading more would only delay other readers, and the loads would evict each other's pages from the
-cache.
+A partition is *cold* if the requested records are not in the page cache, and is *admitted* when the
+fetch may start loading them. Loading more than fits in the response would only delay other readers,
+and the loads would evict each other's pages from the cache.
 """
 
 from collections.abc import Hashable

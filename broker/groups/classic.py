@@ -10,8 +10,9 @@ JoinGroup and SyncGroup requests usually have to wait for other members. The cal
 *ticket* with each request, which is an opaque object that identifies it. When the wait ends, the
 result's `answers` pair each ticket with its response.
 
-The group is written to the log once per generation, together with its assignments. New members are
-not stored before that, so they must rejoin if the coordinator moves during a rebalance.
+Each rebalance starts a new *generation* of the group. The group is written to the log once per
+generation, together with its assignments. New members are not stored before that, so they must
+rejoin if the coordinator moves during a rebalance.
 """
 
 from collections import Counter
@@ -315,8 +316,9 @@ class ClassicGroup(Group[Member]):
     def revoke_all(self, now: Now) -> CoordinatorResult[None]:
         """Force a rebalance that revokes all partitions, for tests. The group must have members.
 
-        Cooperative members (KIP-429) would keep their partitions, so they first get an empty
-        assignment. They join again when they have revoked their partitions.
+        In a normal rebalance, members with a cooperative assignor (KIP-429) keep their partitions.
+        To make them revoke everything, the group first gives them an empty assignment. They join
+        again once they have revoked their partitions.
         """
         self._assigns_nothing = "cooperative" in (self.protocol or "") and any(
             assignment(member.assignment) for member in self.members.values()
@@ -460,8 +462,9 @@ class ClassicGroup(Group[Member]):
     def _check_protocols(self, request: JoinGroupRequest) -> None:
         """Check that the joining member shares an assignor with every current member.
 
-        That includes the member's own previous request, so switching assignors takes two steps, as
-        in Kafka.
+        A member that rejoins is also compared with its own previous list of assignors. As in Kafka,
+        switching assignors therefore takes two steps: first add the new assignor to every member's
+        list, and then remove the old one.
         """
         common = set(dict(_protocols(request)))
         for member in self.members.values():

@@ -4,8 +4,8 @@
 2. When the group epoch is ahead of the assignment epoch, the group computes a new *target
    assignment* (see `assignors`).
 3. Each heartbeat moves one member a step towards its target. The member first revokes the
-   partitions that it must give up. Once it confirms that, it receives its new partitions as they
-   become free.
+   partitions that it must give up. Once it confirms that, it receives its new partitions as their
+   previous owners give them up.
 
 The group as a whole never has to stop. A member owns a partition from the moment it is assigned
 until the member confirms the revocation or is removed. Members that use the classic protocol can
@@ -79,12 +79,14 @@ STATIC_LEAVE_EPOCH = -2
 LARGE_SIZE = 1_000
 """The group size (members plus partitions) above which assignments are rate-limited.
 
-Computing an assignment blocks the event loop for about 4 µs per member or partition.
+Computing an assignment blocks the event loop for a time that grows with the group's size.
 """
 SIZE_PER_MS = 25
-"""Limits how often a large group is reassigned. With n members and partitions, it gets a new
-assignment at most every n / SIZE_PER_MS milliseconds, which uses at most a tenth of the broker's
-time."""
+"""Limits how often a large group is reassigned, so that the broker has time for other work.
+
+If the group's members and partitions add up to n, it gets a new assignment at most once every
+`n / SIZE_PER_MS` milliseconds.
+"""
 
 JOINING = Current()
 NO_TOPICS = TopicsImage()
@@ -99,12 +101,12 @@ class _LastAssignment:
 
     topics: TopicsImage = NO_TOPICS
     visible: VisibleTopics = EVERYTHING
-    """The topics visible to the member whose request triggered the computation."""
+    """The topics that the requesting member was authorized to see when the target was computed."""
     is_written: bool = False
     again_ms: int = 0
     """The earliest time at which the assignment may be recomputed."""
     is_revoking: bool = False
-    """Whether the target stays empty until all partitions are revoked (see `revoke_all`)."""
+    """Whether `revoke_all` is holding back new assignments until every partition is revoked."""
 
 
 class ConsumerGroup(Group[MemberValue]):
@@ -275,8 +277,9 @@ class ConsumerGroup(Group[MemberValue]):
     ) -> None:
         """Check that a member may commit offsets with this epoch.
 
-        The member may not have received its current epoch yet, so an older epoch is accepted for
-        partitions that the member has owned since that epoch (KIP-1251).
+        The member may not have received its current epoch yet, so an older epoch can be accepted
+        (KIP-1251). For example, a member whose epoch is now 6 may commit with epoch 5, but only for
+        partitions that it has owned since epoch 5 or earlier.
         """
         member = self.member(member_id, None)
         current = self._current(member_id)
@@ -800,8 +803,8 @@ def _moved(
 def _check_epoch(member: Current, epoch: int, owned: Partitions | None) -> None:
     """Raise FENCED_MEMBER_EPOCH unless a heartbeat carries the member's epoch.
 
-    In case the last response was lost, the previous epoch is also accepted, provided that the
-    member owns no partitions outside its assignment.
+    The member's previous epoch is also accepted, because the response with the new epoch may have
+    been lost. In that case, the member must not own any partitions outside its assignment.
     """
     is_late = epoch == member.previous_epoch and owned is not None and owned <= member.assigned
     if epoch != member.epoch and not is_late:

@@ -2,9 +2,10 @@
 
     request ─▶ the group decides ─▶ `execute`: write ─▶ replay ─▶ committed ─▶ response
 
-Offset commits and transaction markers are the exception: they are replayed only after the high
-watermark passes them. This lets OffsetFetch respond immediately, and always with the offsets that
-the next coordinator would load. No group decision depends on them.
+Most records are *replayed*, or applied to the in-memory state, as soon as they are written. Offset
+commits and transaction markers are replayed only after the high watermark passes them. OffsetFetch
+can therefore respond immediately, and always returns offsets that the next coordinator would also
+load. The delay is safe because a group's membership and assignments do not depend on these records.
 """
 
 import asyncio

@@ -4,8 +4,9 @@ Each offset records the id of its topic:
 
 - If the id is in the metadata, the offset is valid.
 - If that topic was deleted, the offset is stale. It is never returned, and is deleted later.
-- If this broker has not learned of the id yet, the offset is valid, and a commit for the older
-  topic of that name cannot overwrite it.
+- If this broker has not learned of the id yet, its metadata is behind, and the offset is valid. The
+  broker may still know an older topic with the same name, but a commit for that older topic cannot
+  overwrite the offset.
 """
 
 from collections.abc import Iterable, Mapping

@@ -8,9 +8,11 @@ A *rehearsal* performs the read and discards the result (`klamm/common/log/page_
 rehearsal finds the next uncached range: first in the indexes, then the batch headers, then the
 records. Rehearsals run on the event loop, so they always see the log's current state.
 
-Offset lookups and reads that hold up writes have their own threads, so they never queue behind
-consumers that replay old data. A hanging disk does not stop the broker's heartbeats, so
-`is_hanging` detects it and the broker asks to be fenced.
+Separate threads serve offset lookups, and any reads that a write is waiting for, so neither queues
+behind consumers that replay old data. A hanging disk does not stop the broker's heartbeats, so the
+controller cannot notice it. Instead, `is_hanging` detects the problem, and the broker asks to be
+fenced.
+
 docs/decisions/067-old-data-is-loaded-in-threads.md lists the reads that can still block the event
 loop.
 """

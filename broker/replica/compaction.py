@@ -4,13 +4,14 @@
     ├── clean ───────┼────── dirty ──────────────┼── active segment ──┼──▶
                      └ 1. find the last offset of each key  2. rewrite all segments before the end
 
-Each replica compacts its own log. New segments are written beside the old ones, flushed, and then
-replace them (`klamm/common/log`), so a crash leaves either the old ones or the new ones. Records
-are decoded in a separate thread, which pauses for as long as it has worked, so that the broker
-stays responsive.
+The *dirty* part of a log is the part that has not been compacted yet, and a *pass* is one run of
+the two steps above. Each replica compacts its own log. New segments are written beside the old
+ones, flushed, and then replace them (`klamm/common/log`), so a crash leaves either the old ones or
+the new ones. Records are decoded in a separate thread, which pauses for as long as it has worked,
+so that the broker stays responsive.
 
 Even if nothing is dirty, a pass runs when a tombstone or transaction marker expires. A leader keeps
-any that a follower has not fetched yet (decision 58).
+any tombstones and markers that a follower has not fetched yet (decision 58).
 
 A broker runs only one pass at a time, so a pass must never get stuck. It is abandoned if the log is
 truncated or replaced, and it fails if its reads stop making progress.

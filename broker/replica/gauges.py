@@ -1,6 +1,7 @@
 """Partition metrics, which are kept as plain integers until they are scraped.
 
-Incrementing a Prometheus counter takes a microsecond, which is too slow for the produce path.
+Incrementing a Prometheus counter is slower than adding to an integer, and would add to the cost of
+every Produce request.
 """
 
 from collections.abc import Iterable, Iterator

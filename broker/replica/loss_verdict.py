@@ -20,8 +20,9 @@ Unlike LOST, DAMAGED cannot be explained by a power failure. It tells an unclean
 trust this log's end offset.
 
 `judge` returns the verdict of the first row that applies. A log is *checked* when the broker starts
-or registers again, and when the log could only be opened later. Its high watermark is saved outside
-its directory. Marks are files that recovery leaves in the directory (`disk/marks.py`).
+or registers again, or, if it cannot be opened then, as soon as it opens. The log's high watermark
+is saved outside the partition's directory, so it survives the loss of that directory. *Marks* are
+empty files that log recovery leaves in the directory (`disk/marks.py`).
 
      #  the evidence at a check                                          verdict
      1  there is no directory, and the loss is accepted (A)              COMPLETE
@@ -57,7 +58,8 @@ its directory. Marks are files that recovery leaves in the directory (`disk/mark
     18  none of these                                                    COMPLETE
 
 A broker whose whole disk has failed judges all its logs as PERHAPS_LOST_BY_POWER_FAILURE, and
-reports them all: it exits, and what was not flushed is gone when the disk is mounted again.
+reports them all before it exits. As in a power failure, unflushed records will be gone when the
+disk is mounted again.
 
 `report_for` says whether a verdict is reported:
 
@@ -73,8 +75,8 @@ reports them all: it exits, and what was not flushed is gone when the disk is mo
     16                   another replica leads; or it     otherwise it may be the last copy, and a
                          leads, and another could lead    report could take the partition offline
 
-A power failure is also reported by the last leader of a partition that has no leader now, because
-that replica can be elected without being eligible.
+If a partition has no leader, its last leader also reports a power failure, even if that replica is
+neither in the ISR nor eligible. The controllers need to know, because they can still elect it.
 
 The controllers handle the reports in `controller/plan/losses.py`. The table in
 `controller/plan/election.py` has the exact conditions under which a replica leads. See

@@ -4,11 +4,12 @@
               │          └ saved table   └ saved table, as it was at that offset
               └ start
 
-The producer table (`producer_state`) is immutable, so saving a version only takes a reference.
-After a truncation, the manager takes the last version saved before the new log end, and replays the
-batch headers from there. After a restart, it does the same from the latest snapshot on disk. If no
-saved version falls within the log, a truncation keeps the current table's entries for records that
-were already deleted.
+The producer table (`producer_state`) is immutable, so the manager can keep earlier versions in
+memory without copying them. After a truncation, the manager takes the last version saved before the
+new log end, and replays the batch headers from there. After a restart, it does the same from the
+latest snapshot on disk. If a truncation finds no usable saved version, the manager replays the
+whole log. Records before the log start offset cannot be replayed, so it keeps what the current
+table says about them.
 
 For transactions, two lists are kept beside the table:
 

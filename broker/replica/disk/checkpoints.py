@@ -5,9 +5,10 @@
            high watermarks, written periodically ◀── the broker may be unfenced ◀┘
 
 At startup, `loss_verdict` compares each log with what the previous process saved: the high
-watermarks, the boot id and the partitions' marks. That evidence is not overwritten until the
-controllers have received every loss report. If the broker crashes before then, the next startup
-finds the same losses again. Only the broker epoch is saved as soon as it is known (see `last_use`).
+watermarks, the boot id and the files that mark a partition as new or as having lost records
+(`marks`). That evidence is not overwritten until the controllers have received every loss report.
+If the broker crashes before then, the next startup finds the same losses again. Only the broker
+epoch is saved as soon as it is known (see `last_use`).
 
 See docs/decisions/033-eligible-leader-replicas.md.
 """

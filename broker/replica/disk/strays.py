@@ -9,8 +9,9 @@ controllers were rolled back. The broker tells these cases apart with two files:
   This detects an older copy of the controllers' disks, which has the same history id.
 
 If both match the metadata, the broker deletes the partition. Otherwise it removes `history-id`,
-renames the unassigned partitions to `…-stray`, and then writes the new id. With this order, a crash
-never leaves an id on disk whose history does not account for every partition in the directory.
+renames the unassigned partitions to `…-stray`, and then writes the new id. The new id must be
+written last. Otherwise, after a crash, the broker would find a matching id, and would delete the
+partitions that it had not renamed yet.
 
 Strays are only ever removed by hand. See docs/decisions/051-one-rule-for-deleting.md.
 """
