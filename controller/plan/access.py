@@ -30,8 +30,10 @@ DELETED_MAX = 10_000
 """Maximum number of ACLs that one request may delete."""
 
 COMPARISONS_MAX = 200_000
-"""Maximum number of filter-to-ACL comparisons per request, which take about 0.2 s. A filter with an
-exact resource name is compared only with the ACLs for that name."""
+"""Maximum number of filter-to-ACL comparisons per request, which limits a request's CPU time.
+
+A filter with an exact resource name is compared only with the ACLs for that name.
+"""
 
 ITERATIONS = range(4_096, 16_384 + 1)
 """The allowed SCRAM iteration counts. Fewer make passwords easy to crack, and more slow down

@@ -11,8 +11,8 @@ elected or added to an ISR, and it cannot be unfenced or register again until it
 (see `brokers.py`). These rules depend only on the log, so a new active controller needs no
 handover. It simply scans all the partitions once.
 
-There is no index of partitions by broker. Scanning a million partitions takes a tenth of a second,
-whereas maintaining an index more than doubled the cost of creating them.
+There is no index of partitions by broker. A failover scans all partitions instead, because
+maintaining an index would slow down the creation of every partition.
 """
 
 from collections.abc import Iterable, Iterator
@@ -28,7 +28,7 @@ from klamm.common.metadata.records import MetadataRecord
 from klamm.common.persistent_map import Map
 
 CHANGES_MAX = 2_500
-"""Maximum number of partitions changed in one part of a failover, which takes up to 0.1 s."""
+"""Maximum number of partitions changed in one part of a failover, to keep each part short."""
 
 PARTITION_COST = 1 / 40
 TOPIC_COST = 1 / 10

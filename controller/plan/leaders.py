@@ -113,7 +113,7 @@ def balance(view: View, percentage: int, passed_over: Collection[NodeId] = ()) -
 def _in_need(view: View, kind: ElectionType) -> Iterator[tuple[str, PartitionImage]]:
     """The partitions that need an election of this kind, each with the name of its topic."""
     is_preferred = kind is ElectionType.PREFERRED
-    for topic in view.image.topics.by_id.values():  # Sorting would double the time.
+    for topic in view.image.topics.by_id.values():  # Not sorted, to save time.
         for it in topic.partitions:
             if it.leader != it.replicas[0] and (is_preferred or it.leader == NO_NODE):
                 yield topic.name, it

@@ -42,12 +42,17 @@ class Trigger:
 
 
 REPLAYED_BYTES_MIN = 256 * 1024
-"""The smallest amount of log that justifies an early snapshot. This much holds about 15,000
-partition changes and replays in a third of a second."""
+"""The smallest amount of log that justifies an early snapshot.
+
+This much log holds about 15,000 partition changes, which are quick to replay.
+"""
 
 SNAPSHOT_SHARE = 4
-"""How many times slower replaying the log is than loading a snapshot of the same size. An early
-snapshot is due once the new log reaches the last snapshot's size divided by this number."""
+"""An early snapshot is due once the new log reaches the last snapshot's size divided by this.
+
+The log is kept smaller than the snapshot, because replaying a log is slower than loading a snapshot
+of the same size.
+"""
 
 SPREAD = 0.25
 """The maximum random delay of a snapshot, as a fraction of its threshold. All the nodes see the

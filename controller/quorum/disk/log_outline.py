@@ -26,7 +26,7 @@ RUNS_MAX = 64
 _NO_OP = records_pb2.MetadataRecord(no_op=records_pb2.NoOpRecord()).SerializeToString()
 _NO_OP_FIELDS = encode_records([NewRecord(_NO_OP)], 0)[1:-1]
 """The encoded form of a NoOp record, without its length and headers. Comparing against these bytes
-is several times faster than decoding the record."""
+is faster than decoding the record."""
 
 _CONTROL_KINDS: dict[int | None, pb.LogRunKind.ValueType] = {
     ControlType.LEADER_CHANGE: pb.LOG_RUN_KIND_LEADER_CHANGE,
