@@ -228,10 +228,11 @@ class FailureDetector:
         return {broker.broker_id for broker in brokers.values() if self._find(broker).has_resigned}
 
     def may_unfence(self, broker: BrokerImage) -> bool:
-        """Whether the broker may be unfenced. False while we are waiting for its pings to return.
+        """Whether the broker may be unfenced.
 
-        Without this rule, a broker on a slow link would be unfenced by each heartbeat and then
-        promptly fenced again.
+        A broker whose ping connection has closed (`Pings.ENDED`) stays fenced while the controller
+        waits for it to reconnect. Without this rule, a broker on a slow link would be unfenced by
+        each heartbeat and then promptly fenced again.
         """
         return self._find(broker).pings is not Pings.ENDED
 

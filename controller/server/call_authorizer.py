@@ -245,8 +245,8 @@ class CallAuthorizer:
         self._own_agent = broker_agent(cluster_id)
         self._logged: set[str] = set()
         self._brokers: dict[str, None] = {}
-        """The peer addresses of broker connections, oldest first. Used only without an
-        authorizer."""
+        """The peer addresses of broker connections, least recently used first. Tracked only if
+        there is no authorizer."""
 
     async def check(self, method: str, context: "Context", request: Any) -> Permit | None:
         """Authorize a call based on its first request, and set the request's `principal` field.

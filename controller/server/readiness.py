@@ -97,7 +97,10 @@ class Readiness:
                 await self._health.set_serving(service, serving=serving)
 
     def _log_missing_vote(self) -> None:
-        """Log once that this controller is not a voter, and again if the reason changes."""
+        """Log a warning if this controller cannot vote until an administrator intervenes.
+
+        The warning is repeated only if the reason changes.
+        """
         no_vote = self._quorum.no_vote
         if no_vote != self._logged_no_vote and no_vote and no_vote.reason.needs_administrator:
             _log.warning("not ready", reason=self._quorum.no_vote_reason)

@@ -1,10 +1,13 @@
 """Reads the committed records of a topic, for assertions about them.
 
 Tests often read right after a failover or a transaction commit, when an ordinary consumer might
-still miss records. This module therefore asks the controllers who the leaders are, waits until each
-leader knows its epoch and high watermark, and lets only a transaction that is really still open
-hide records. If the controllers have no majority, leaders cannot change, so it asks the brokers
-instead.
+still miss records. To get a complete result, this module takes three precautions:
+
+- It asks the controllers which broker leads each partition. If the controllers have no majority,
+  leaders cannot change, so it asks the brokers instead.
+- It waits until each leader knows its epoch and high watermark.
+- If a transaction has ended but its commit or abort marker has not arrived, it waits for the
+  marker. Until then, the leader hides the transaction's records and all later records.
 """
 
 import asyncio

@@ -1,9 +1,8 @@
 """A local cluster for synchronous code.
 
-    Cluster ──▶ the host, another process ──▶ an operation of klamm.local_cluster
-       └──▶ confluent-kafka: produces records
-
-Most methods are operations of `klamm.local_cluster`, and are described there.
+Most methods of `Cluster` call a function in `klamm.local_cluster`, and are documented there. Those
+functions run in a helper process, called the *host*. Records are produced from the caller's own
+process, with confluent-kafka.
 """
 
 import asyncio

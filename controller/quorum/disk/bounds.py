@@ -155,7 +155,10 @@ class BoundsFile:
                         raise StorageFailedError(f"cannot write {self._path}: {error}") from error
 
     async def raise_ceiling(self, epoch: Epoch) -> None:
-        """Ensure that the ceiling on disk covers `epoch`. Call this before saving that epoch.
+        """Ensure that the epoch ceiling in the quorum-bounds file is at least `epoch`.
+
+        The ceiling is an upper bound on the epochs in which this voter may have voted. Call this
+        method before saving `epoch` in the quorum-state file.
 
         Raises:
             OSError: The disk failed.
