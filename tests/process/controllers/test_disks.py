@@ -115,7 +115,8 @@ def test_a_standby_with_a_full_disk_is_shown_as_behind_and_stops_no_broker(tmp_p
         def is_shown() -> bool:
             _, status, _ = klamm("status", "--dir", str(cluster.directory))
             is_behind = re.search(rf"{victim} .* no vote, metadata \d+ records behind", status)
-            return bool(is_behind) and "while its disk is full" in status and "0 more can" in status
+            needs_all_others = "It can lose only 1 broker" in status
+            return bool(is_behind) and "while its disk is full" in status and needs_all_others
 
         def brokers_are_up_to_date() -> bool:
             metric = "broker_metadata_last_applied_lag_seconds"

@@ -89,7 +89,7 @@ def terminal(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Terminal]:
 def test_cluster_json_names_processes_and_addresses(terminal: Terminal) -> None:
     told = terminal.file
     assert list(told)[:4] == ["cluster_id", "bootstrap_servers", "controllers", "brokers"]
-    assert list(told)[4:] == ["cuts", "cut_links", "node_events"]
+    assert list(told)[4:] == ["can_cut", "cuts", "cut_links", "node_events"]
     process = ["id", "pid", "paused"]
     assert [list(controller) for controller in told["controllers"]] == [[*process, "grpc"]] * 3
     assert [list(broker) for broker in told["brokers"]] == [[*process, "kafka", "rack"]] * 3
