@@ -165,6 +165,7 @@ class Run:
         with self._nodes.client() as client:
             await client.write(self._partitions)
         interval_s = self._plan.flush_interval_s
+        # The brokers flush on a timer, so wait until the next flush is due.
         await asyncio.sleep(min(map(self._flushed_s, SURVIVORS)) + interval_s - time.time())
 
     async def _wait_until_flushed(self) -> None:

@@ -110,6 +110,7 @@ class Run:
     async def measure(self) -> None:
         await self._start()
         for _ in command.rounds(self._is_small):
+            # The baseline measures writes while nothing else happens.
             await self._measure(CALM, lambda: asyncio.sleep(CALM_S))
             with slow_reads(self._disk, self._nodes.pid(SOURCE)):
                 await self._measure(REPLAY, self._replay)

@@ -89,6 +89,7 @@ class Run:
         quorum.start()
         for broker_id in range(100, 100 + plan.brokers):
             await self._add_broker(broker_id, follows=len(brokers) < FOLLOWERS)
+        # Keep the work of starting up out of the first measurement.
         await asyncio.sleep(plan.settle_s)
         self._idle_cores = await self._cores()
         elections = len(self._epochs)

@@ -168,6 +168,7 @@ class Run:
         for _ in command.rounds(self._is_small):
             before_s = self._cpu_s()
             first = len(clients.latencies_s)
+            # The clients' threads apply the load during this measurement window.
             time.sleep(self._round_s)
             yield (self._cpu_s() - before_s) / self._round_s, clients.latencies_s[first:]
 

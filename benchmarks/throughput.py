@@ -168,6 +168,7 @@ class Run:
         # Otherwise the system with the longer warm-up would be measured with more topics.
         for deletion in admins[0].delete_topics(names).values():
             deletion.result(TIMEOUT_S)
+        # Brokers delete the files in the background, which would slow down the next round.
         time.sleep(SETTLE_S)
         return {TOPIC: median_ms, TOPIC_RATE: rate}
 
@@ -175,6 +176,7 @@ class Run:
         """Kill a client's coordinator, time the client's next commit, and restart the broker."""
         with records.new_topic(self._settings) as topic:
             with client(self._servers, topic) as (coordinator, commit):
+                # Let the client reach a steady state before its coordinator is killed.
                 time.sleep(SETTLE_S)
                 began_s = time.monotonic()
                 self._nodes.kill(coordinator)

@@ -64,4 +64,5 @@ class HistoryFeed:
                         timeline.add(entry, reader.history.outages.voters)
                         on_change()
             self._reader = None
+            # Pause, so that a cluster that stays down does not cause a busy loop.
             await asyncio.sleep(RETRY_INTERVAL_S)

@@ -162,6 +162,7 @@ class Reader:
                     raise
             if not follow:
                 return
+            # Nothing announces that a controller is back, so poll.
             await asyncio.sleep(POLL_INTERVAL_S)
 
     async def _watch(self, end: Offset, *, follow: bool) -> AsyncIterator[_Part]:

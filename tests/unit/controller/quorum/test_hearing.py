@@ -17,6 +17,7 @@ async def until_heard(leader: Member, *expected: Member) -> None:
             heard = {row.node_id for row in description.current_voters if row.is_heard}
             if heard == {member.node_id for member in expected}:
                 return
+            # A leader describes itself without yielding, so let the other members run.
             await asyncio.sleep(0)
 
 
