@@ -17,7 +17,6 @@ async def until_heard(leader: Member, *expected: Member) -> None:
             heard = {row.node_id for row in description.current_voters if row.is_heard}
             if heard == {member.node_id for member in expected}:
                 return
-            # A leader describes itself without yielding, so let the other members run.
             await asyncio.sleep(0)
 
 
@@ -34,19 +33,24 @@ async def test_a_killed_standby_is_missed_before_the_fetch_timeout(tmp_path: Pat
 async def test_a_standby_whose_pings_are_blocked_is_heard_by_its_fetches(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    pings: list[asyncio.Future[bool]] = []
+    pings: list[tuple[str, asyncio.Future[bool]]] = []
 
-    async def wait_lost(*_: object) -> bool:
-        pings.append(asyncio.get_running_loop().create_future())
-        return await pings[-1]
+    async def wait_lost(_: Transport, address: str, *__: object) -> bool:
+        ended: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
+        pings.append((address, ended))
+        return await ended
 
     monkeypatch.setattr(Transport, "wait_lost", wait_lost)
     async with members(tmp_path) as group:
         active = await group.active()
         await until_heard(active, *group.all)
+        # Finish the election first: a late response to it would also show that a standby is alive.
+        for value in (b"a", b"b", b"c"):
+            await group.write(active, value)
         ended_count = len(pings)
-        for ping in pings:
-            if not ping.done():
+        for address, ping in pings:
+            # Pings to the leader continue, or the standbys would reconnect and be heard that way.
+            if not ping.done() and not address.endswith(f":{active.port}"):
                 ping.set_result(True)
         await wait_until(lambda: len(pings) > ended_count)
         await until_heard(active, *group.all)
