@@ -43,7 +43,8 @@ class Placed:
     """A value with its partition and offset."""
 
     partition: int
-    offset: int
+    offset: int | None
+    """None if librdkafka inferred the acknowledgement from that of a later batch."""
     value: int
 
 
@@ -72,7 +73,7 @@ def check(acknowledged: Sequence[Placed], read: Sequence[Placed]) -> Report:
     for record in acknowledged:
         if (record.partition, record.value) not in values:
             report.lost.append(record)
-        elif record not in places:
+        elif record.offset is not None and record not in places:
             report.moved.append(record)
     seen: set[tuple[int, int]] = set()
     greatest: dict[int, int] = {}
@@ -185,12 +186,10 @@ class Workload:
 def placed(message: Message) -> Placed:
     """A message that was read or acknowledged. Its value is a number."""
     partition = message.partition()
-    offset = message.offset()
     value = message.value()
     assert partition is not None
-    assert offset is not None
     assert value is not None
-    return Placed(partition, offset, int(value))
+    return Placed(partition, message.offset(), int(value))
 
 
 def read_back(clients: Settings, topic: str, partitions: int) -> list[Placed]:

@@ -11,8 +11,9 @@ from confluent_kafka import Consumer, KafkaException, Producer
 from confluent_kafka.admin import AdminClient, NewTopic
 
 from klamm.testing import AsyncCluster, Cluster
-from tests.deadline import PROCESSES_S
+from tests.deadline import PROCESSES_S, until
 from tests.process.toolchains import kafka_tool, needs_java
+from tests.process.workload import Workload
 
 pytestmark = pytest.mark.process
 
@@ -59,6 +60,25 @@ def test_the_refused_first_batch_of_a_producer_is_not_overtaken(kafka: Cluster) 
     assert producer.flush(PROCESSES_S) == 0
     assert fault.hits == 1
     assert kafka.records("orders") == ["of another producer", *"abc"]
+
+
+def test_a_batch_that_is_acknowledged_only_by_the_next_one_is_stored(kafka: Cluster) -> None:
+    """A batch is stored, its retry is rejected, and the next batch succeeds, as can happen when a
+    leader changes. librdkafka then reports the first batch as delivered, without an offset."""
+    kafka.create_topic("orders")
+    with Workload(kafka.client_settings, "orders", 1, {"batch.num.messages": 1}) as workload:
+
+        def reject_a_retry() -> bool:
+            kafka.fault("Produce", topic="orders", then="response lost")
+            kafka.fault("Produce", topic="orders", then="KAFKA_STORAGE_ERROR").wait()
+            workload.wait_acknowledged(20)
+            return any(record.offset is None for record in workload.acknowledged)
+
+        workload.wait_acknowledged(1)
+        until(reject_a_retry, "an acknowledgement without an offset")
+    report = workload.report()
+    assert report.clean, report
+    assert report.read == report.acknowledged == workload.sent
 
 
 def test_a_record_whose_broker_is_killed(kafka: Cluster) -> None:
