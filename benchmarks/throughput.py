@@ -32,6 +32,8 @@ from benchmarks.wire_client import is_in_sync
 
 CLIENTS = 16
 MEMBERS = 100
+PROPERTIES = {**NO_REBALANCE_DELAY, "socket.listen.backlog.size": str(2 * MEMBERS)}
+"""The members connect at once. With the default backlog of 50, some would wait for TCP's retry."""
 FSYNCS = 200
 SETTLE_S = 2
 """A pause in which brokers finish deleting topics, or reconnect to a broker that has returned."""
@@ -220,7 +222,7 @@ def main() -> int:
     options = command.prepare(command.new_parser(__doc__))
 
     def measure(system: systems.System, results: Results) -> None:
-        with started(system, NO_REBALANCE_DELAY) as nodes:
+        with started(system, PROPERTIES) as nodes:
             Run(nodes, results, options.small).measure()
 
     note = f"An fsync took {fsync_ms():.2g} ms on the disk that all brokers shared."
