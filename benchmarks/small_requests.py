@@ -33,8 +33,6 @@ from benchmarks.warm_up import until_warm
 
 TITLE = "Single records; CPU of all three brokers"
 PROPERTIES = {**NO_REBALANCE_DELAY, "log.cleaner.backoff.ms": "500"}
-WARM_UP_S_MAX = 300
-"""Longer than in other benchmarks, because a load with a fixed rate warms up a JVM slowly."""
 ROUND_S = 8
 SMALL_ROUND_S = 1
 SMALL_DIVISOR = 10
@@ -163,7 +161,7 @@ class Run:
 
     def _observe(self, clients: Clients, load: str) -> Iterator[tuple[float, list[float]]]:
         """Warm up, and then yield the brokers' cores and the records' latencies for each round."""
-        for _ in until_warm(self._nodes, self._results, load, self._is_small, WARM_UP_S_MAX):
+        for _ in until_warm(self._nodes, self._results, load, self._is_small):
             time.sleep(1)  # The clients' threads apply the load.
         for _ in command.rounds(self._is_small):
             before_s = self._cpu_s()

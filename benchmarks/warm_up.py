@@ -15,13 +15,11 @@ from benchmarks.results import Results, Row
 WINDOW_S = 10
 QUIET_CORES = 0.05
 """The compilers are quiet if all of them together use less than this during a window."""
-WARM_UP_S_MAX = 120
+WARM_UP_S_MAX = 600
 SMALL_WARM_UP_S = 1
 
 
-def until_warm(
-    nodes: Nodes, results: Results, load: str, is_small: bool, limit_s: float = WARM_UP_S_MAX
-) -> Iterator[None]:
+def until_warm(nodes: Nodes, results: Results, load: str, is_small: bool) -> Iterator[None]:
     """Yield until the cluster is warm. The body of the caller's loop applies the load.
 
     Args:
@@ -29,7 +27,6 @@ def until_warm(
         results: Gets a remark if the compilers never went quiet.
         load: The name of the load, for that remark.
         is_small: Whether to give up after one short window.
-        limit_s: No further window starts after this time.
     """
     began_s = time.monotonic()
     while True:
@@ -46,7 +43,7 @@ def until_warm(
         results.say(f"warming up: {state}")
         if cores < QUIET_CORES:
             return
-        if is_small or took_s >= limit_s:
+        if is_small or took_s >= WARM_UP_S_MAX:
             results.remarks.append(f'{results.system} was not fully warm for "{load}": {state}.')
             return
 

@@ -57,11 +57,11 @@ CHECKS = (
 )
 
 BENCHMARKS = (
-    _benchmark("compare", 120, "beside_kafka", KAFKA),
-    _benchmark("throughput", 40, "throughput", KAFKA),
-    _benchmark("queues", 20, "queues", KAFKA),
-    _benchmark("moves", 25, "moves", KAFKA, ROOT_USER),
-    _benchmark("replays", 15, "replays", KAFKA, CGROUP_V1),
+    _benchmark("compare", 150, "beside_kafka", KAFKA),
+    _benchmark("throughput", 80, "throughput", KAFKA),
+    _benchmark("queues", 35, "queues", KAFKA),
+    _benchmark("moves", 30, "moves", KAFKA, ROOT_USER),
+    _benchmark("replays", 25, "replays", KAFKA, CGROUP_V1),
     _benchmark("in-tests", 10, "in_tests", KAFKA),
     _benchmark("sizing", 25, "sizing"),
     _benchmark("many-brokers", 15, "many_brokers"),
