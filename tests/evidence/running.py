@@ -21,6 +21,8 @@ CHECK_S_MAX = 30
 CLEAN_UP_S_MAX = 30
 """How long an interrupted command may take to stop its nodes, before it is killed."""
 SUMMARY_CHARACTERS_MAX = 200
+ALL_SKIPPED = re.compile(r"\d+ skipped")
+"""How pytest's last line starts if no test has passed or failed. Its exit status is still 0."""
 
 
 def run(row: Row, root: Path, commit: str) -> Result:
@@ -81,7 +83,9 @@ def _execute(row: Row, root: Path) -> tuple[Outcome, str]:
     lines = [line.strip("= ") for path in (output, log) for line in _read(path, root).splitlines()]
     own_lines = [line for line in lines if line and not re.match(r"make(\[\d+\])?: ", line)]
     summary = own_lines[-1][:SUMMARY_CHARACTERS_MAX] if own_lines else f"exit status {status}"
-    return Outcome.FAILED if status else Outcome.PASSED, summary
+    if status:
+        return Outcome.FAILED, summary
+    return Outcome.SKIPPED if ALL_SKIPPED.match(summary) else Outcome.PASSED, summary
 
 
 def _environment() -> dict[str, str]:

@@ -16,6 +16,8 @@ TABLE = (
     Row("fails", 1, "echo 2 failed in $PWD/tests; exit 1"),
     Row("hangs", 0.001, "tail -f /dev/null"),
     Row("lacks", 1, "true", (Need("a unicorn", "false"),)),
+    Row("skips-all", 1, "echo == 3 skipped in 0.1s =="),
+    Row("skips-some", 1, "echo == 1 passed, 2 skipped in 0.1s =="),
     Row("measures", 1, "echo progress >&2; echo run $$", keeps_output=True),
 )
 
@@ -40,6 +42,8 @@ def test_each_outcome_is_recorded_with_its_reason(repository: Path) -> None:
         ("**failed**", "2 failed in tests. A known bug."),
         ("**timed out**", "stopped at its limit of 0.001 minutes"),
         ("**skipped**", "needs a unicorn"),
+        ("**skipped**", "3 skipped in 0.1s"),
+        ("passed", "1 passed, 2 skipped in 0.1s"),
         ("passed", "[output](../../benchmarks/recorded/measures.txt)"),
     ]
 
