@@ -9,7 +9,7 @@ The event loop can thus attempt any read, load the missing data in a thread, and
 leaves the log unchanged.
 
 This relies on Linux's RWF_NOWAIT flag, which ext4, XFS and Btrfs support (see preadv2(2)). On other
-systems, reads simply block as usual.
+systems, and with a Python that was built without the flag, reads simply block as usual.
 """
 
 import errno
