@@ -1,6 +1,6 @@
 """Compare Klamm with Apache Kafka, and print the README's table.
 
-    make compare                                            about an hour
+    make compare                                            about 45 minutes
     python -m benchmarks.beside_kafka --only klamm --parts partitions
 
 The README's table is followed by a detailed table for each part. The parts run one after the

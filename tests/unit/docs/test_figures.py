@@ -1,0 +1,23 @@
+"""The published tables of measurements are complete copies of what `make evidence` has recorded."""
+
+import re
+from pathlib import Path
+
+import pytest
+
+from tests.evidence.results import OUTPUTS
+
+ROOT = Path(__file__).resolve().parents[3]
+
+
+def tables(path: Path) -> list[str]:
+    return re.findall(r"(?:^\|.*\n)+", path.read_text(), re.MULTILINE)
+
+
+@pytest.mark.parametrize("page", ["README.md", "docs/explanation/performance.md"])
+def test_each_table_comes_from_a_recorded_run(page: str) -> None:
+    recorded = {table for output in (ROOT / OUTPUTS).iterdir() for table in tables(output)}
+    published = tables(ROOT / page)
+    assert published
+    for table in published:
+        assert table in recorded, f"copy the table from {OUTPUTS}, and check the text around it"
