@@ -165,14 +165,44 @@ async def test_invalid_bytes_return_an_error_of_the_caller(
     assert caplog.records == []
 
 
-async def test_a_response_is_sent_completely_while_the_server_stops() -> None:
-    """It is larger than the caller's window and the socket's buffers."""
+async def test_a_running_call_may_finish_while_the_server_stops() -> None:
+    may_respond = asyncio.Event()
+
+    class Held(Servicer):
+        async def ListTopics(
+            self, request: metadata_pb2.ListTopicsRequest, context: object
+        ) -> metadata_pb2.ListTopicsResponse:
+            self.asked.set()
+            await may_respond.wait()
+            return metadata_pb2.ListTopicsResponse()
+
+    servicer = Held()  # type: ignore[abstract]  # the rest is UNIMPLEMENTED
+    server = await started(servicer)
+    async with asyncio.timeout(DEADLINE_S), open_channel(f"127.0.0.1:{server.port}") as channel:
+        call = MetadataServiceStub(channel).ListTopics(metadata_pb2.ListTopicsRequest())
+        await servicer.asked.wait()
+        stopping = asyncio.create_task(server.stop(grace_ms=round(DEADLINE_S * 1_000)))
+        await channel.wait_for_state_change(grpc.ChannelConnectivity.READY)  # GOAWAY has arrived.
+        with pytest.raises(grpc.aio.AioRpcError):
+            await MetadataServiceStub(channel).Watch(metadata_pb2.WatchRequest()).read()
+        may_respond.set()
+        assert await call == metadata_pb2.ListTopicsResponse()
+        await stopping
+
+
+async def test_a_large_response_of_a_stopping_server_is_complete_or_indefinite() -> None:
+    """gRPC closes the socket without waiting for the caller to read everything. The connection is
+    then occasionally reset, which loses the end of the response (RFC 9112, section 9.6)."""
     server, answered = await serving_much()
     async with open_channel(f"127.0.0.1:{server.port}") as channel:
         call = asyncio.ensure_future(unary_unary(channel, "/test.Much/Much")(b""))
         await asyncio.wait_for(answered.wait(), DEADLINE_S)
         await server.stop(grace_ms=round(DEADLINE_S * 1_000))
-        assert len(await asyncio.wait_for(call, DEADLINE_S)) == BIG_BYTES
+        await asyncio.wait([call], timeout=DEADLINE_S)
+        if isinstance(error := call.exception(), grpc.aio.AioRpcError):
+            assert isinstance(from_call(error), IndefiniteError)
+        else:
+            assert len(call.result()) == BIG_BYTES
 
 
 async def test_calls_without_a_handler_get_a_definite_error_when_the_server_stops() -> None:
