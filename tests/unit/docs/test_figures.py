@@ -21,3 +21,8 @@ def test_each_table_comes_from_a_recorded_run(page: str) -> None:
     assert published
     for table in published:
         assert table in recorded, f"copy the table from {OUTPUTS}, and check the text around it"
+
+
+def test_the_page_on_sizing_has_the_recorded_table() -> None:
+    [recorded] = tables(ROOT / OUTPUTS / "sizing.txt")
+    assert recorded in tables(ROOT / "docs/how-to/size-a-cluster.md")
