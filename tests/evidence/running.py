@@ -23,6 +23,8 @@ CLEAN_UP_S_MAX = 30
 SUMMARY_CHARACTERS_MAX = 200
 ALL_SKIPPED = re.compile(r"\d+ skipped")
 """How pytest's last line starts if no test has passed or failed. Its exit status is still 0."""
+COLOUR = re.compile(r"\x1b\[[\d;]*m")
+"""Maven prints these escape sequences even in batch mode."""
 
 
 def run(row: Row, root: Path, commit: str) -> Result:
@@ -106,8 +108,8 @@ def _stop(process: subprocess.Popen[bytes]) -> None:
 
 
 def _read(path: Path, root: Path) -> str:
-    """Read a log without this machine's paths, which should not be committed."""
-    text = path.read_text(errors="replace").replace(f"{root}/", "")
+    """Read a log without colours and this machine's paths, which should not be committed."""
+    text = COLOUR.sub("", path.read_text(errors="replace")).replace(f"{root}/", "")
     return text.replace(f"{tempfile.gettempdir()}/", "$TMPDIR/")
 
 
