@@ -8,9 +8,9 @@ from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from confluent_kafka import Consumer, TopicPartition
+from confluent_kafka import Consumer, KafkaError, KafkaException, TopicPartition
 
-from tests.deadline import PROCESSES_S
+from tests.deadline import PROCESSES_S, until
 from tests.process.older_clients.steps import NO_SASL, PASSWORD, USER
 from tests.process.running import ask_page, free_address, free_port
 from tests.process.toolchains import JAVA
@@ -97,8 +97,20 @@ def serving(system: System, directory: Path) -> Iterator[Server]:
             {"bootstrap.servers": address, "group.id": "first", "reconnect.backoff.max.ms": 200}
         )
         with closing(consumer):
-            consumer.committed([TopicPartition("any", 0)], PROCESSES_S)
+            until(lambda: _coordinator_responds(consumer), "the group coordinator")
         yield server
     finally:
         process.kill()
         process.wait(PROCESSES_S)
+
+
+def _coordinator_responds(consumer: Consumer) -> bool:
+    """Kafka names a coordinator before it is ready, and librdkafka does not always retry then."""
+    try:
+        consumer.committed([TopicPartition("any", 0)], PROCESSES_S)
+    except KafkaException as error:
+        not_ready = (KafkaError.NOT_COORDINATOR, KafkaError.COORDINATOR_LOAD_IN_PROGRESS)
+        if error.args[0].code() not in not_ready:
+            raise
+        return False
+    return True
