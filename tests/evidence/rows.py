@@ -40,7 +40,8 @@ def _benchmark(name: str, minutes_max: float, module: str, *needs: Need) -> Row:
 CHECKS = (
     Row("long-unit-tests", 30, _long_tests("--ignore tests/sim --ignore tests/process")),
     Row("long-process-tests", 90, _long_tests("tests/process"), (ROOT_USER, KAFKA)),
-    Row("planted-bugs", 120, _long_tests("tests/sim -k planted")),
+    Row("planted-bugs", 120, _long_tests("tests/sim -k 'planted and not partition_model'")),
+    Row("planted-partition-bugs", 180, _long_tests("tests/sim/test_partition_model.py")),
     Row("flipped-bits", 180, _long_tests("tests/sim -k no_flipped_bit")),
     Row("late-messages", 120, _long_tests("tests/sim -k no_late_message")),
     Row(

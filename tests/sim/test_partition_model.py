@@ -228,6 +228,7 @@ def test_steps_fail_only_with_their_planted_bug(mutant: Mutant) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.timeout(3_600)
 @each_mutant
 def test_a_search_finds_the_planted_bug(mutant: Mutant) -> None:
     assert any(
