@@ -50,6 +50,8 @@ class Failure(NamedTuple):
     kind: str
     error: re.Pattern[str]
     """What the test's error must contain."""
+    is_intermittent: bool = False
+    """Whether the test may also pass."""
 
 
 Expected = Mapping[str, Failure]
@@ -71,7 +73,9 @@ def parse(text: str) -> Expected:
                 raise ValueError(f"{test} needs a pattern that does not match every error")
             if test in expected:
                 raise ValueError(f"{test} is listed twice")
-            expected[test] = Failure(group["kind"], re.compile(pattern))
+            expected[test] = Failure(
+                group["kind"], re.compile(pattern), group.get("intermittent", False)
+            )
     return expected
 
 
@@ -88,14 +92,19 @@ def _kind(result: Result, expected: Expected) -> str | None:
     return entry.kind
 
 
+def _must_fail(result: Result, expected: Expected) -> bool:
+    entry = entry_of(result, expected)
+    return entry is not None and not entry.is_intermittent
+
+
 def surprises(results: Iterable[Result], expected: Expected) -> list[Result]:
-    """The tests that have failed in a way that is not listed, and those that are listed but have
+    """The tests that have failed in a way that is not listed, and those that must fail but have
     passed."""
     return [
         result
         for result in results
         if (result.status == FAILED and _kind(result, expected) is None)
-        or (result.status == PASSED and entry_of(result, expected) is not None)
+        or (result.status == PASSED and _must_fail(result, expected))
     ]
 
 

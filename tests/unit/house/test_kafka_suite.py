@@ -37,6 +37,15 @@ def test_a_listed_test_must_fail_with_its_own_error() -> None:
     assert verdict.second_tries(results, LISTED) == {"A.all"}
 
 
+def test_an_intermittent_failure_may_pass_but_not_fail_with_another_error() -> None:
+    listed = verdict.parse(
+        '[[failure]]\nkind = "wording"\nwhy = "?"\nintermittent = true\ntests = {"A.b" = "too old"}'
+    )
+    other_error = Result("A.b#1", FAILED, error="connection refused")
+    results = [other_error, Result("A.b#2", PASSED), Result("A.b#3", FAILED, error=ERROR)]
+    assert verdict.surprises(results, listed) == [other_error]
+
+
 def test_a_traceback_fails_the_run_and_gets_no_second_try() -> None:
     results = [
         Result("A.all#1", FAILED, error=ERROR, has_traceback=True),
