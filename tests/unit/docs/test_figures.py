@@ -23,6 +23,10 @@ def test_each_table_comes_from_a_recorded_run(page: str) -> None:
         assert table in recorded, f"copy the table from {OUTPUTS}, and check the text around it"
 
 
-def test_the_page_on_sizing_has_the_recorded_table() -> None:
-    [recorded] = tables(ROOT / OUTPUTS / "sizing.txt")
-    assert recorded in tables(ROOT / "docs/how-to/size-a-cluster.md")
+@pytest.mark.parametrize(
+    ("row", "page"),
+    [("sizing", "docs/how-to/size-a-cluster.md"), ("yardstick", "benchmarks/yardstick/README.md")],
+)
+def test_a_page_has_the_table_of_its_row(row: str, page: str) -> None:
+    [recorded] = tables(ROOT / OUTPUTS / f"{row}.txt")
+    assert recorded in tables(ROOT / page)
