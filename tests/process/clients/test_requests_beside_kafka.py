@@ -185,4 +185,7 @@ async def test_a_fetch_waits_for_its_minimum_where_kafkas_does(nodes: tuple[Node
     values = (minimums, (MIB // 4, MIB, 10 * MIB), (MIB, 50 * MIB), (1, 3), BACKLOGS)
     grid = list(itertools.starmap(Settings, itertools.product(*values)))
     verdicts = await asyncio.gather(*map(is_same, grid))
-    assert [settings for settings, same in zip(grid, verdicts, strict=True) if not same] == []
+    different = [settings for settings, same in zip(grid, verdicts, strict=True) if not same]
+    # Klamm omits a partition whose pages were evicted until it has loaded them (decision 67), and a
+    # slow disk looks like a wait. So a difference only counts if it remains after that first read.
+    assert [settings for settings in different if not await is_same(settings)] == []
