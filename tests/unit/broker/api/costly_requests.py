@@ -116,6 +116,10 @@ class Requests:
             **_OF_API.get(key, {}),
             **(values or {}),
         }
+        if key is ApiKey.JOIN_GROUP and version == 0:
+            # This version has no rebalance timeout, so each join waits a whole session timeout for
+            # the previous member. Use the shortest one that a broker accepts.
+            self._usual["session_timeout_ms"] = 6_000
 
     def make(self, path: Path, kind: str, count: int) -> Any:
         """A request with `count` elements in one array, and one in all others."""
