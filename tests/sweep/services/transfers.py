@@ -25,7 +25,8 @@ def move(producer: Producer, amount: str, if_aborted: HTTPStatus) -> HTTPStatus:
         producer.produce("credits", amount)
         producer.commit_transaction(TIMEOUT_S)
     except KafkaException as error:
-        logging.getLogger(__name__).warning("aborted: %s", error)
+        # pytest keeps log records, so logging the exception itself would keep the producer alive.
+        logging.getLogger(__name__).warning("aborted: %s", str(error))
         producer.abort_transaction(TIMEOUT_S)
         return if_aborted
     return HTTPStatus.CREATED
