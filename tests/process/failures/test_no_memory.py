@@ -88,7 +88,13 @@ def test_an_active_controller_without_memory_ends(cluster: Running) -> None:
 
     cluster.wait_for(ended, f"{victim} to end", PROCESSES_S)
     last_words = cluster.log(victim)[told:]
-    reasons = ("out of memory", "Segmentation fault", "can't start new thread", "MemoryError")
+    reasons = (
+        "out of memory",
+        "Segmentation fault",
+        "can't start new thread",
+        "MemoryError",
+        "std::bad_alloc",  # From gRPC's C++ core.
+    )
     assert any(reason in last_words for reason in reasons), last_words
     # The log may have a traceback, because any line of code can run out of memory.
     path = cluster.cluster.node(victim).log_file
