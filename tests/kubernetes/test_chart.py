@@ -165,7 +165,7 @@ def test_writes_go_on_while_one_pod_at_a_time_is_replaced(layout: str) -> None:
             seen = report()
             print(f"{layout}, {what}: {seen['longest_wait_s']:.2f} s")
             if seen["longest_wait_s"] > WAIT_S_MAX:
-                print(seen, in_client("klamm", "events", "--since", "1m"), sep="\n")
+                print(seen, in_client("klamm", "events", "--since", "6m"), sep="\n")
             assert (seen["errors"], seen["in_sync"]) == ([], 3), what
             waits_s[what] = seen["longest_wait_s"]
 
