@@ -88,6 +88,8 @@ class Library:
         self._event = asyncio.Event()
 
     async def run_node(self) -> None:
+        task = asyncio.current_task()
+        assert task is not None
         rng = self.loop.rng
         ways = self._group, self._gather, self._wait, self._shield, self._first, self._share
         for way in ways * 20:
@@ -96,6 +98,9 @@ class Library:
                     await way()
             except (TimeoutError, ValueError, ExceptionGroup):
                 self.events.append("failed")
+                # A failed TaskGroup can leave its task marked as cancelled, and before Python
+                # 3.11.3, the next timeout then raises CancelledError. A node ends such a task.
+                task.uncancel()
             self.events.append((self.loop.steps, self.loop.time()))
 
     async def _work(self, number: int) -> None:
