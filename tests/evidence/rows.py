@@ -49,7 +49,7 @@ CHECKS = (
         120,
         _long_tests("tests/sim -k 'not (planted or no_flipped_bit or no_late_message)'"),
     ),
-    Row("simulators", 30, "make sim SECONDS=900"),
+    Row("simulators", 30, "make sim"),
     Row("fuzzers", 60, "make fuzz INPUTS=100000"),
     Row("secure-kills", 30, "KLAMM_SECURE=1 pytest -n 2 --dist loadgroup -m kills tests/process"),
     Row(
@@ -62,7 +62,7 @@ CHECKS = (
     Row("client-suites", 60, 'make client-suites SUITES="kafka-python aiokafka confluent-kafka"'),
     Row("soak-controllers", 30, "python -m tests.process.soak --seconds 600", (ROOT_USER,)),
     Row("soak-power", 30, "python -m tests.process.power --seconds 600", (ROOT_USER,)),
-    Row("soak-cluster", 75, "make soak-cluster SECONDS=3600", keeps_output=True),
+    Row("soak-cluster", 75, 'make soak-cluster SECONDS=3600 ARGS="--rate 2"', keeps_output=True),
     Row("release", 60, "make release", (DOCKER,)),
     # This tests the image that `make release` has built, so the cluster must be able to pull it.
     Row("kubernetes", 60, "make test-kubernetes", (KUBERNETES,)),
