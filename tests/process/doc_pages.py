@@ -36,6 +36,8 @@ from typing import Any
 
 import pytest
 
+from tests.deadline import PROCESSES_S
+
 ROOT = Path(__file__).resolve().parents[2]
 EXAMPLES = ROOT / "docs" / "reference" / "command-line.md"
 """Its blocks are examples without an order: tests/unit/klamm/cli/test_examples.py parses them."""
@@ -154,6 +156,18 @@ def comments(text: str) -> list[str]:
     return [part["comment"] for part in _PART.finditer(text) if part["comment"]]
 
 
+def _wait_for(condition: str) -> str:
+    """Bash that repeats a command until it succeeds. It ends the script if a background command
+    fails, or after `PROCESSES_S`."""
+    return f"""DEADLINE=$((SECONDS + {PROCESSES_S:.0f}))
+until {condition}; do
+  test ! -e $HERE/failed
+  if ((SECONDS >= DEADLINE)); then echo "Gave up after {PROCESSES_S:.0f} s."; exit 1; fi
+  sleep 0.3
+done
+"""
+
+
 def blocks(text: str) -> list[Block]:
     """The blocks of a page, in their order."""
     found = []
@@ -168,8 +182,7 @@ def blocks(text: str) -> list[Block]:
             found.append(Block(line, "", f"{comment.removeprefix(RUN).strip()}\n"))
         elif comment.startswith(UNTIL):
             condition = comment.removeprefix(UNTIL).strip()
-            repeated = f"until {condition}; do test ! -e $HERE/failed; sleep 0.3; done\n"
-            found.append(Block(line, "", repeated))
+            found.append(Block(line, "", _wait_for(condition)))
         elif not comment.startswith((LONG, DOCKER, KUBERNETES)):
             before = comment
     return found

@@ -1,7 +1,11 @@
 """Each block in the docs is run by tests/process/tools/test_doc_pages.py, or says why not."""
 
+import subprocess
+from pathlib import Path
+
 import pytest
 
+from tests.deadline import DEADLINE_S
 from tests.process.doc_pages import PAGES, ROOT, blocks, missing, script, split_at_docker
 
 
@@ -43,7 +47,6 @@ C = 1
    ```
    klamm up
    ```
-<!-- until: klamm status -->
 ```text
 No command.
 ```
@@ -65,12 +68,27 @@ END OF BLOCK
 { klamm up
 } > $HERE/terminal-10.txt 2>&1 || echo line 10 >> $HERE/failed &
 
-# line 13
-until klamm status; do test ! -e $HERE/failed; sleep 0.3; done
-
 test ! -e $HERE/failed
 """
     )
+
+
+@pytest.mark.parametrize(
+    ("condition", "status", "output"),
+    [
+        ("echo try; ((++TRIES == 2))", 0, "try\ntry\n"),
+        ("touch $HERE/failed; false", 1, ""),
+        # Assigning to SECONDS advances bash's clock.
+        ("SECONDS=$((SECONDS + 3600)); false", 1, "Gave up after 300 s.\n"),
+    ],
+    ids=["success", "background failure", "deadline"],
+)
+def test_what_ends_a_wait(condition: str, status: int, output: str, tmp_path: Path) -> None:
+    command = ["bash", "-ec", script(f"<!-- run: HERE=. -->\n<!-- until: {condition} -->")]
+    result = subprocess.run(
+        command, cwd=tmp_path, capture_output=True, text=True, timeout=DEADLINE_S, check=False
+    )
+    assert (result.returncode, result.stdout) == (status, output)
 
 
 def test_docker_is_needed_until_the_end_of_the_section() -> None:
