@@ -75,8 +75,9 @@ def _cells(row: Row, result: Result | None) -> list[str]:
         return [row.name, "**not run**", f"`{row.command}`", *[""] * 5]
     has_passed = result.outcome is Outcome.PASSED
     details = result.summary.replace("|", r"\|")
-    if has_passed and row.keeps_output:
-        details = f"[output](../../{OUTPUTS}/{row.name}.txt)"
+    if row.keeps_output and result.outcome in (Outcome.PASSED, Outcome.FAILED):
+        link = f"[output](../../{OUTPUTS}/{row.name}.txt)"
+        details = link if has_passed else f"{details} ({link})"
     return [
         row.name,
         result.outcome if has_passed else f"**{result.outcome}**",

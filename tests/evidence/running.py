@@ -79,7 +79,7 @@ def _execute(row: Row, root: Path) -> tuple[Outcome, str]:
         return Outcome.TIMED_OUT, f"stopped at its limit of {row.minutes_max:g} minutes"
     finally:
         _stop(process)
-    if status == 0 and row.keeps_output:
+    if row.keeps_output:
         (root / OUTPUTS).mkdir(parents=True, exist_ok=True)
         (root / OUTPUTS / f"{row.name}.txt").write_text(_read(output, root))
     lines = [line.strip("= ") for path in (output, log) for line in _read(path, root).splitlines()]

@@ -30,3 +30,11 @@ def test_each_table_comes_from_a_recorded_run(page: str) -> None:
 def test_a_page_has_the_table_of_its_row(row: str, page: str) -> None:
     [recorded] = tables(ROOT / OUTPUTS / f"{row}.txt")
     assert recorded in tables(ROOT / page)
+
+
+def test_the_score_in_kafkas_suite_is_the_recorded_one() -> None:
+    output = (ROOT / OUTPUTS / "kafka-suite.txt").read_text()
+    [(passed, total)] = re.findall(r"(\d+) of (\d+) tests passed", output)
+    readme = (ROOT / "README.md").read_text()
+    assert f"of {total} Apache Kafka integration tests, it passed {passed}." in readme
+    assert f"{passed} of {total} tests passed" in (ROOT / "docs/development/testing.md").read_text()

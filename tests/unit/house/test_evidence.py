@@ -64,6 +64,14 @@ def test_a_row_that_passed_runs_again_only_on_request(
 
 
 @pytest.mark.slow
+def test_a_failed_row_keeps_its_output(repository: Path) -> None:
+    row = Row("suite", 1, "echo 8 of 9 passed; exit 1", keeps_output=True)
+    assert main([], repository, [row]) == 1
+    assert (repository / OUTPUTS / "suite.txt").read_text() == "8 of 9 passed\n"
+    assert "recorded/suite.txt" in (repository / PAGE).read_text()
+
+
+@pytest.mark.slow
 def test_uncommitted_code_is_not_recorded_as_a_commit(repository: Path) -> None:
     (repository / "fix.py").touch()
     with pytest.raises(SystemExit, match=r"fix\.py"):
