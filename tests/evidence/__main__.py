@@ -36,7 +36,10 @@ def main(arguments: Sequence[str], root: Path, rows: Sequence[Row]) -> int:
     options = parser.parse_args(arguments)
     if options.restart and options.names:
         parser.error("--restart forgets all results; to run a row again, just name it")
-    recorded = {} if options.restart else results.load(root)
+    if options.restart:
+        _clean_commit(root)  # Keep the results if no row could run.
+        results.save(root, rows, {})
+    recorded = results.load(root)
     for name in options.names:
         if name not in by_name:
             parser.error(f"ROW must be one of {', '.join(by_name)}, got {name!r}")
@@ -62,7 +65,8 @@ def main(arguments: Sequence[str], root: Path, rows: Sequence[Row]) -> int:
         log = running.LOGS / f"{row.name}.log"
         print(f"{row.name}: running for at most {row.minutes_max:g} minutes; see {log}", flush=True)
         result = running.run(row, root, commit)
-        recorded[row.name] = result
+        # A note, or another row's result, may have been saved while this row ran.
+        recorded = results.load(root) | {row.name: result}
         results.save(root, rows, recorded)
         print(f"{row.name}: {result.outcome}: {result.summary}", flush=True)
     print(f"{sum(map(has_passed, rows))} of {len(rows)} rows have passed; see {PAGE}.")

@@ -72,6 +72,13 @@ def test_a_failed_row_keeps_its_output(repository: Path) -> None:
 
 
 @pytest.mark.slow
+def test_a_note_survives_a_row_that_was_running(repository: Path) -> None:
+    add_note = f"""sed -i.old 's/"note": ""/"note": "Known."/' {RESULTS}"""
+    main([], repository, [Row("first", 1, "false"), Row("second", 1, add_note)])
+    assert results.load(repository)["first"].note == "Known."
+
+
+@pytest.mark.slow
 def test_uncommitted_code_is_not_recorded_as_a_commit(repository: Path) -> None:
     (repository / "fix.py").touch()
     with pytest.raises(SystemExit, match=r"fix\.py"):
