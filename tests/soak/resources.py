@@ -31,7 +31,9 @@ class Resource:
 
 MEMORY = Resource("memory, MB", amount=1.0, share=0.02)
 DESCRIPTORS = Resource("descriptors", amount=3, share=0.02)
-THREADS = Resource("threads", amount=1, share=0.0)
+THREADS = Resource("threads", amount=3, share=0.0)
+"""A pool starts a thread whenever all of its threads are busy, until it reaches its limit. So a
+healthy node still gains one now and then, long after the warm-up."""
 DISK = Resource("disk, MB", amount=0.3, share=0.05)
 """Without the topic `BULK`, which would hide a slow growth of everything else."""
 BULK_DISK = Resource("disk of bulk, MB", amount=1.0, share=0.05)

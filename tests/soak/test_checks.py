@@ -124,5 +124,12 @@ def test_only_lasting_growth_is_a_leak(
     assert resources.keeps_growing(resources.MEMORY, medians) == is_leak
 
 
+@pytest.mark.parametrize(
+    ("medians", "is_leak"), [([15, 20, 21, 22], False), ([20, 23, 26, 29], True)]
+)
+def test_thread_pools_may_fill_slowly(medians: list[float], is_leak: bool) -> None:
+    assert resources.keeps_growing(resources.THREADS, medians) == is_leak
+
+
 def test_a_short_run_is_not_judged() -> None:
     assert resources.levels([(at_s, at_s) for at_s in range(400)], 400) == []
