@@ -62,7 +62,7 @@ CHECKS = (
     Row("client-suites", 60, 'make client-suites SUITES="kafka-python aiokafka confluent-kafka"'),
     Row("soak-controllers", 30, "python -m tests.process.soak --seconds 600", (ROOT_USER,)),
     Row("soak-power", 30, "python -m tests.process.power --seconds 600", (ROOT_USER,)),
-    Row("soak-cluster", 75, 'make soak-cluster SECONDS=3600 ARGS="--rate 2"', keeps_output=True),
+    Row("soak-cluster", 135, "make soak-cluster SECONDS=7200", keeps_output=True),
     Row("release", 60, "make release", (DOCKER,)),
     # This tests the image that `make release` has built, so the cluster must be able to pull it.
     Row("kubernetes", 60, "make test-kubernetes", (KUBERNETES,)),
