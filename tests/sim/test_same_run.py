@@ -189,7 +189,7 @@ def _histories(python: str, runs: list[str], **environment: str) -> list[str]:
         pytest.param(
             [f"brokers:{profile}:1" for profile in BROKERS_PROFILES],
             id="all profiles of brokers",
-            marks=pytest.mark.long,
+            marks=[pytest.mark.long, pytest.mark.timeout(3_600)],
         ),
     ],
 )
