@@ -10,6 +10,7 @@ from klamm.common.config.topic import value_violation
 from klamm.common.config.topic_keys import TOPIC_KEYS
 from tests.sim.partition import deadlines
 from tests.sim.partition.model import NO_PRODUCER
+from tests.sim.partition.node import BROKER_WITH_STALE_SNAPSHOTS
 from tests.sim.partition.world import IDEMPOTENT, TRANSACTIONAL, End, Stamp, World
 
 DAY_MS = 86_400_000
@@ -74,6 +75,7 @@ TRANSACTION_ENDS = st.tuples(st.sampled_from(TRANSACTIONAL), st.booleans())
 LATER_BATCHES = st.tuples(st.sampled_from("ddb"), PRODUCERS)
 """For `miss_the_end`, where later batches must often delete what earlier ones have set."""
 WAITS = st.sampled_from((1_000, 60_000, 0, 10, 8 * DAY_MS))
+LONG_WAITS = st.sampled_from((8 * DAY_MS, 60_000, 1_000))
 Batch = tuple[str, list[Stamp], int]
 
 
@@ -180,7 +182,7 @@ class PartitionMachine(RuleBasedStateMachine):
         pass_steps=st.none() | st.integers(1, 12),
         missed=st.lists(ENDING_KEYS | TRANSACTION_ENDS, min_size=1, max_size=3),
         later=st.lists(LATER_BATCHES, min_size=3, max_size=4),
-        ms=st.sampled_from((8 * DAY_MS, 60_000, 1_000)),
+        ms=LONG_WAITS,
         successor=st.sampled_from((1, 1, 2, 0)),
         fetches=st.integers(0, 3),
     )
@@ -225,13 +227,7 @@ class PartitionMachine(RuleBasedStateMachine):
                 world.produce(end)
             else:
                 world.end_transaction(*end)
-        for keys, producer in later:
-            world.wait(ms)
-            world.produce(keys, producer=producer)
-            for open_producer in TRANSACTIONAL:
-                world.end_transaction(open_producer, is_commit=True)
-            world.replicate()
-            world.keep_up(but=None if pass_steps is None else broker)
+        self._commit_and_compact(later, ms, but=None if pass_steps is None else broker)
         if absence == "power":
             world.restart(broker, "power")
         world.elect_next(successor)
@@ -259,6 +255,35 @@ class PartitionMachine(RuleBasedStateMachine):
     def restart(self, broker: int, end: End, seed: int, after: int | None) -> None:
         self.world.restart(broker, end, seed, after)
 
+    @rule(
+        producer=st.sampled_from(TRANSACTIONAL),
+        is_commit=st.booleans(),
+        snapshot_has_marker=st.booleans(),
+        later=st.lists(LATER_BATCHES, min_size=3, max_size=4),
+        ms=LONG_WAITS,
+    )
+    def restart_from_a_stale_snapshot(
+        self,
+        producer: int,
+        is_commit: bool,
+        snapshot_has_marker: bool,
+        later: list[tuple[str, int]],
+        ms: int,
+    ) -> None:
+        """Kill a broker whose producer snapshot lists a transaction that compaction may have
+        removed while the `later` batches arrived."""
+        world = self.world
+        world.produce("b", producer=producer)
+        if snapshot_has_marker:
+            world.end_transaction(producer, is_commit)
+        world.replicate()
+        world.checkpoint(BROKER_WITH_STALE_SNAPSHOTS)
+        if not snapshot_has_marker:
+            world.end_transaction(producer, is_commit)
+        self._commit_and_compact(later, ms)
+        world.restart(BROKER_WITH_STALE_SNAPSHOTS, "kill")
+        world.replicate()
+
     @rule(stamp=STAMPS, is_alone=st.booleans())
     def check_progress(self, stamp: Stamp, is_alone: bool) -> None:
         """`is_alone`: Only records with this kind of timestamp remain, if others can be deleted."""
@@ -270,3 +295,15 @@ class PartitionMachine(RuleBasedStateMachine):
         deadlines.check_rolls(self.world, stamp)
         deadlines.check_deadlines(self.world, stamp)
         self.world.read()
+
+    def _commit_and_compact(
+        self, batches: list[tuple[str, int]], ms: int, but: int | None = None
+    ) -> None:
+        """Commit a batch every `ms`, each followed by upkeep on all brokers except `but`."""
+        for keys, producer in batches:
+            self.world.wait(ms)
+            self.world.produce(keys, producer=producer)
+            for open_producer in TRANSACTIONAL:
+                self.world.end_transaction(open_producer, is_commit=True)
+            self.world.replicate()
+            self.world.keep_up(but)

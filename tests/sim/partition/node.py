@@ -26,6 +26,7 @@ from tests.unit.broker.api.worlds import TOPIC, Losses, Proposals
 T = TypeVar("T")
 
 DATA = Path("/data")
+BROKER_WITH_STALE_SNAPSHOTS = 1
 PRODUCER_EXPIRATION_MS = 86_400_000
 PASS_STEPS_MAX = 20_000
 """Steps of the event loop within which a pass of compaction must end."""
@@ -210,10 +211,10 @@ class Node:
 
     @contextmanager
     def _snapshots(self) -> Iterator[None]:
-        """Broker 1 writes a snapshot with each checkpoint, but none before a removal, as on a
+        """One broker writes a snapshot with each checkpoint, but none before a removal, as on a
         full disk."""
         with ExitStack() as stack:
-            if self.id == 1:
+            if self.id == BROKER_WITH_STALE_SNAPSHOTS:
                 stack.enter_context(mock.patch.object(Log, "is_tail_short", False))
                 for module in (maintenance, compaction):
                     stack.enter_context(
