@@ -1,7 +1,8 @@
 """The configuration and the topics of the cluster.
 
 Whatever Kafka's defaults keep for days expires here within minutes. So a node that has no leak uses
-a steady amount of everything once `WARM_UP_S` has passed.
+a steady amount of everything once `WARM_UP_S` has passed. Memory is the exception: see "What grows"
+in docs/development/soak-a-cluster.md.
 """
 
 from dataclasses import dataclass
