@@ -45,6 +45,10 @@ _SEEN_TOPIC = struct.Struct(">16sq")
 KEYS_REMEMBERED_MAX = 10_000
 """Encoded keys that are cached: a group commits offsets for the same partitions again and again."""
 
+HEADERS_REMEMBERED_MAX = 256
+"""Encoded headers that are cached. Each contains a metadata offset, so it is rarely needed again
+once the metadata has changed."""
+
 
 class CorruptGroupRecordError(ValueError):
     """A record that no coordinator could have written."""
@@ -148,7 +152,7 @@ def offset_record(key: TopicOffset, value: Committed | None) -> NewRecord:
     return NewRecord(data, _offset_key(key), _headers(topic_id.int, metadata_offset))
 
 
-@lru_cache(maxsize=KEYS_REMEMBERED_MAX)
+@lru_cache(maxsize=HEADERS_REMEMBERED_MAX)
 def _headers(topic_id: int, metadata_offset: Offset) -> tuple[Header, ...]:
     """The id is a number here, because a UUID takes longer to hash than to encode."""
     return ((TOPIC_HEADER, _SEEN_TOPIC.pack(UUID(int=topic_id).bytes, metadata_offset)),)
