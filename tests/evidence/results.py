@@ -19,8 +19,9 @@ INTRODUCTION = """\
 <!-- Written by `make evidence`. Do not edit. -->
 
 These checks and benchmarks take too long for CI, so they run before a release. Each row shows its
-latest run. [CONTRIBUTING.md](../../CONTRIBUTING.md#record-the-long-checks) explains how
-to repeat them.
+latest full run, so it stays **failed** if only the failing tests were fixed and rerun. The last
+column gives the reason for each failure.
+[CONTRIBUTING.md](../../CONTRIBUTING.md#record-the-long-checks) explains how to repeat the runs.
 
 | row | result | command | commit | date | machine | duration | details |
 |---|---|---|---|---|---|---|---|
