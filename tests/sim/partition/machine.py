@@ -73,7 +73,7 @@ FEW_KEYS = st.tuples(st.sampled_from(("a", "ab", "b")), PRODUCERS)
 ENDING_KEYS = st.lists(st.sampled_from("AABbc"), min_size=1, max_size=2).map("".join)
 TRANSACTION_ENDS = st.tuples(st.sampled_from(TRANSACTIONAL), st.booleans())
 LATER_BATCHES = st.tuples(st.sampled_from("ddb"), PRODUCERS)
-"""For `miss_the_end`, where later batches must often delete what earlier ones have set."""
+"""Few keys, because later batches must often delete what earlier ones have set."""
 WAITS = st.sampled_from((1_000, 60_000, 0, 10, 8 * DAY_MS))
 LONG_WAITS = st.sampled_from((8 * DAY_MS, 60_000, 1_000))
 Batch = tuple[str, list[Stamp], int]
