@@ -589,6 +589,14 @@ class Quorum:
             lambda: self.leader != NO_NODE and self.epoch > after_epoch, timeout_ms
         )
 
+    def report_failing_tasks(self, failing_tasks: Callable[[], Sequence[str]]) -> None:
+        """Include the names that this function returns in every description of the quorum.
+
+        DescribeQuorum carries them because it does not read the metadata, and so keeps working
+        whatever is wrong with the metadata.
+        """
+        self._service.failing_tasks = failing_tasks
+
     async def describe(self, timeout_ms: int) -> pb.DescribeQuorumResponse:
         """Describe the quorum as the leader sees it.
 

@@ -5,14 +5,14 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 
-from controller.active.decisions import DecisionLog
+from controller.active.controller import ActiveController
 from controller.active.snapshots import Snapshots
 from controller.quorum.quorum import Quorum
-from controller.server.partition_counts import count
 from klamm.common.errors import StorageError
 from klamm.common.ids import NO_NODE
 from klamm.common.metadata.features import METADATA_VERSION
 from klamm.common.metadata.image import MetadataImage
+from klamm.common.quorum.periodic_task import PeriodicTask
 from klamm.common.telemetry import metrics
 
 OF_CLUSTER = (
@@ -28,9 +28,10 @@ it."""
 
 
 class Gauges:
-    def __init__(self, quorum: Quorum, metadata: DecisionLog, snapshots: Snapshots) -> None:
+    def __init__(self, quorum: Quorum, active: ActiveController, snapshots: Snapshots) -> None:
         self._quorum = quorum
-        self._metadata = metadata
+        self._active = active
+        self._metadata = active.log
         self._snapshots = snapshots
 
     def page(self) -> Callable[[], bytes]:
@@ -41,6 +42,8 @@ class Gauges:
         self._read_quorum()
         self._read_metadata()
         self._read_lost_nodes()
+        for task in PeriodicTask:
+            metrics.CONTROLLER_TASK_FAILING.labels(task).set(task in self._active.failing_tasks())
         has_leader = self._quorum.leader != NO_NODE
         return partial(_count_and_format, self._metadata.image, has_leader=has_leader)
 
@@ -86,9 +89,14 @@ class Gauges:
 
 
 def _count_and_format(image: MetadataImage, *, has_leader: bool) -> bytes:
-    counts = count(image)
+    # This reads no configs, so a value that breaks a periodic task cannot hide its metric too.
+    partitions = [
+        partition for topic in image.topics.by_id.values() for partition in topic.partitions
+    ]
+    offline = sum(partition.leader == NO_NODE for partition in partitions)
+    preferred = sum(partition.leader == partition.replicas[0] for partition in partitions)
     metrics.CONTROLLER_TOPICS.set(len(image.topics.by_id))
-    metrics.CONTROLLER_PARTITIONS.set(counts.partitions)
-    metrics.CONTROLLER_OFFLINE_PARTITIONS.set(counts.offline)
-    metrics.CONTROLLER_PREFERRED_REPLICA_IMBALANCE.set(counts.not_preferred)
+    metrics.CONTROLLER_PARTITIONS.set(len(partitions))
+    metrics.CONTROLLER_OFFLINE_PARTITIONS.set(offline)
+    metrics.CONTROLLER_PREFERRED_REPLICA_IMBALANCE.set(len(partitions) - offline - preferred)
     return metrics.exposition(metrics.CONTROLLER, unknown=() if has_leader else OF_CLUSTER)

@@ -1,4 +1,4 @@
-"""Counts the cluster's partitions by state, for DescribeCluster and metrics. Does no I/O."""
+"""Counts the cluster's partitions by state, for DescribeCluster and ListBrokers. Does no I/O."""
 
 from collections import Counter
 from dataclasses import dataclass, field

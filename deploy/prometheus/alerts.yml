@@ -57,6 +57,12 @@ groups:
         annotations:
           summary: "Broker {{ $labels.broker }} is fenced: it is down, or cannot reach the controllers."
 
+      - alert: ControllerTaskFailing
+        expr: max by (job, task) (controller_task_failing) == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "The task {{ $labels.task }} keeps failing. The active controller's log has the error."
+
       # Remove this rule if metadata.max.idle.interval.ms is 0: the last record may then be of any age.
       - alert: MetadataBehind
         expr: controller_last_applied_lag_seconds > 30 or broker_metadata_last_applied_lag_seconds > 30

@@ -24,6 +24,7 @@ tests:
       - {series: 'raft_log_damage_total{job="klamm", instance="c1"}', values: 0x60}
       - {series: 'raft_voter_lost{job="klamm", instance="c1", voter="1"}', values: 0x60}
       - {series: 'controller_broker_fenced{job="klamm", instance="c1", broker="1"}', values: 0x60}
+      - {series: 'controller_task_failing{job="klamm", instance="c1", task="FenceBroker"}', values: 0x60}
       - {series: 'raft_fsync_seconds_bucket{job="klamm", instance="c1", le="0.01"}', values: 0+120x60}
       - {series: 'raft_fsync_seconds_bucket{job="klamm", instance="c1", le="+Inf"}', values: 0+120x60}
       - {series: 'up{job="klamm", instance="b1"}', values: 1x60}
@@ -171,6 +172,17 @@ tests:
         eval_time: 10m
         exp_samples:
           - {labels: '{broker="2"}', value: 1}
+
+  - name: a periodic task keeps failing
+    interval: 1m
+    input_series:
+      - {series: 'controller_task_failing{job="klamm", instance="c1", task="FenceBroker"}', values: 0 1x2}
+      - {series: 'controller_task_failing{job="klamm", instance="c1", task="NoOp"}', values: 0x3}
+    promql_expr_test:
+      - expr: count by (task) (ALERTS{alertname="ControllerTaskFailing", alertstate="firing"})
+        eval_time: 2m
+        exp_samples:
+          - {labels: '{task="FenceBroker"}', value: 1}
 
   - name: nodes apply no more metadata
     interval: 1m

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import TYPE_CHECKING
 
+from klamm.common.quorum.periodic_task import FAILOVER_TASKS
 from klamm.common.quorum.status import ControllerState, QuorumState, QuorumStatus, majority_of
 
 if TYPE_CHECKING:  # Generated code takes a tenth of a second to import.
@@ -29,7 +30,7 @@ class Severity(StrEnum):
 
     OK = "ok"
     WARNING = "warning"
-    """Everything works, but redundancy is reduced or absent."""
+    """Everything works, but redundancy is reduced or absent, or a minor task keeps failing."""
     OUTAGE = "outage"
     UNKNOWN = "unknown"
 
@@ -44,6 +45,13 @@ class Metadata:
     """During an outage, the names of the voters that are down, paused or unreachable."""
     voters_needed: int = 0
     """How many more voters must be present for a majority."""
+    failing_tasks: tuple[str, ...] = ()
+    """The names of the active controller's periodic tasks that keep failing."""
+
+    @property
+    def handles_failures(self) -> bool:
+        """Whether the quorum removes dead brokers from the ISRs, so that those can be trusted."""
+        return self.answer is Answer.YES and FAILOVER_TASKS.isdisjoint(self.failing_tasks)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -100,11 +108,11 @@ def assess(quorum: QuorumStatus, cluster: "DescribeClusterResponse | None") -> H
 
     Args:
         quorum: The state of the quorum.
-        cluster: A current description of the cluster, or None if there is none. It is ignored if
-            the quorum has no leader, because dead brokers are not removed from the ISRs then.
+        cluster: A current description of the cluster, or None if there is none. It is ignored
+            while dead brokers are not being removed from the ISRs.
     """
     metadata = _metadata(quorum)
-    if cluster is not None and metadata.answer is Answer.YES:
+    if cluster is not None and metadata.handles_failures:
         writes = _writes(cluster)
         return Health(metadata, writes, _tolerance(quorum, cluster, writes))
     writes = Writes(answer=Answer.UNKNOWN, severity=Severity.UNKNOWN)
@@ -124,7 +132,11 @@ def broker_state(broker: "Broker") -> str:
 
 def _metadata(quorum: QuorumStatus) -> Metadata:
     if quorum.state is QuorumState.LEADER:
-        return Metadata(answer=Answer.YES, severity=Severity.OK)
+        failing = quorum.failing_tasks
+        severity = Severity.WARNING if failing else Severity.OK
+        if not FAILOVER_TASKS.isdisjoint(failing):
+            severity = Severity.OUTAGE
+        return Metadata(answer=Answer.YES, severity=severity, failing_tasks=failing)
     if quorum.state in (QuorumState.NO_RESPONSE, QuorumState.UNCONFIRMED_LEADER):
         return Metadata(answer=Answer.UNKNOWN, severity=Severity.UNKNOWN)
     present_count = sum(voter.state is ControllerState.LEADERLESS for voter in quorum.voters)

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 from klamm.admin_client.health import Answer, Health, Metadata, Tolerance, Writes
 from klamm.common.prose import counted, listed
+from klamm.common.quorum.periodic_task import REPAIR_GUIDE
 from klamm.common.quorum.status import QuorumState, QuorumStatus
 
 if TYPE_CHECKING:
@@ -65,6 +66,10 @@ def _metadata(metadata: Metadata, quorum: QuorumStatus) -> Iterator[str]:
         yield "The controllers that respond cannot reach a majority."
     else:
         yield "The quorum has no majority."
+    if failing := metadata.failing_tasks:
+        subject = "task {} keeps" if len(failing) == 1 else "tasks {} keep"
+        yield f"But its periodic {subject.format(listed(failing))} failing."
+        yield f"Its log has the error; to repair the cause, see {REPAIR_GUIDE}."
     if not 0 < metadata.voters_needed < len(metadata.bring_back):
         yield from _bring_back(metadata.bring_back)
     elif metadata.voters_needed == 1:
@@ -75,8 +80,10 @@ def _metadata(metadata: Metadata, quorum: QuorumStatus) -> Iterator[str]:
 
 def _writes(writes: Writes, metadata: Metadata) -> Iterator[str]:
     partitions = writes.partitions
-    if partitions is None and metadata.answer is Answer.YES:
+    if partitions is None and metadata.handles_failures:
         yield "The active controller has not described the partitions."
+    elif partitions is None and metadata.answer is Answer.YES:
+        yield "The active controller cannot fail over, so dead brokers may still lead partitions."
     elif partitions is None:
         yield "Writes may continue if the brokers are running, but no controller can confirm that."
     elif partitions.rejecting:

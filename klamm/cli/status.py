@@ -75,7 +75,14 @@ def status(
             confirmed = [view.address for view in quorum.survey.views if view.is_confirmed]
             connection = replace(connection, controller=",".join(confirmed))
         question = partial(_with_leader, quorum=quorum, timeout_ms=connection.timeout_ms)
-        _write(connection.ask(question), directory, format_)
+        try:
+            cluster = connection.ask(question)
+        except KlammError:
+            # Whatever breaks a periodic task may also prevent the cluster from being described.
+            if quorum.failing_tasks:
+                _write(_without_leader(quorum, {}, directory), directory, format_)
+            raise
+        _write(cluster, directory, format_)
         return
     brokers = {}
     if quorum.survey.views:

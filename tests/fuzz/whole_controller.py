@@ -21,7 +21,7 @@ import grpc
 import grpc.aio
 
 from controller import app
-from controller.server import connection_count
+from controller.server import connection_count, gauges
 from klamm.common import node
 from klamm.common.config.controller import ControllerConfig
 from klamm.common.directory import DataDirectory
@@ -136,9 +136,17 @@ class WholeController:
     def image(self) -> MetadataImage:
         return self._app._active.log.image
 
+    @property
+    def is_ready(self) -> bool:
+        return not self._app._not_ready()
+
+    def metrics(self) -> list[str]:
+        """Return the lines of the metrics page."""
+        return self._app._gauges.page()().decode().splitlines()
+
     async def start(self) -> None:
         await self._app.start()
-        while self._app._not_ready() or not self._app._active.log.active:
+        while not self.is_ready or not self._app._active.log.active:
             self._check_tasks()
             await asyncio.sleep(0.01)
 
@@ -233,6 +241,7 @@ def _simulated(
         (app, "SystemClock", lambda: SimpleNamespace(monotonic_ms=now_ms, wall_ms=now_ms)),
         (app, "Transport", lambda _: transport),
         (app, "random", SimpleNamespace(Random=lambda: Random(len(files.snapshot())))),
+        (gauges, "time", SimpleNamespace(time=loop.time)),
         (HealthServer, "start", nothing),
         (connection_count, "warn_near_limit", forever),
         (node, "on_started", lambda: None),

@@ -1,6 +1,6 @@
 """Builds the DescribeQuorum response, which `klamm quorum describe` displays."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 
 from controller.quorum.control_records import endpoint_to_wire, voter_to_wire
@@ -29,6 +29,7 @@ def describe(
     observers: tuple[Observer, ...],
     endpoints: EndpointDirectory,
     no_vote: NoVote | None,
+    failing_tasks: Sequence[str],
     links: Links,
 ) -> pb.DescribeQuorumResponse:
     """Describe the quorum as this controller sees it.
@@ -87,6 +88,7 @@ def describe(
         responder_no_vote=None if no_vote is None else no_vote.to_wire(),
         responder_hears={int(peer): heard for peer, heard in hears(state, links, now_ms).items()},
         responder_features=features_to_proto(supported()),
+        responder_failing_tasks=failing_tasks,
     )
     if isinstance(role, Leader):
         for row in (*response.current_voters, *response.observers):

@@ -7,6 +7,7 @@
 These modules describe the current state:
 
     reasons        why a controller has no leader or cannot vote
+    periodic_task  the active controller's periodic tasks, which are reported if they keep failing
     survey         what each controller reports about itself
     status         combines the reports to find the leader and the state of each controller
     wording        turns a status into text, which is for display only and is never parsed

@@ -170,6 +170,12 @@ class QuorumStatus:
         return None if self.leader_description is None or spare_count < 0 else spare_count
 
     @property
+    def failing_tasks(self) -> tuple[str, ...]:
+        """The names of the active controller's periodic tasks that keep failing."""
+        description = self.leader_description
+        return () if description is None else tuple(description.responder_failing_tasks)
+
+    @property
     def latest_view(self) -> OwnView | None:
         """The view with the latest epoch and the longest log."""
         return max(self.survey.views, key=_progress, default=None)

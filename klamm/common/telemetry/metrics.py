@@ -259,6 +259,13 @@ CONTROLLER_BROKER_FENCED = _gauge(
     "On the active controller, for each registered broker: 1 if it is fenced.",
     "broker",
 )
+CONTROLLER_TASK_FAILING = _gauge(
+    _C,
+    "controller_task_failing",
+    "",
+    "For each periodic task of the active controller: 1 while it keeps failing because of a bug.",
+    "task",
+)
 CONTROLLER_DISK_FULL = _gauge(
     _C, "controller_disk_full", "", "1 while the disk has no room for the metadata log to grow."
 )

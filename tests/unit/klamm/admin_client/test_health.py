@@ -83,6 +83,24 @@ def test_failed_brokers(
     assert answers(description, leader(1)) == [metadata, writes, tolerance]
 
 
+@pytest.mark.parametrize(
+    ("task", "severity", "writes"),
+    [
+        ("ElectLeaders", "warning", "ok: Yes."),
+        ("FenceBroker", "outage", "unknown: Unknown. The active controller cannot fail over"),
+        ("ContinueFailover", "outage", "unknown: Unknown. The active controller cannot fail over"),
+    ],
+)
+def test_a_failing_task_is_reported(task: str, severity: str, writes: str) -> None:
+    view = leader(1)
+    assert view.description is not None
+    view.description.responder_failing_tasks.append(task)
+    verdict = answers(HEALTHY, view)
+    assert verdict[0].startswith(f"{severity}: Yes.")
+    assert f"But its periodic task {task} keeps failing." in verdict[0]
+    assert verdict[1].startswith(writes)
+
+
 def test_a_failed_standby_is_a_warning() -> None:
     *_, tolerance = answers(HEALTHY, leader(1, hears=(2,)))
     assert tolerance.startswith("warning: It can lose only 1 broker.")

@@ -260,6 +260,22 @@ def test_status(controllers: FakeControllers, capsys: pytest.CaptureFixture[str]
     assert "controller-2" in said
 
 
+def test_status_names_a_failing_task_even_if_the_cluster_cannot_be_described(
+    controllers: FakeControllers,
+    capsys: pytest.CaptureFixture[str],
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async def describe_cluster(*_: object, **__: object) -> None:
+        raise ApiError(ErrorCode.UNKNOWN_SERVER_ERROR, "the handler has a bug")
+
+    monkeypatch.setattr(controllers, "describe_cluster", describe_cluster)
+    controllers.quorum.responder_failing_tasks.append("FenceBroker")
+    assert run(["status", "--controller", "c2:9093"], controllers.network()) == 1
+    output = capsys.readouterr()
+    assert "its periodic task FenceBroker keeps failing" in output.out
+    assert "the handler has a bug" in output.err
+
+
 def test_status_does_not_show_controllers_of_other_machines_as_down(
     controllers: FakeControllers, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
