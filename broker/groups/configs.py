@@ -6,6 +6,7 @@ from typing import NamedTuple
 from broker.groups.group import GroupLimits
 from klamm.common.config.broker import BrokerConfig
 from klamm.common.config.group_keys import (
+    GROUP_KEYS,
     HEARTBEAT_INTERVAL,
     SESSION_TIMEOUT,
     SHARE_DELIVERY_LIMIT,
@@ -44,16 +45,21 @@ def values_of(own: Mapping[str, str], config: BrokerConfig) -> dict[str, int]:
     for name, allowed in _allowed(config).items():
         values[name] = allowed.default
         if name in own:
-            values[name] = max(allowed.least, min(int(own[name]), allowed.most))
+            value = GROUP_KEYS[name].parse_integer(own[name])
+            values[name] = max(allowed.least, min(value, allowed.most))
     return values
 
 
 def beyond_limits(name: str, text: str, config: BrokerConfig) -> str | None:
     """Why this broker refuses to set the value; None if it does not."""
     allowed = _allowed(config).get(name)
-    if allowed is None or not text.strip().isdecimal():
+    if allowed is None:
         return None
-    if allowed.least <= int(text) <= allowed.most:
+    try:
+        value = GROUP_KEYS[name].parse_integer(text)
+    except ValueError:
+        return None  # The controller rejects it, and explains why.
+    if allowed.least <= value <= allowed.most:
         return None
     return f"{name} must be in the range {allowed.least} to {allowed.most} inclusive."
 

@@ -9,6 +9,7 @@ from klamm.common.config.broker import BrokerConfig
 from klamm.common.config.group_keys import (
     DEAD_LETTER_COPY,
     DEAD_LETTER_TOPIC,
+    GROUP_KEYS,
     SHARE_DELIVERY_LIMIT,
     SHARE_ISOLATION,
     SHARE_LOCK_DURATION,
@@ -39,19 +40,27 @@ class ShareConfigs(NamedTuple):
 
 def share_configs(own: Mapping[str, str], config: BrokerConfig) -> ShareConfigs:
     """`own`: what is set on the group."""
-    own = {name: text.strip() for name, text in own.items()}
+
+    def string(name: str) -> str:
+        key = GROUP_KEYS[name]
+        return key.parse_string(own.get(name, key.default or ""))
+
+    def boolean(name: str) -> bool:
+        key = GROUP_KEYS[name]
+        return key.parse_boolean(own.get(name, key.default or ""))
+
     values = values_of(own, config)
-    topic = own.get(DEAD_LETTER_TOPIC, "")
+    topic = string(DEAD_LETTER_TOPIC)
     return ShareConfigs(
         Limits(
             lock_ms=values[SHARE_LOCK_DURATION],
             deliveries_max=values[SHARE_DELIVERY_LIMIT],
             locks_max=values[SHARE_LOCKS_MAX],
-            renews=own.get(SHARE_RENEW, "true").lower() == "true",
+            renews=boolean(SHARE_RENEW),
             has_dead_letters=bool(topic),
         ),
-        is_committed_only=own.get(SHARE_ISOLATION) == "read_committed",
-        offset_reset=offset_reset(own.get(SHARE_OFFSET_RESET, "latest")),
+        is_committed_only=string(SHARE_ISOLATION) == "read_committed",
+        offset_reset=offset_reset(string(SHARE_OFFSET_RESET)),
         dead_letters_topic=topic,
-        copies_dead_letters=own.get(DEAD_LETTER_COPY, "false").lower() == "true",
+        copies_dead_letters=boolean(DEAD_LETTER_COPY),
     )

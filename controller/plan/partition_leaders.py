@@ -26,7 +26,7 @@ from controller.plan.election import Election, MayLead, Outcome, elect
 from controller.plan.unclean_recovery import Brokers
 from controller.plan.view import View
 from klamm.common.config.dynamic_keys import MIN_INSYNC, UNCLEAN_ELECTION
-from klamm.common.config.topic import TopicConfig
+from klamm.common.config.topic_keys import TOPIC_KEYS
 from klamm.common.ids import NO_NODE, NodeId, TopicId
 from klamm.common.metadata.image import PartitionImage, TopicImage
 from klamm.common.metadata.records import (
@@ -39,6 +39,9 @@ from klamm.common.metadata.records import (
 
 CONFIGS = frozenset({MIN_INSYNC, UNCLEAN_ELECTION})
 """Topic configs that affect elections."""
+
+_MIN_INSYNC_KEY = TOPIC_KEYS[MIN_INSYNC]
+_UNCLEAN_KEY = TOPIC_KEYS[UNCLEAN_ELECTION]
 
 
 class Rules(NamedTuple):
@@ -53,24 +56,24 @@ class Rules(NamedTuple):
 def rules_of(view: View, topic: str, configs: Mapping[str, str] | None = None) -> Rules:
     """The election rules that follow from a topic's configs.
 
+    A failover calls this for every topic, so it parses only the two values that it needs.
+
     Args:
         configs: The topic's configs, or None to use the configs in the metadata image.
+
+    Raises:
+        ValueError: One of the two values is invalid. No request can store such a value, and
+            guessing a rule could elect a leader that lacks committed records.
     """
     image = view.image
     own = image.config(ResourceType.TOPIC, topic) if configs is None else configs
     of_cluster = image.config(ResourceType.BROKER, "")
-    unclean = view.unclean_default
-    if UNCLEAN_ELECTION in of_cluster:
-        unclean = TopicConfig.effective(of_cluster).unclean_leader_election_enable
-    rules = Rules(int(of_cluster.get(MIN_INSYNC, "1")), unclean)
-    if CONFIGS.isdisjoint(own):
-        return rules
-    effective = TopicConfig.effective(own)
-    if MIN_INSYNC in own:
-        rules = rules._replace(min_insync=effective.min_insync_replicas)
-    if UNCLEAN_ELECTION in own:
-        rules = rules._replace(unclean=effective.unclean_leader_election_enable)
-    return rules
+    min_insync = own.get(MIN_INSYNC, of_cluster.get(MIN_INSYNC))
+    unclean = own.get(UNCLEAN_ELECTION, of_cluster.get(UNCLEAN_ELECTION))
+    return Rules(
+        1 if min_insync is None else _MIN_INSYNC_KEY.parse_integer(min_insync),
+        view.unclean_default if unclean is None else _UNCLEAN_KEY.parse_boolean(unclean),
+    )
 
 
 def active_brokers(view: View) -> frozenset[NodeId]:

@@ -25,8 +25,8 @@ from klamm.admin_client.kafka_client import KafkaClient
 from klamm.cli import output
 from klamm.cli.connection import Connection
 from klamm.cli.moves import Move
+from klamm.common.config.keys import VALUE_BYTES_MAX
 from klamm.common.config.throttles import Side, ThrottledReplicas
-from klamm.common.config.topic import TOPIC_CONFIG_VALUE_CHARACTERS_MAX
 from klamm.common.errors import ApiError, CommandError, KlammError
 from klamm.common.ids import TopicPartition
 
@@ -112,10 +112,10 @@ def imposed(cluster: Cluster, copies: Copies, rate: int) -> tuple[Throttle, Chan
     lists = _changed_lists(cluster, added, is_added=True)
     for topic, values in lists.items():
         for key, value in values.items():
-            if len(value or "") > TOPIC_CONFIG_VALUE_CHARACTERS_MAX:
+            if len(value or "") > VALUE_BYTES_MAX:
                 raise CommandError(
                     f"{topic} has too many moves for a throttle: {key} can have at most "
-                    f"{TOPIC_CONFIG_VALUE_CHARACTERS_MAX} characters. Move a few partitions at a "
+                    f"{VALUE_BYTES_MAX} characters. Move a few partitions at a "
                     "time, by naming them as TOPIC:PARTITION."
                 )
     return (

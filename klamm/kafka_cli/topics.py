@@ -307,6 +307,7 @@ def _print_topic(
     options: Namespace,
 ) -> None:
     from klamm.admin_client.configs import ConfigSource
+    from klamm.common.config.topic_keys import TOPIC_KEYS
     from klamm.common.ids import format_uuid
 
     partitions = sorted(topic.partitions, key=lambda partition: partition.partition_index)
@@ -324,7 +325,9 @@ def _print_topic(
         )
     if options.topics_with_overrides:
         return
-    min_isr = next(int(str(row.value)) for row in of_topic if row.name == "min.insync.replicas")
+    min_isr_key = TOPIC_KEYS["min.insync.replicas"]
+    min_isr_text = next(str(row.value) for row in of_topic if row.name == min_isr_key.name)
+    min_isr = min_isr_key.parse_integer(min_isr_text)
     for partition in partitions:
         move = moves.get(partition.partition_index)
         if not is_filtered or _is_in_state(partition, move, min_isr, live, options):

@@ -70,13 +70,12 @@ async def delete_topics(harness: Harness, *names: str) -> None:
 async def lack_of_replicas(harness: Harness, topic: str) -> str:
     """A sentence about the first partition that refuses records with acks=all, because too few of
     its replicas are in sync; or about the controllers, if they have no majority; else empty."""
-    request = metadata_pb2.DescribeTopicsRequest(names=[topic], with_effective_configs=True)
+    request = metadata_pb2.DescribeTopicsRequest(names=[topic])
     if why := majority.why_missing(harness):
         return f"no topic can be created, and no leader or ISR can change, because {why}"
     with suppress(KlammError):
         for described in (await harness.queries.describe_topics(request)).topics:
-            configs = {config.name: config.value for config in described.effective_configs}
-            needed = int(configs["min.insync.replicas"])
+            needed = described.min_insync_replicas
             for partition in described.partitions:
                 if len(partition.isr) < needed:
                     return (

@@ -5,13 +5,20 @@ telemetry APIs, so clients never send any metrics.
 """
 
 import re
+import warnings
 from collections.abc import Mapping
 
-from klamm.common.config.keys import Definer, KeyTable, Scope, table
+from klamm.common.config.keys import Definer, KeyTable, Scope, list_members, table
 from klamm.common.errors import ApiError, ErrorCode
 
 INTERVAL_MS = (100, 3_600_000)
 """The shortest and the longest interval."""
+
+MATCH = "match"
+
+PATTERNS_BYTES_MAX = 8_192
+"""The maximum total size of the `match` values in one request. Checking a pattern means compiling
+it, which takes some microseconds per byte, and the controller does that within one decision."""
 
 _MATCHED = {
     "client_instance_id",
@@ -27,7 +34,7 @@ _metrics = Definer(Scope.CLIENT_METRICS, effect=False)
 CLIENT_METRICS_KEYS: KeyTable = table(
     _metrics.integer("interval.ms", 300_000, "The interval at which clients send metrics."),
     _metrics.members("metrics", "", "The metric name prefixes."),
-    _metrics.members("match", "", "The clients to match, as NAME=PATTERN,…"),
+    _metrics.members(MATCH, "", "The clients to match, as NAME=PATTERN,…"),
 )
 
 
@@ -45,20 +52,27 @@ def check(values: Mapping[str, str]) -> None:
         if (why := key.violation(text)) is not None:
             raise ApiError(ErrorCode.INVALID_CONFIG, why)
         low, high = INTERVAL_MS
-        if name == "interval.ms" and not low <= int(text) <= high:
+        if name == "interval.ms" and not low <= key.parse_integer(text) <= high:
             what = f"Invalid value {text} for {name}, interval must be between {low} and {high}"
             raise ApiError(ErrorCode.INVALID_REQUEST, f"{what} (1 hour)")
-        if name == "match":
-            for pattern in filter(None, text.split(",")):
+        if name == MATCH:
+            for pattern in list_members(text):
                 _check_pattern(pattern)
 
 
 def _check_pattern(pattern: str) -> None:
     name, _, value = map(str.strip, pattern.partition("="))
-    try:
-        re.compile(value)
-    except re.error:
-        value = ""
-    if name not in _MATCHED or not value:
+    if name not in _MATCHED or not value or not _is_regular_expression(value):
         what = f"Illegal client matching pattern: {pattern}"
         raise ApiError(ErrorCode.INVALID_CONFIG, what)
+
+
+def _is_regular_expression(text: str) -> bool:
+    try:
+        # Python visits every character of a range such as `[a-z]`. A range of bytes has at most 256
+        # of them, whereas a single range of Unicode characters can take ten milliseconds.
+        with warnings.catch_warnings(action="ignore"):
+            re.compile(text.encode())
+    except (re.error, ValueError, OverflowError, RecursionError):
+        return False
+    return True

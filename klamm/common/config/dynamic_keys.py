@@ -16,14 +16,12 @@ from dataclasses import dataclass, field
 from ipaddress import ip_address
 
 from klamm.common.config.keys import (
+    VALUE_BYTES_MAX,
     ConfigKey,
-    Definer,
-    KeyTable,
     Kind,
-    Scope,
     Value,
     field_name,
-    table,
+    size_violation,
 )
 from klamm.common.config.settings import (
     ALL_KEYS,
@@ -33,6 +31,7 @@ from klamm.common.config.settings import (
     Settings,
     reason_to_refuse,
 )
+from klamm.common.config.throttles import THROTTLES
 from klamm.common.config.topic import TopicConfig, value_violation
 from klamm.common.config.topic_keys import BROKER_SYNONYMS
 
@@ -73,28 +72,8 @@ PER_BROKER = frozenset(_PER_BROKER.split())
 DYNAMIC_KEYS = frozenset({*_CLUSTER_WIDE.split(), *BROKER_SYNONYMS.values(), *PER_BROKER})
 """All keys of files that can be changed while brokers run."""
 
-_throttle = Definer(Scope.BROKER)
-
-THROTTLES: KeyTable = table(
-    _throttle.long(
-        "leader.replication.throttled.rate",
-        None,
-        "The maximum total rate, in bytes per second, at which the broker sends to out-of-sync "
-        "followers of the partitions listed in leader.replication.throttled.replicas. 0 counts as "
-        "1.",
-    ),
-    _throttle.long(
-        "follower.replication.throttled.rate",
-        None,
-        "The maximum total rate, in bytes per second, at which the broker fetches for its "
-        "out-of-sync replicas that are listed in follower.replication.throttled.replicas. 0 "
-        "counts as 1.",
-    ),
-    Definer(Scope.BROKER, effect=False).long(
-        "replica.alter.log.dirs.io.max.bytes.per.second", None, "A broker has one log directory."
-    ),
-)
-"""Keys that can only be set while brokers run. Kafka's tools set them when they move replicas."""
+KEY_BYTES_MAX = 1_024
+"""The longest name of an unknown key that a request can set."""
 
 _TOPIC_KEYS = {broker_key: key for key, broker_key in BROKER_SYNONYMS.items()}
 
@@ -149,7 +128,7 @@ def violation(values: Mapping[str, str], *, for_all: bool) -> str | None:
         return f"Cannot update these configs dynamically: [{', '.join(fixed)}]"
     for name, text in values.items():
         key = key_of(name)
-        why = reason_to_refuse(name, text) if key is None else value_violation(key, text)
+        why = _unknown_key_violation(name, text) if key is None else value_violation(key, text)
         if why is None and name in _PARSERS:
             try:
                 _PARSERS[name](text)
@@ -166,6 +145,14 @@ def violation(values: Mapping[str, str], *, for_all: bool) -> str | None:
     return None
 
 
+def _unknown_key_violation(name: str, text: str) -> str | None:
+    return (
+        size_violation("A config name", name, KEY_BYTES_MAX)
+        or size_violation(name, text, VALUE_BYTES_MAX)
+        or reason_to_refuse(name, text)
+    )
+
+
 def lockouts(values: Mapping[str, str]) -> list[str]:
     """Why no client could connect to a broker with these configs, not even to change them; empty if
     one can."""
@@ -176,14 +163,17 @@ def lockouts(values: Mapping[str, str]) -> list[str]:
         except ValueError:
             return False  # Brokers ignore it.
 
-    try:
-        overrides = connections_by_address(values.get("max.connections.per.ip.overrides", ""))
-    except ValueError:
-        overrides = {}
+    def has_override() -> bool:
+        try:
+            overrides = connections_by_address(values.get("max.connections.per.ip.overrides", ""))
+        except ValueError:
+            return False
+        return any(overrides.values())
+
     found = []
     if is_zero("max.connections"):
         found.append("max.connections must be positive, got 0: no client would be able to connect.")
-    if is_zero("max.connections.per.ip") and not any(overrides.values()):
+    if is_zero("max.connections.per.ip") and not has_override():
         found.append(
             "max.connections.per.ip can be set to zero only if max.connections.per.ip.overrides "
             "property is set, and allows an address to connect."

@@ -135,10 +135,19 @@ def violations(own: Mapping[str, str]) -> dict[str, str]:
         why = f"Unknown group config name: {name}" if key is None else _violation(key, value)
         if why is not None:
             found[name] = why
-    if found:
-        return found
+    return found or conflicts(own)
+
+
+def conflicts(own: Mapping[str, str]) -> dict[str, str]:
+    """The keys of a group whose values contradict each other, with a message for each."""
+    found = {}
     for session, heartbeat in _SESSIONS:
-        if {session, heartbeat} <= own.keys() and int(own[session]) <= int(own[heartbeat]):
+        try:
+            session_ms = GROUP_KEYS[session].parse_integer(own[session])
+            heartbeat_ms = GROUP_KEYS[heartbeat].parse_integer(own[heartbeat])
+        except (KeyError, ValueError):
+            continue  # An invalid value must not prevent changes to the other key.
+        if session_ms <= heartbeat_ms:
             found[session] = found[heartbeat] = f"{session} must be greater than {heartbeat}"
     return found
 
@@ -160,7 +169,7 @@ def offset_reset(text: str) -> str | int:
 def _violation(key: ConfigKey, text: str) -> str | None:
     if (why := key.violation(text)) is not None:
         return why
-    return _RULES[key.name](text.strip()) if key.name in _RULES else None
+    return _RULES[key.name](key.parse_string(text)) if key.name in _RULES else None
 
 
 def _offset_reset_violation(text: str) -> str | None:

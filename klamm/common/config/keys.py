@@ -2,6 +2,11 @@
 
 Names, types and defaults match Kafka's. Klamm's own keys begin with `klamm.`.
 
+The metadata stores a value as the text that the request contained, so every reader must convert it
+with `ConfigKey.parse`, as validation does. Python's `int`, for example, rejects some padding that
+`parse` accepts. For the same reason, `parse` must keep accepting whatever it has ever accepted. A
+new restriction belongs in `ConfigKey.violation`, which sees only the values that a request sets.
+
 Source: https://kafka.apache.org/documentation/#brokerconfigs and #topicconfigs.
 """
 
@@ -13,6 +18,13 @@ from typing import TypeVar, assert_never
 
 INT_MAX = 2**31 - 1
 LONG_MAX = 2**63 - 1
+
+VALUE_BYTES_MAX = 2**15 - 1
+"""The longest value that a request can set, in UTF-8: no longer string fits Kafka's protocol."""
+
+SHORT_VALUE_BYTES_MAX = 256
+"""The longest number, boolean or choice that a request can set. These values are parsed often, for
+example for each topic in a failover, so they must not carry kilobytes of padding."""
 
 Value = bool | int | float | str | tuple[str, ...]
 
@@ -84,13 +96,35 @@ class ConfigKey:
                 self._check_members((text,))
                 return text
             case Kind.LIST:
-                members = tuple(part.strip() for part in text.split(",")) if text else ()
+                members = _distinct_parts(text)
                 self._check_members(members)
-                return tuple(member for member in dict.fromkeys(members) if member)
+                return tuple(filter(None, members))
         assert_never(self.kind)
+
+    def parse_integer(self, text: str) -> int:
+        """Like `parse`, for a key of the type INT or LONG."""
+        value = self.parse(text)
+        assert isinstance(value, int), f"{self.name} is not an integer"
+        return value
+
+    def parse_boolean(self, text: str) -> bool:
+        """Like `parse`, for a key of the type BOOLEAN."""
+        value = self.parse(text)
+        assert isinstance(value, bool), f"{self.name} is not a boolean"
+        return value
+
+    def parse_string(self, text: str) -> str:
+        """Like `parse`, for a key of the type STRING."""
+        value = self.parse(text)
+        assert isinstance(value, str), f"{self.name} is not a string"
+        return value
 
     def violation(self, text: str) -> str | None:
         """Why a request cannot set this value, in Kafka's words; None if it can."""
+        is_free_text = self.kind in (Kind.STRING, Kind.PASSWORD, Kind.LIST) and not self.allowed
+        limit = VALUE_BYTES_MAX if is_free_text else SHORT_VALUE_BYTES_MAX
+        if (why := size_violation(self.name, text, limit)) is not None:
+            return why
         try:
             self.parse(text)
         except ValueError as error:
@@ -146,6 +180,24 @@ class ConfigKey:
     def _range(self) -> str:
         low, high = self.bounds
         return f"from {low} to {high}" if high != float("inf") else f"of at least {low}"
+
+
+def size_violation(what: str, text: str, bytes_max: int) -> str | None:
+    """An error message about `what` if the text is longer than `bytes_max` in UTF-8, else None."""
+    size = len(text.encode(errors="replace"))
+    return (
+        f"{what} must be at most {bytes_max} bytes long, got {size}" if size > bytes_max else None
+    )
+
+
+def list_members(text: str) -> tuple[str, ...]:
+    """The members of a comma-separated list, without padding, duplicates and empty members."""
+    return tuple(filter(None, _distinct_parts(text)))
+
+
+def _distinct_parts(text: str) -> tuple[str, ...]:
+    # A list can have thousands of members, so this avoids a loop in Python.
+    return tuple(dict.fromkeys(map(str.strip, text.split(",")))) if text else ()
 
 
 def _parse_boolean(text: str) -> bool:

@@ -3,11 +3,12 @@
 from typing import Any
 
 from klamm.common.config.client_metrics_keys import CLIENT_METRICS_KEYS
-from klamm.common.config.dynamic_keys import DYNAMIC_KEYS, THROTTLES
+from klamm.common.config.dynamic_keys import DYNAMIC_KEYS
 from klamm.common.config.group_keys import GROUP_KEYS
 from klamm.common.config.keys import ConfigKey, KeyTable, Kind, Scope
 from klamm.common.config.settings import ALL_KEYS
 from klamm.common.config.sources import variable_of_key
+from klamm.common.config.throttles import THROTTLES
 from klamm.common.config.topic_keys import TOPIC_KEYS
 
 _HEAD = """\

@@ -6,17 +6,17 @@
 written.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, fields
 from typing import Any
 
 from klamm.common.config.keys import ConfigKey, Value, field_name
+from klamm.common.config.throttles import REPLICAS_KEYS, ThrottledReplicas
 from klamm.common.config.topic_keys import TOPIC_KEYS
 from klamm.common.frozen import replace
 
-TOPIC_CONFIG_VALUE_CHARACTERS_MAX = 32_767
-"""Limit of Kafka's protocol for a config value."""
+_COMPACTION_LAGS = ("min.compaction.lag.ms", "max.compaction.lag.ms")
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -54,8 +54,9 @@ class TopicConfig:
     segment_jitter_ms: int
     segment_ms: int
     unclean_leader_election_enable: bool
-    leader_replication_throttled_replicas: tuple[str, ...]
-    follower_replication_throttled_replicas: tuple[str, ...]
+    leader_replication_throttled_replicas: str
+    """Not parsed, because the list can be long and is rarely needed. See `ThrottledReplicas`."""
+    follower_replication_throttled_replicas: str
     max_decompressed_message_bytes: int
     errors_deadletterqueue_group_enable: bool
     remote_storage_enable: bool
@@ -78,7 +79,7 @@ class TopicConfig:
             key = TOPIC_KEYS.get(name)
             if key is not None:
                 with suppress(ValueError):
-                    values[field_name(name)] = key.parse(text)
+                    values[field_name(name)] = _field_value(key, text)
         return replace(KAFKA_DEFAULTS if defaults is None else defaults, **values)
 
     @property
@@ -90,6 +91,10 @@ class TopicConfig:
         """The value of a key as text; None if it is unset and has no default."""
         value = getattr(self, field_name(key))
         return None if value is None else value_text(value)
+
+
+def _field_value(key: ConfigKey, text: str) -> Value:
+    return text if key.name in REPLICAS_KEYS else key.parse(text)
 
 
 def value_text(value: Value) -> str:
@@ -111,13 +116,23 @@ def violations(own: Mapping[str, str | None]) -> dict[str, str]:
     for name, value in own.items():
         if sentence := _violation(name, value):
             found[name] = sentence
-    lags = ("min.compaction.lag.ms", "max.compaction.lag.ms")
-    if not found and own.keys() >= set(lags):
-        least_ms, most_ms = (int(own[name] or 0) for name in lags)
-        if least_ms > most_ms:
-            conflict = f"{lags[0]} ({least_ms}) > {lags[1]} ({most_ms})"
-            found |= dict.fromkeys(lags, f"conflict topic config setting {conflict}")
-    return found
+    return found or conflicts(own)
+
+
+def conflicts(own: Mapping[str, str | None]) -> dict[str, str]:
+    """The keys of a topic whose values contradict each other, with a message for each."""
+    least, most = _COMPACTION_LAGS
+    if least not in own or most not in own:
+        return {}
+    try:
+        least_ms = TOPIC_KEYS[least].parse_integer(own[least] or "")
+        most_ms = TOPIC_KEYS[most].parse_integer(own[most] or "")
+    except ValueError:
+        return {}  # An invalid value must not prevent changes to the other key.
+    if least_ms <= most_ms:
+        return {}
+    conflict = f"conflict topic config setting {least} ({least_ms}) > {most} ({most_ms})"
+    return dict.fromkeys(_COMPACTION_LAGS, conflict)
 
 
 def _violation(name: str, value: str | None) -> str | None:
@@ -126,11 +141,6 @@ def _violation(name: str, value: str | None) -> str | None:
         return f"Unknown topic config name: {name}"
     if value is None:
         return f"Null value not supported for : {name}"
-    if len(value) > TOPIC_CONFIG_VALUE_CHARACTERS_MAX:
-        return (
-            f"{name} must be at most {TOPIC_CONFIG_VALUE_CHARACTERS_MAX} characters, got "
-            f"{len(value)}"
-        )
     return value_violation(key, value)
 
 
@@ -139,53 +149,30 @@ def value_violation(key: ConfigKey, text: str) -> str | None:
     None if it can."""
     if (why := key.violation(text)) is not None:
         return why
-    value = key.parse(text)
-    if key.name == "remote.storage.enable" and value:
+    invalid = f"Invalid value {text} for configuration {key.name}"
+    if key.name == "remote.storage.enable" and key.parse(text):
         return _NO_TIERED_STORAGE
-    is_valid, allowed = _RULES.get(key.name, (_is_any, ""))
-    if is_valid(value):
-        return None
-    return f"Invalid value {text} for configuration {key.name}: {allowed}"
+    if key.name == "compression.gzip.level" and key.parse(text) == 0:
+        return f"{invalid}: Value must be between 1 and 9 or equal to -1"
+    if key.name in REPLICAS_KEYS and not ThrottledReplicas.is_valid(text):
+        return f"{invalid}: {_REPLICAS_FORMAT}"
+    return None
 
 
 _NO_TIERED_STORAGE = (
     "Tiered Storage functionality is disabled in the broker. Topic cannot be configured with "
     "remote log storage."
 )
-
-
-def _is_any(_: Value) -> bool:
-    return True
-
-
-def _are_throttled_replicas(parsed: Value) -> bool:
-    assert isinstance(parsed, tuple), "the key is a list"
-    pairs = [pair.split(":") for pair in parsed]
-    return parsed == ("*",) or all(
-        len(pair) == 2 and all(number.isdecimal() for number in pair) for pair in pairs
-    )
-
-
-_FORMAT = "[partitionId]:[brokerId],[partitionId]:[brokerId],..."
-_REPLICAS = (
-    _are_throttled_replicas,
-    f"must be the literal '*' or a list of replicas in the following format: {_FORMAT}",
+_REPLICAS_FORMAT = (
+    "must be the literal '*' or a list of replicas in the following format: "
+    "[partitionId]:[brokerId],[partitionId]:[brokerId],..."
 )
-_RULES: Mapping[str, tuple[Callable[[Value], bool], str]] = {
-    "compression.gzip.level": (
-        lambda level: level != 0,
-        "Value must be between 1 and 9 or equal to -1",
-    ),
-    "leader.replication.throttled.replicas": _REPLICAS,
-    "follower.replication.throttled.replicas": _REPLICAS,
-}
-"""Rules beyond type and range: whether a value is valid, and what is allowed, in Kafka's words."""
 
 
 def _kafka_defaults() -> TopicConfig:
     values: dict[str, Any] = {}
     for name, key in TOPIC_KEYS.items():
-        values[field_name(name)] = None if key.default is None else key.parse(key.default)
+        values[field_name(name)] = None if key.default is None else _field_value(key, key.default)
     assert set(values) == {field.name for field in fields(TopicConfig)}, "table and fields differ"
     return TopicConfig(**values)
 
