@@ -12,7 +12,8 @@ Source: Kafka's StandardAuthorizer.
 """
 
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator
+from enum import IntEnum, auto
 from ipaddress import ip_address, ip_network
 from typing import NamedTuple
 
@@ -59,39 +60,99 @@ class Requester(NamedTuple):
     """The client's IP address."""
 
 
-_Question = tuple[Requester, AclOperation, AclResourceType, str, bool]
-"""The last two are a name, and whether it stands for all names that begin with it."""
+class _Verdict(IntEnum):
+    """What some ACLs say about one user and operation. To combine verdicts, take the greatest."""
+
+    NO_ACLS = auto()
+    NO_MATCH = auto()
+    """There are ACLs, but only for other users, hosts or operations."""
+    ALLOW = auto()
+    DENY = auto()
+
+
+class _Scope(IntEnum):
+    """Which resources a cached result is about."""
+
+    NAME = auto()
+    ALL_WITH_PREFIX = auto()
+    ANY = auto()
+
+
+_Question = tuple[Requester, AclOperation, AclResourceType, _Scope, str]
+
+
+class _Pattern:
+    """The ACLs that have the same resource type, pattern type and name."""
+
+    __slots__ = ("_latest", "entries")
+
+    def __init__(self) -> None:
+        self.entries: list[AccessControlEntry] = []
+        self._latest: dict[AclOperation, tuple[Requester, _Verdict]] = {}
+
+    def cached_verdict(self, who: Requester, operation: AclOperation) -> _Verdict:
+        """Like `verdict`, but remember the result until another user asks about this operation.
+
+        A request may name thousands of resources, and thousands of ACLs on `*` or on a shared
+        prefix may match each of them. Without this cache, those two numbers would multiply.
+        """
+        latest = self._latest.get(operation)
+        if latest is None or latest[0] != who:
+            latest = self._latest[operation] = who, self.verdict(who, operation)
+        return latest[1]
+
+    def verdict(self, who: Requester, operation: AclOperation) -> _Verdict:
+        verdict = _Verdict.NO_MATCH
+        for entry in self.entries:
+            if _is_about(entry, operation) and _fits(entry, who):
+                if entry.permission is Permission.DENY:
+                    return _Verdict.DENY
+                verdict = _Verdict.ALLOW
+        return verdict
 
 
 class _Index:
     """The ACLs for one type of resource, indexed by name."""
 
     def __init__(self) -> None:
-        self.literal: dict[str, list[AccessControlEntry]] = defaultdict(list)
-        self.prefixed: dict[str, list[AccessControlEntry]] = defaultdict(list)
+        self.literal: dict[str, _Pattern] = defaultdict(_Pattern)
+        self.prefixed: dict[str, _Pattern] = defaultdict(_Pattern)
         self.lengths: set[int] = set()
         """Lengths of all prefixes. To find the ACLs for a name, it is looked up cut to each length,
         which is quick even with thousands of prefixes."""
 
     def add(self, entry: AccessControlEntry) -> None:
         if entry.pattern_type is PatternType.PREFIXED:
-            self.prefixed[entry.resource_name].append(entry)
+            self.prefixed[entry.resource_name].entries.append(entry)
             self.lengths.add(len(entry.resource_name))
         else:
-            self.literal[entry.resource_name].append(entry)
+            self.literal[entry.resource_name].entries.append(entry)
 
-    def of(self, name: str) -> Iterator[AccessControlEntry]:
-        """All ACLs that match a resource of this name."""
-        yield from self.literal.get(name, ())
-        if name != ANYTHING:
-            yield from self.literal.get(ANYTHING, ())
+    def of(self, name: str) -> Iterator[_Pattern]:
+        """Yield the patterns that match a resource of this name."""
+        if name in self.literal:
+            yield self.literal[name]
         yield from self.over(name)
 
-    def over(self, prefix: str) -> Iterator[AccessControlEntry]:
-        """Prefixed ACLs that match every name beginning with `prefix`."""
+    def over(self, prefix: str) -> Iterator[_Pattern]:
+        """Yield the patterns that match every name beginning with `prefix`."""
+        if ANYTHING in self.literal:
+            yield self.literal[ANYTHING]
         for length in self.lengths:
-            if length <= len(prefix):
-                yield from self.prefixed.get(prefix[:length], ())
+            if length <= len(prefix) and (pattern := self.prefixed.get(prefix[:length])):
+                yield pattern
+
+    def under(self, prefix: str) -> Iterator[tuple[_Pattern, Iterator[_Pattern]]]:
+        """Yield the patterns whose own name begins with `prefix`.
+
+        Each comes with all the patterns that match whatever it matches, including itself.
+        """
+        for name, pattern in self.literal.items():
+            if name.startswith(prefix) and name != ANYTHING:
+                yield pattern, self.of(name)
+        for name, pattern in self.prefixed.items():
+            if name.startswith(prefix):
+                yield pattern, self.over(name)
 
 
 class Authorizer:
@@ -102,7 +163,7 @@ class Authorizer:
         self._config = config
         self._latest = acls
         self._acls: Acls = Map()
-        self._by_type: dict[AclResourceType, _Index] = {}
+        self._by_type: dict[AclResourceType, _Index] = defaultdict(_Index)
         self._cache: dict[_Question, bool] = {}
 
     @property
@@ -122,49 +183,25 @@ class Authorizer:
         name: str = CLUSTER,
     ) -> bool:
         """Whether the user may do this with the named resource."""
-        self._update_index()
-        key = (who, operation, resource_type, name, False)
-        allowed = self._cache.get(key)
-        if allowed is None:
-            allowed = self._decide(who, operation, self._entries(resource_type, name))
-            self._remember(key, name, allowed)
-        return allowed
-
-    def _remember(self, key: _Question, name: str, allowed: bool) -> None:
-        if len(self._cache) >= CACHED_MAX:
-            self._cache.clear()
-        if len(name) <= CACHED_NAME_CHARACTERS_MAX:
-            self._cache[key] = allowed
+        return self._cached((who, operation, resource_type, _Scope.NAME, name))
 
     def allowed(
         self, who: Requester, resource_type: AclResourceType, name: str = CLUSTER
     ) -> list[AclOperation]:
         """All operations that the user may do with the named resource."""
         self._update_index()
-        entries = self._entries(resource_type, name)
+        patterns = tuple(self._by_type[resource_type].of(name))
         operations = OPERATIONS[resource_type]
-        return [operation for operation in operations if self._decide(who, operation, entries)]
+        if self.is_super_user(who):
+            return list(operations)
+        return [operation for operation in operations if self._decide(who, operation, patterns)]
 
     def allows_any(
         self, who: Requester, operation: AclOperation, resource_type: AclResourceType
     ) -> bool:
         """Whether there could be a resource of this type with which the user may do this. It need
         not exist."""
-        self._update_index()
-        if self.is_super_user(who):
-            return True
-        index = self._by_type.get(resource_type, _Index())
-        if any(_denies(entry, who, operation) for entry in index.literal.get(ANYTHING, ())):
-            return False
-        for name, entries in index.literal.items():
-            allowed = any(_allows(entry, who, operation) for entry in entries)
-            if allowed and (name == ANYTHING or self.allows(who, operation, resource_type, name)):
-                return True
-        for prefix, entries in index.prefixed.items():
-            denied = any(_denies(entry, who, operation) for entry in index.over(prefix))
-            if not denied and any(_allows(entry, who, operation) for entry in entries):
-                return True
-        return self._config.allows_without_acls
+        return self._cached((who, operation, resource_type, _Scope.ANY, ""))
 
     def allows_all(
         self,
@@ -175,24 +212,67 @@ class Authorizer:
     ) -> bool:
         """Whether the user may do this with every possible resource of this type whose name begins
         with `prefix`."""
+        return self._cached((who, operation, resource_type, _Scope.ALL_WITH_PREFIX, prefix))
+
+    def _cached(self, question: _Question) -> bool:
         self._update_index()
-        key = (who, operation, resource_type, prefix, True)
-        allowed = self._cache.get(key)
+        allowed = self._cache.get(question)
         if allowed is None:
-            index = self._by_type.get(resource_type, _Index())
-            of_all = index.literal.get(ANYTHING, ())
-            # Each such name has the same ACLs as one of these names or prefixes.
-            names = (name for name in index.literal if name.startswith(prefix))
-            prefixes = (prefix, *(longer for longer in index.prefixed if longer.startswith(prefix)))
-            allowed = all(
-                self._decide(who, operation, entries)
-                for entries in (
-                    *(tuple(index.of(name)) for name in names),
-                    *((*of_all, *index.over(start)) for start in prefixes),
-                )
-            )
-            self._remember(key, prefix, allowed)
+            allowed = self._evaluate(*question)
+            if len(self._cache) >= CACHED_MAX:
+                self._cache.clear()
+            if len(question[-1]) <= CACHED_NAME_CHARACTERS_MAX:
+                self._cache[question] = allowed
         return allowed
+
+    def _evaluate(
+        self,
+        who: Requester,
+        operation: AclOperation,
+        resource_type: AclResourceType,
+        scope: _Scope,
+        name: str,
+    ) -> bool:
+        if self.is_super_user(who):
+            return True
+        index = self._by_type[resource_type]
+        match scope:
+            case _Scope.NAME:
+                return self._decide(who, operation, index.of(name))
+            case _Scope.ALL_WITH_PREFIX:
+                return self._decide_all(who, operation, index, name)
+            case _Scope.ANY:
+                return self._decide_any(who, operation, index)
+
+    def _decide(
+        self, who: Requester, operation: AclOperation, patterns: Iterable[_Pattern]
+    ) -> bool:
+        """Whether the operation is allowed on a resource that exactly these patterns match."""
+        verdict = _combined(who, operation, patterns)
+        if verdict is _Verdict.NO_ACLS:
+            return self._config.allows_without_acls
+        return verdict is _Verdict.ALLOW
+
+    def _decide_all(
+        self, who: Requester, operation: AclOperation, index: _Index, prefix: str
+    ) -> bool:
+        if _combined(who, operation, index.over(prefix)) is _Verdict.ALLOW:
+            below = (pattern.verdict(who, operation) for pattern, _ in index.under(prefix))
+            return _Verdict.DENY not in below
+        # Every name with this prefix has the same ACLs as the prefix itself or as a longer pattern.
+        return self._decide(who, operation, index.over(prefix)) and all(
+            self._decide(who, operation, patterns) for _, patterns in index.under(prefix)
+        )
+
+    def _decide_any(self, who: Requester, operation: AclOperation, index: _Index) -> bool:
+        of_all = _combined(who, operation, index.over(""))
+        if of_all in (_Verdict.ALLOW, _Verdict.DENY):
+            return of_all is _Verdict.ALLOW
+        return self._config.allows_without_acls or any(
+            pattern.verdict(who, operation) is _Verdict.ALLOW
+            and self._decide(who, operation, patterns)
+            for pattern, patterns in index.under("")
+        )
 
     def _update_index(self) -> None:
         latest = self._latest()
@@ -201,7 +281,7 @@ class Authorizer:
         self._by_type = defaultdict(_Index)
         hosts = {ANYTHING: ANYTHING}
         for entry in latest:
-            # There may be 10,000 ACLs, and parsing an address takes longer than all the rest.
+            # There may be 50,000 ACLs, and parsing an address takes longer than all the rest.
             if entry.host not in hosts:
                 hosts[entry.host] = normal_address(entry.host)
             if hosts[entry.host] != entry.host:
@@ -210,21 +290,10 @@ class Authorizer:
         self._cache.clear()
         self._acls = latest
 
-    def _entries(self, resource_type: AclResourceType, name: str) -> Sequence[AccessControlEntry]:
-        index = self._by_type.get(resource_type)
-        return () if index is None else tuple(index.of(name))
 
-    def _decide(
-        self, who: Requester, operation: AclOperation, entries: Sequence[AccessControlEntry]
-    ) -> bool:
-        """Whether `entries`, the ACLs that match a resource, allow the operation."""
-        if self.is_super_user(who):
-            return True
-        if not entries:
-            return self._config.allows_without_acls
-        if any(_denies(entry, who, operation) for entry in entries):
-            return False
-        return any(_allows(entry, who, operation) for entry in entries)
+def _combined(who: Requester, operation: AclOperation, patterns: Iterable[_Pattern]) -> _Verdict:
+    verdicts = [pattern.cached_verdict(who, operation) for pattern in patterns]
+    return max(verdicts, default=_Verdict.NO_ACLS)
 
 
 def _fits(entry: AccessControlEntry, who: Requester) -> bool:
@@ -241,13 +310,12 @@ def _is_in(host: str, network: str) -> bool:
         return False  # The host is not an IP address.
 
 
-def _denies(entry: AccessControlEntry, who: Requester, operation: AclOperation) -> bool:
-    """A DENY is only for the operation that it names: denying DESCRIBE does not deny READ."""
-    named = entry.operation in (operation, AclOperation.ALL)
-    return entry.permission is Permission.DENY and named and _fits(entry, who)
+def _is_about(entry: AccessControlEntry, operation: AclOperation) -> bool:
+    """Whether an ACL applies to this operation.
 
-
-def _allows(entry: AccessControlEntry, who: Requester, operation: AclOperation) -> bool:
-    named = entry.operation in (operation, AclOperation.ALL)
-    implied = entry.operation in _IMPLIED.get(operation, ())
-    return entry.permission is Permission.ALLOW and (named or implied) and _fits(entry, who)
+    An ALLOW includes the operations that it implies, but a DENY applies only to the one that it
+    names: denying READ does not deny DESCRIBE.
+    """
+    if entry.operation in (operation, AclOperation.ALL):
+        return True
+    return entry.permission is Permission.ALLOW and entry.operation in _IMPLIED.get(operation, ())
