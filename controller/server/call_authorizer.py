@@ -29,11 +29,14 @@ from klamm.common.errors import ApiError, ErrorCode, UnreachableError
 from klamm.common.ids import NodeId, TopicId, format_uuid
 from klamm.common.metadata.access import CLUSTER, AclOperation, AclResourceType
 from klamm.common.metadata.image import MetadataImage
+from klamm.common.request_limits import RESOURCES_MAX, TOPICS_MAX
 from klamm.common.rpc.channel import BROKER_AGENT, broker_agent
+from klamm.common.rpc.status import BadRequestError
 from klamm.common.security.acls import ANYTHING, Acls, Authorizer, Requester
 from klamm.common.security.principals import ANONYMOUS, PrincipalRules
 from klamm.common.security.tokens import TokenError, TokenVerifier, bearer
 from klamm.common.telemetry.logs import logger
+from klamm.common.turns import Turns
 from klamm.v1 import admin_pb2 as admin
 from klamm.v1 import metadata_pb2 as metadata
 from klamm.v1 import records_pb2
@@ -80,11 +83,11 @@ _DESCRIBE = Action(AclOperation.DESCRIBE)
 
 
 def _create_topics(request: admin.CreateTopicsRequest, _: MetadataImage) -> Iterable[Action]:
-    return [_topic(AclOperation.CREATE, topic.name) for topic in request.topics]
+    return [_topic(AclOperation.CREATE, topic.name) for topic in _rows(request, "topics")]
 
 
 def _delete_topics(request: admin.DeleteTopicsRequest, image: MetadataImage) -> Iterable[Action]:
-    for row in request.topics:
+    for row in _rows(request, "topics"):
         if row.HasField("name"):
             yield _topic(AclOperation.DELETE, row.name)
         elif len(row.topic_id) == _ID_BYTES:
@@ -97,13 +100,13 @@ def _delete_topics(request: admin.DeleteTopicsRequest, image: MetadataImage) -> 
 def _create_partitions(
     request: admin.CreatePartitionsRequest, _: MetadataImage
 ) -> Iterable[Action]:
-    return [_topic(AclOperation.ALTER, topic.name) for topic in request.topics]
+    return [_topic(AclOperation.ALTER, topic.name) for topic in _rows(request, "topics")]
 
 
 def _alter_configs(
     request: admin.IncrementalAlterConfigsRequest, _: MetadataImage
 ) -> Iterable[Action]:
-    for resource in request.resources:
+    for resource in _rows(request, "resources", RESOURCES_MAX):
         if resource.resource_type == records_pb2.CONFIG_RESOURCE_TYPE_TOPIC:
             yield _topic(AclOperation.ALTER_CONFIGS, resource.resource_name)
         elif resource.resource_type == records_pb2.CONFIG_RESOURCE_TYPE_GROUP:
@@ -115,7 +118,7 @@ def _alter_configs(
 def _describe_topics(request: metadata.DescribeTopicsRequest, _: MetadataImage) -> Iterable[Action]:
     """Require DESCRIBE, and also DESCRIBE_CONFIGS because the response includes configs."""
     operations = (AclOperation.DESCRIBE, AclOperation.DESCRIBE_CONFIGS)
-    return _topics(operations, request.names, request.name_prefix)
+    return _topics(operations, _rows(request, "names"), request.name_prefix)
 
 
 def _list_topics(request: metadata.ListTopicsRequest, _: MetadataImage) -> Iterable[Action]:
@@ -128,7 +131,7 @@ def _watch_partitions(
     operations = [AclOperation.DESCRIBE]
     if request.with_configs:
         operations.append(AclOperation.DESCRIBE_CONFIGS)
-    return _topics(operations, request.topics, request.name_prefix)
+    return _topics(operations, _rows(request, "topics"), request.name_prefix)
 
 
 def _topics(operations: Sequence[AclOperation], names: Sequence[str], prefix: str) -> list[Action]:
@@ -137,6 +140,21 @@ def _topics(operations: Sequence[AclOperation], names: Sequence[str], prefix: st
         distinct = dict.fromkeys(names)
         return [_topic(operation, name) for name in distinct for operation in operations]
     return [_topic(operation, prefix)._replace(is_prefix=True) for operation in operations]
+
+
+def _rows(request: Any, field: str, limit: int = TOPICS_MAX) -> Any:
+    """Return a repeated field whose rows are authorized one by one.
+
+    The handler checks the same limit, but that would be too late: a request from a user without any
+    ACL can contain a million rows.
+
+    Raises:
+        BadRequestError: There are too many rows.
+    """
+    rows = getattr(request, field)
+    if len(rows) > limit:
+        raise BadRequestError({field: f"at most {limit} items are allowed, got {len(rows)}"})
+    return rows
 
 
 def _topic(operation: AclOperation, name: str) -> Action:
@@ -244,6 +262,8 @@ class CallAuthorizer:
         self._clock = clock
         self._own_agent = broker_agent(cluster_id)
         self._logged: set[str] = set()
+        self._renewals = Turns()
+        """After an ACL change, hundreds of watches may each have a thousand topics to recheck."""
         self._brokers: dict[str, None] = {}
         """The peer addresses of broker connections, least recently used first. Tracked only if
         there is no authorizer."""
@@ -255,6 +275,7 @@ class CallAuthorizer:
 
         Raises:
             ApiError: The caller is not authorized, or its token or certificate maps to no user.
+            BadRequestError: The request names more resources than are allowed.
             UnreachableError: The ACLs are not loaded yet, or the caller is a broker from a
                 different cluster, perhaps because its controller used to have this IP address.
         """
@@ -308,6 +329,8 @@ class CallAuthorizer:
         async def renew() -> None:
             nonlocal allowed_by
             latest = await self._known_acls(method)
+            if latest.acls is not allowed_by and callable(needed):
+                await self._renewals.wait()
             if latest.acls is not allowed_by:
                 allowed_by = self._check_all(latest, who, actions)
 

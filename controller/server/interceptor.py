@@ -47,8 +47,9 @@ class Permit(NamedTuple):
 
 Check = Callable[[str, "Context", Any], Awaitable[Permit | None]]
 """A function that authorizes a call, given its method, context and first request. It returns a
-`Permit`, or None for unlimited access. It raises ApiError to deny the call, and UnreachableError or
-WrongClusterError if the caller should try another server."""
+`Permit`, or None for unlimited access. It raises ApiError to deny the call, BadRequestError if the
+request is too large to check, and UnreachableError or WrongClusterError if the caller should try
+another server."""
 
 
 def user_agent(context: "Context") -> str:
@@ -103,7 +104,7 @@ def _check(
     async def authorize(context: "Context", request: Any) -> Permit:
         try:
             return await check(context, await _valid(context, request)) or Permit()
-        except (ApiError, UnreachableError, WrongClusterError) as error:
+        except (ApiError, BadRequestError, UnreachableError, WrongClusterError) as error:
             await abort(context, error)
 
     async def respond(request: Any, context: "Context") -> Any:

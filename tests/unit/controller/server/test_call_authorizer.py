@@ -23,7 +23,7 @@ from klamm.common.metadata.delta import MetadataDelta
 from klamm.common.metadata.image import MetadataImage
 from klamm.common.metadata.records import TopicRecord
 from klamm.common.persistent_map import Map
-from klamm.common.rpc.status import from_call
+from klamm.common.rpc.status import BadRequestError, from_call
 from klamm.common.rpc.transport import Transport
 from klamm.common.security.acls import Authorizer
 from klamm.common.security.principals import PrincipalRules
@@ -341,3 +341,16 @@ async def test_without_an_authorizer_a_client_does_not_become_a_broker_by_callin
         request = admin_pb2.CreateTopicsRequest(principal="User:bob")
         await open_to_all.check("/klamm.v1.AdminService/CreateTopics", client, request)
         assert request.principal == "User:ANONYMOUS"
+
+
+@pytest.mark.parametrize(
+    "method", [name for name, needed in METHODS.items() if callable(needed)], ids=str
+)
+async def test_rows_are_counted_before_they_are_authorized(method: str) -> None:
+    (call,) = (call for call in calls_of() if method.endswith(f"/{call.name}"))
+    for field in call.input_type.fields:
+        if field.is_repeated:
+            row: object = "secret" if field.message_type is None else {}
+            request = GetMessageClass(call.input_type)(**{field.name: [row] * 1_001})
+            with pytest.raises(BadRequestError, match=f"{field.name}: at most 1000 items"):
+                await verdict(None, method, request)
