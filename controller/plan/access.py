@@ -26,10 +26,17 @@ from klamm.common.metadata.access import (
 from klamm.common.metadata.records import AccessControlEntryRecord, UserScramCredentialRecord
 from klamm.common.security.acls import Acls
 
-DELETED_MAX = 10_000
-"""Maximum number of ACLs that one request may delete."""
+STORED_ACLS_MAX = 50_000
+"""Maximum number of stored ACLs. Every node indexes them all again whenever one changes."""
 
-COMPARISONS_MAX = 200_000
+STORED_CREDENTIALS_MAX = 20_000
+"""Maximum number of stored SCRAM credentials. Brokers scan them all to describe them."""
+
+DELETED_MAX = 10_000
+"""Maximum number of ACLs that one request may delete. An ACL counts once for each filter that it
+matches, because the response lists it that often."""
+
+COMPARISONS_MAX = 2 * STORED_ACLS_MAX
 """Maximum number of filter-to-ACL comparisons per request, which limits a request's CPU time.
 
 A filter with an exact resource name is compared only with the ACLs for that name.
@@ -90,22 +97,19 @@ def alter_acls(
     results = []
     for entry in added:
         result = _result(entry)
-        results.append(result)
         if result.error is ErrorCode.NONE and entry not in acls:
-            acls = acls.set(entry, None)
-            records.append(AccessControlEntryRecord(entry))
+            if len(acls) < STORED_ACLS_MAX:
+                acls = acls.set(entry, None)
+                records.append(AccessControlEntryRecord(entry))
+            else:
+                why = f"the cluster already has the maximum of {STORED_ACLS_MAX} ACLs; use prefixes"
+                result = AclResult(ErrorCode.POLICY_VIOLATION, why)
+        results.append(result)
     gone = _matching(acls, deleted)
     removed = dict.fromkeys(entry for acl in gone for entry in acl.entries)
-    if len(removed) > DELETED_MAX:
-        raise ApiError(
-            ErrorCode.INVALID_REQUEST,
-            f"{len(removed)} ACLs would be deleted; the limit is {DELETED_MAX}",
-        )
     records += [AccessControlEntryRecord(entry, removed=True) for entry in removed]
     if check and any(record.entry.resource_type is AclResourceType.CLUSTER for record in records):
-        for entry in removed:
-            acls = acls.delete(entry)
-        check(view.image.acls, acls)
+        check(view.image.acls, acls.update({}, removed))
     return Decision(tuple(records), (tuple(results), tuple(gone)))
 
 
@@ -115,7 +119,7 @@ def _matching(
     """The ACLs that each filter selects.
 
     Raises:
-        ApiError: INVALID_REQUEST: this would take more than COMPARISONS_MAX comparisons.
+        ApiError: INVALID_REQUEST: COMPARISONS_MAX or DELETED_MAX would be exceeded.
     """
     by_name: dict[str | None, list[AccessControlEntry]] = defaultdict(list)
     every = tuple(acls) if filters else ()
@@ -123,6 +127,7 @@ def _matching(
         by_name[entry.resource_name].append(entry)
     found = list[DeletedAcls]()
     comparisons = 0
+    match_count = 0
     for acl_filter in filters:
         has_name = (
             acl_filter.resource_name is not None
@@ -136,9 +141,15 @@ def _matching(
                 f"matching {len(filters)} filters against {len(every)} ACLs is too costly for one "
                 "request: send fewer filters, or name a resource in each",
             )
-        found.append(
-            DeletedAcls(tuple(sorted(e for e in candidates if matches_filter(e, acl_filter))))
-        )
+        matches = [entry for entry in candidates if matches_filter(entry, acl_filter)]
+        match_count += len(matches)
+        if match_count > DELETED_MAX:
+            raise ApiError(
+                ErrorCode.INVALID_REQUEST,
+                f"the filters have at least {match_count} matches, but the limit per request is "
+                f"{DELETED_MAX}: send fewer or narrower filters",
+            )
+        found.append(DeletedAcls(tuple(sorted(matches))))
     return found
 
 
@@ -147,14 +158,20 @@ def alter_scram(view: View, changes: Sequence[ScramChange]) -> Decision[tuple[Sc
     by_user: dict[str, list[ScramChange]] = {}
     for change in changes:
         by_user.setdefault(change.user[0], []).append(change)
-    refused = {user: _refusal(view, of_user) for user, of_user in by_user.items()}
-    records = tuple(
-        UserScramCredentialRecord(*change)
-        for user, of_user in by_user.items()
-        for change in of_user
-        if refused[user].error is ErrorCode.NONE
-    )
-    return Decision(records, tuple(refused.values()))
+    records: list[UserScramCredentialRecord] = []
+    results: list[ScramResult] = []
+    room = max(0, STORED_CREDENTIALS_MAX - len(view.image.scram))
+    for user, of_user in by_user.items():
+        result = _refusal(view, of_user)
+        new_count = sum(change.user not in view.image.scram for change in of_user)
+        if result.error is ErrorCode.NONE and new_count > room:
+            why = f"the cluster can store at most {STORED_CREDENTIALS_MAX} SCRAM credentials"
+            result = ScramResult(user, ErrorCode.POLICY_VIOLATION, why)
+        if result.error is ErrorCode.NONE:
+            room -= new_count
+            records += [UserScramCredentialRecord(*change) for change in of_user]
+        results.append(result)
+    return Decision(tuple(records), tuple(results))
 
 
 def _result(entry: AccessControlEntry) -> AclResult:

@@ -59,11 +59,12 @@ def configs(image: MetadataImage) -> Rows:
     }
 
 
-def page(rows: Rows, after: str, size: int) -> tuple[list[Any], str]:
+def page(listing: Listing, image: MetadataImage, after: str, size: int) -> tuple[list[Any], str]:
     """Return up to `size` rows that follow the key `after`, and the key to continue from.
 
-    The returned key is empty on the last page.
+    The returned key is empty on the last page. This sorts all the rows, so call it in a thread.
     """
+    rows = listing(image)
     keys = sorted(row for row in rows if row > after)
     found = list[Any]()
     size_bytes = 0

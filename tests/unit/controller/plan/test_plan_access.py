@@ -149,3 +149,41 @@ def test_many_filters_are_compared_with_few_acls_or_refused() -> None:
     with pytest.raises(ApiError, match="name a resource") as refused:
         alter_acls(view, [], [AclFilter(principal=f"User:{number}") for number in range(1_000)])
     assert refused.value.code is ErrorCode.INVALID_REQUEST
+
+
+def test_overlapping_filters_count_each_match() -> None:
+    """The response lists an ACL once for each filter, so it would be too large for a client."""
+    acls = [READ._replace(resource_name=f"topic-{number}") for number in range(1_000)]
+    view = after(EMPTY, alter_acls(EMPTY, acls, []).records)
+    assert len(alter_acls(view, [], [AclFilter()] * 10).records) == 1_000
+    with pytest.raises(ApiError, match="11000 matches, but the limit per request is 10000"):
+        alter_acls(view, [], [AclFilter()] * 11)
+
+
+def test_the_number_of_acls_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
+    view = after(EMPTY, alter_acls(EMPTY, [READ, ALL], []).records)
+    monkeypatch.setattr("controller.plan.access.STORED_ACLS_MAX", 3)
+    records, (added, _) = alter_acls(view, [ONE, GROUP, READ], [])
+    errors = [result.error for result in added]
+    assert errors == [ErrorCode.NONE, ErrorCode.POLICY_VIOLATION, ErrorCode.NONE]
+    view = after(view, records)
+    monkeypatch.setattr("controller.plan.access.STORED_ACLS_MAX", 1)
+    assert len(alter_acls(view, [], [AclFilter()]).records) == 3, "all can still be deleted"
+
+
+def test_the_number_of_credentials_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
+    def errors_of(view: View, **credentials: ScramCredential | None) -> tuple[View, list[str]]:
+        changes = [
+            ScramChange((user, ScramMechanism.SCRAM_SHA_256), credential)
+            for user, credential in credentials.items()
+        ]
+        records, results = alter_scram(view, changes)
+        return after(view, records), [result.error.name for result in results]
+
+    password = ScramCredential(salt=b"s", stored_key=b"k", server_key=b"k", iterations=4_096)
+    monkeypatch.setattr("controller.plan.access.STORED_CREDENTIALS_MAX", 2)
+    view, errors = errors_of(EMPTY, alice=password, bob=password, carol=password)
+    assert errors == ["NONE", "NONE", "POLICY_VIOLATION"]
+    monkeypatch.setattr("controller.plan.access.STORED_CREDENTIALS_MAX", 1)
+    view, errors = errors_of(view, alice=password._replace(salt=b"new"), bob=None)
+    assert errors == ["NONE", "NONE"], "stored credentials can still be changed and deleted"
