@@ -60,4 +60,8 @@ class Assignment(NamedTuple):
 
 
 def excluding(ids: Collection[NodeId], gone: Collection[NodeId]) -> Nodes:
-    return tuple([node_id for node_id in ids if node_id not in gone]) if ids else ()
+    """Return `ids` without those in `gone`, in linear time even for a hundred replicas."""
+    if not ids or not gone:
+        return tuple(ids)
+    excluded = set(gone)
+    return tuple([node_id for node_id in ids if node_id not in excluded])

@@ -120,6 +120,8 @@ def in_sync_on(
     """
     for topic in reversed(list(view.image.topics.by_id.values())):
         for partition in topic.partitions:
+            if broker not in partition.replicas:
+                continue  # The usual case in a large cluster, and much quicker to check.
             if broker in partition.isr or (
                 or_eligible
                 and (

@@ -60,6 +60,7 @@ def grow(
     records: list[MetadataRecord] = []
     results: list[GrowResult] = []
     size = RequestSize()
+    usable = usable_brokers(view)
     active = active_brokers(view)
     altered_topics = conditions.AlteredTopics(if_unchanged_since)
     for request in asked:
@@ -74,7 +75,7 @@ def grow(
                 raise ApiError(
                     ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"topic {request.name!r} does not exist"
                 )
-            replicas = _replicas(view, topic, request, size, draw)
+            replicas = _replicas(view, usable, topic, request, size, draw)
             size.add(replicas)
             charge(len(replicas))
         except ApiError as error:
@@ -104,7 +105,12 @@ def _after_restores(new: PartitionImage, topic: TopicImage) -> PartitionImage:
 
 
 def _replicas(
-    view: View, topic: TopicImage, asked: MorePartitions, size: RequestSize, draw: Draw
+    view: View,
+    usable: list[placement.UsableBroker],
+    topic: TopicImage,
+    asked: MorePartitions,
+    size: RequestSize,
+    draw: Draw,
 ) -> list[tuple[NodeId, ...]]:
     there = len(topic.partitions)
     more = asked.num_partitions - len(topic.partitions)
@@ -122,7 +128,7 @@ def _replicas(
     factor = len(Assignment.from_partition(topic.partitions[0]).target)
     size.check(more, factor)
     if not asked.assignments:
-        return placement.place(usable_brokers(view), more, factor, draw)
+        return placement.place(usable, more, factor, draw)
     if len(asked.assignments) != more:
         raise ApiError(
             ErrorCode.INVALID_REPLICA_ASSIGNMENT,

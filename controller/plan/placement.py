@@ -23,6 +23,7 @@ from typing import TypeVar
 from controller.plan.decision import Draw
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import NodeId
+from klamm.common.request_limits import REPLICAS_MAX
 
 T = TypeVar("T")
 
@@ -82,6 +83,11 @@ def _check(usable: int, unfenced: int, replication_factor: int) -> None:
             f"replication factor of {replication_factor} cannot be reached because only {usable} "
             "broker(s) are registered.",
         )
+    if replication_factor > REPLICAS_MAX:
+        raise ApiError(
+            ErrorCode.INVALID_REPLICATION_FACTOR,
+            f"the replication factor must be at most {REPLICAS_MAX}, got {replication_factor}",
+        )
     if unfenced == 0:
         raise ApiError(
             ErrorCode.INVALID_REPLICATION_FACTOR,
@@ -101,9 +107,9 @@ class _Racks:
     """Picks brokers for new replicas in round-robin order, alternating between racks."""
 
     def __init__(self, brokers: Sequence[UsableBroker]) -> None:
-        racks: dict[str | None, _Rack] = {}
+        racks: dict[str | None, _Rack] = defaultdict(_Rack)
         for broker in sorted(brokers, key=lambda broker: broker.broker_id):
-            rack = racks.setdefault(broker.rack, _Rack())
+            rack = racks[broker.rack]
             (rack.fenced if broker.fenced else rack.unfenced).append(broker.broker_id)
         self._up = deque(rack for rack in racks.values() if rack.unfenced)
         self._down = deque(rack for rack in racks.values() if not rack.unfenced)

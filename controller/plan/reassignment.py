@@ -19,6 +19,7 @@ from controller.plan.view import View
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import NodeId, Offset
 from klamm.common.metadata.image import PartitionImage
+from klamm.common.request_limits import REPLICAS_MAX
 
 
 class Reassignment(NamedTuple):
@@ -77,6 +78,7 @@ def alter(
             else:
                 check_replicas(view, number, replicas)
                 assignment = Assignment.from_partition(partition).towards(replicas)
+                _check_width(partition, assignment)
                 if not may_change_factor:
                     _check_factor(partition, replicas)
         except ApiError as error:
@@ -124,6 +126,16 @@ def _assignment_before(
             "in sync",
         )
     return Assignment(original)
+
+
+def _check_width(partition: PartitionImage, assignment: Assignment) -> None:
+    count = len(assignment.replicas)
+    if count > max(REPLICAS_MAX, len(partition.replicas)):
+        raise ApiError(
+            ErrorCode.INVALID_REPLICA_ASSIGNMENT,
+            f"the partition would have {count} old and new replicas during the reassignment, but "
+            f"the limit is {REPLICAS_MAX}: move fewer replicas at a time",
+        )
 
 
 def _check_factor(partition: PartitionImage, replicas: tuple[NodeId, ...]) -> None:

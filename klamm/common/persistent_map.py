@@ -37,6 +37,9 @@ class Map(Mapping[K, V]):
         def get(self, key, default=None):
             return self._buckets[hash(key) % len(self._buckets)].get(key, default)
 
+    def __contains__(self, key: object) -> bool:
+        return key in self._buckets[hash(key) % len(self._buckets)]
+
     def __iter__(self) -> Iterator[K]:
         return chain.from_iterable(self._buckets)
 

@@ -14,6 +14,10 @@ RESOURCES_MAX = 1_000
 PARTITIONS_MAX = 10_000
 """Partitions that one request creates, or that it names."""
 
+REPLICAS_MAX = 100
+"""Replicas of one partition, even while it is being reassigned. The leader of a partition with more
+could not report its ISR."""
+
 TOTAL_REPLICAS_MAX = 100_000
 """Replicas that one request creates, assigns to partitions, or lists as stored on a broker."""
 

@@ -8,11 +8,10 @@ multi-line YAML. The controllers validate the names.
 import re
 from dataclasses import dataclass
 
-from klamm.common.request_limits import PARTITIONS_MAX, TOPICS_MAX
+from klamm.common.request_limits import PARTITIONS_MAX, REPLICAS_MAX, TOPICS_MAX
 
 KEY = "klamm.create.topics"
 MIN_BROKERS_KEY = "klamm.create.topics.min.brokers"
-REPLICAS_MAX = 100
 _FORM = "NAME:PARTITIONS:REPLICAS[:CLEANUP_POLICY]"
 
 

@@ -33,7 +33,7 @@ def is_foreign(
     registered = image.brokers.get(broker_id)
     if registered is not None and any(log_dir in log_dirs for log_dir in registered.log_dirs):
         return False
-    topic_ids = set(stored)
+    topic_ids = list(stored)
     return bool(topic_ids) and not any(topic_id in image.topics.by_id for topic_id in topic_ids)
 
 

@@ -86,6 +86,12 @@ def test_impossible_placements_are_refused(usable: list[UsableBroker], factor: i
     assert raised.value.code is ErrorCode.INVALID_REPLICATION_FACTOR
 
 
+def test_a_partition_gets_no_more_replicas_than_its_leader_can_report() -> None:
+    assert len(place(brokers(101), 1, 100, lambda _: 0)[0]) == 100
+    with pytest.raises(ApiError, match="must be at most 100, got 101"):
+        place(brokers(101), 1, 101, lambda _: 0)
+
+
 def test_many_partitions_can_be_placed_with_a_single_unfenced_broker() -> None:
     assert set(placed(brokers(3, fenced=frozenset({1, 2})), 50, 1)) == {(0,)}
 

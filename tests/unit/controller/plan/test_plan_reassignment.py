@@ -321,3 +321,14 @@ def test_a_cancellation_during_a_failover_does_not_count_on_the_lost_broker(
     view = replayed(view, brokers.fence(view, nodes(1)).records)
     (result,) = reassignment.alter(view, [Reassignment("orders", 1, None)]).results
     assert result.error is ErrorCode.INVALID_REPLICA_ASSIGNMENT
+
+
+def test_a_reassignment_leaves_an_isr_that_its_leader_can_report() -> None:
+    """AlterPartition accepts an ISR of at most 100 replicas, and a move keeps the old ones."""
+    old = tuple(range(1, 61))
+    view = with_topic(cluster(range(1, 121)), (old, old, 1))
+    moves = [Reassignment("orders", 0, nodes(*range(first, first + 60))) for first in (41, 42)]
+    allowed, rejected = (reassignment.alter(view, [move]).results[0] for move in moves)
+    assert allowed.error is ErrorCode.NONE
+    assert rejected.error is ErrorCode.INVALID_REPLICA_ASSIGNMENT
+    assert "101 old and new replicas" in rejected.message
