@@ -13,6 +13,7 @@ These modules are commands. README.md in this directory explains how to run them
     many_brokers.py     how many stub brokers the controllers can handle
     security.py         the cost of TLS and ACLs
     function_calls.py   the Python function calls that one record causes in the brokers
+    longest_steps_grpc.py   how long one gRPC call can hold a controller's event loop
     yardstick/          which bugs of public projects the sweep finds
 
 These modules are parts of `beside_kafka.py`:

@@ -9,6 +9,8 @@ targets.py    all targets, by name        engine.py     the default engine, and 
 coverage.py   the engine that is guided by coverage
 
 whole_controller.py   a controller with simulated time, disk and sockets, for controller_requests.py
+largest_calls.py      the most expensive gRPC calls, and the stored states that make them so
+longest_step.py       measures how long those calls hold a controller's event loop
 
 The targets are in controller_requests.py, kafka_codec.py, log_files.py, metadata_records.py,
 quorum_messages.py, record_batches.py, sasl_messages.py, small_files.py and snapshots.py.

@@ -42,6 +42,8 @@ T = TypeVar("T")
 
 CLUSTER_ID = "fuzzed"
 NODE_ID = 100
+HOST = "127.0.0.1"
+"""The address from which calls come by default."""
 DIRECTORY = Path("/metadata")
 DIRECTORY_ID = UUID(int=NODE_ID)
 CALL_S = 2 * LEASE_MS / 1_000
@@ -61,10 +63,11 @@ CONFIG = ControllerConfig.for_tests(
 class Call:
     """The server's context of one call. Afterwards, it has what the caller has received."""
 
-    def __init__(self, handler: Any, requests: Sequence[bytes]) -> None:
+    def __init__(self, handler: Any, requests: Sequence[bytes], host: str) -> None:
         self.responses: list[bytes] = []
         self.code = grpc.StatusCode.OK
         self._handler = handler
+        self._host = host
         self._requests = deque(requests)
 
     async def run(self) -> None:
@@ -97,7 +100,7 @@ class Call:
         return {}
 
     def peer(self) -> str:
-        return "ipv4:127.0.0.1:4711"
+        return f"ipv4:{self._host}:4711"
 
 
 class Server:
@@ -150,10 +153,10 @@ class WholeController:
             self._check_tasks()
             await asyncio.sleep(0.01)
 
-    async def call(self, method: Any, *requests: bytes) -> Call:
+    async def call(self, method: Any, *requests: bytes, host: str = HOST) -> Call:
         """Make the call with this descriptor. Raises whatever its handler raises."""
         server = cast("Server", self._app._server._server)
-        call = Call(await server.handler(path_of(method)), requests)
+        call = Call(await server.handler(path_of(method)), requests, host)
         running = asyncio.create_task(call.run())
         await asyncio.wait((running,), timeout=CALL_S)
         if not running.cancel():
