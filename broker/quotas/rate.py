@@ -10,6 +10,8 @@ ten seconds' worth of its quota in one burst.
 from collections import deque
 from typing import Generic, NamedTuple, TypeVar
 
+from klamm.common.metadata.quotas import throttle_ms
+
 RATES_MAX = 10_000
 """Number of clients whose rates are kept."""
 
@@ -53,7 +55,7 @@ class Rate:
     def wait_ms(self, limit: float, now_ms: int, more: float = 0.0) -> int:
         """Returns in how many ms the rate, including `more`, is at most `limit` per second; 0 if it
         is now."""
-        return max(0, round(1_000 * (more - self.room(limit, now_ms)) / limit))
+        return throttle_ms(more - self.room(limit, now_ms), limit)
 
     def room(self, limit: float, now_ms: int) -> float:
         """Returns how much more is allowed by `limit` per second; negative if the rate is over

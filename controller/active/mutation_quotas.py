@@ -14,7 +14,14 @@ from typing import NamedTuple
 
 from klamm.common.clock import Clock
 from klamm.common.errors import ApiError, ErrorCode
-from klamm.common.metadata.quotas import CONTROLLER_MUTATION_RATE, Client, Limit, Quotas, limit_of
+from klamm.common.metadata.quotas import (
+    CONTROLLER_MUTATION_RATE,
+    Client,
+    Limit,
+    Quotas,
+    limit_of,
+    throttle_ms,
+)
 
 BUCKETS_MAX = 10_000
 """Maximum number of token buckets. At the limit, the half with the most tokens is dropped."""
@@ -58,8 +65,7 @@ class MutationQuotas:
 
     def wait_ms(self, limit: Limit) -> int:
         """Return how long the client must wait until its token balance is no longer negative."""
-        owed = -self._now(limit).tokens
-        return max(0, round(owed / limit.value * 1_000))
+        return throttle_ms(-self._now(limit).tokens, limit.value)
 
     def _now(self, limit: Limit) -> Bucket:
         bucket = self._buckets.get(limit.shared_by)

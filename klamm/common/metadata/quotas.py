@@ -26,6 +26,9 @@ IP = "ip"
 DEFAULT = ""
 """The name for the default quota of a type."""
 
+THROTTLE_MS_MAX = 2**31 - 1
+"""The longest throttle time that fits in a response, about 25 days."""
+
 CLIENT_ID_CHARACTERS_MAX = 1_024
 """Longer client ids are truncated, since they are kept in memory."""
 
@@ -91,3 +94,11 @@ def limit_of(quotas: Quotas, key: str, client: Client) -> Limit | None:
 def client_of(principal: str, client_id: str | None) -> Client:
     """The client with this principal, such as `User:u`, and client id."""
     return Client(principal.partition(":")[2], (client_id or "")[:CLIENT_ID_CHARACTERS_MAX])
+
+
+def throttle_ms(excess: float, limit: float) -> int:
+    """How long a client must wait after it has used `excess` more than `limit` per second allows.
+
+    A quota can be any positive number, so the excess or the quotient may be infinite.
+    """
+    return round(max(0, min(1_000 * excess / limit, THROTTLE_MS_MAX)))
