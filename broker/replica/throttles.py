@@ -11,6 +11,8 @@ available to the replicas that are catching up.
 """
 
 import asyncio
+from array import array
+from bisect import bisect_left
 from dataclasses import replace
 
 from broker.quotas.replication import ReplicationQuota
@@ -18,11 +20,33 @@ from broker.replica.context import FetchedRow, FetchRow
 from broker.replica.partition import Partition
 from klamm.common.clock import Clock
 from klamm.common.config import throttles
+from klamm.common.config.keys import INT_MAX
 from klamm.common.config.throttles import Side, ThrottledReplicas
 from klamm.common.ids import NodeId, TopicPartition
 from klamm.common.metadata import image as images
 from klamm.common.metadata.records import ResourceType
 from klamm.common.telemetry import metrics
+
+SHORT_LIST_CHARACTERS_MAX = 128
+"""A list of throttled replicas up to this length is parsed as soon as a fetch needs it. The longest
+lists take milliseconds each, and one fetch may need a thousand, so those are parsed later, one in
+each iteration of the event loop."""
+
+
+class _OwnPartitions:
+    """The partitions for which a topic's list of throttled replicas names this broker."""
+
+    def __init__(self, text: str, me: NodeId) -> None:
+        self.text = text
+        replicas = ThrottledReplicas.parse(text)
+        self._is_all = replicas.is_all
+        own = (index for index, broker in replicas.pairs if broker == me and index <= INT_MAX)
+        self._indexes = array("i", sorted(own))
+        """Sorted. A set would take ten times as much memory as the text."""
+
+    def __contains__(self, index: int) -> bool:
+        position = bisect_left(self._indexes, index)
+        return self._is_all or index in self._indexes[position : position + 1]
 
 
 class Throttle:
@@ -37,8 +61,10 @@ class Throttle:
         self._side = side
         self._me = me
         self._clock = clock
-        self._replicas: dict[str, ThrottledReplicas] = {}
+        self._parsed: dict[str, _OwnPartitions] = {}
         """The parsed lists, by topic."""
+        self._unparsed: dict[str, None] = {}
+        """The topics whose long lists are waiting to be parsed."""
         self._bytes = metrics.BROKER_THROTTLED_BYTES.labels(side.value)
 
     def on_configs_changed(self) -> None:
@@ -48,17 +74,42 @@ class Throttle:
         if rate is not None or self.quota.rate is not None:
             self.changes += 1
         self.quota.set_rate(rate, self._clock.monotonic_ms())
-        self._replicas.clear()
+        self._parsed = {
+            topic: parsed
+            for topic, parsed in self._parsed.items()
+            if rate is not None and parsed.text and parsed.text == self._list_of(topic)
+        }
 
     def applies_to(self, name: TopicPartition) -> bool:
-        """Whether there is a rate, and the topic lists this broker's replica."""
+        """Whether there is a rate, and the topic lists this broker's replica.
+
+        Until a long list has been parsed, it counts as listing every replica. That can only delay a
+        replica that is out of sync.
+        """
         if self.quota.rate is None:
             return False
-        replicas = self._replicas.get(name.topic)
-        if replicas is None:
-            text = self.image.config(ResourceType.TOPIC, name.topic).get(self._side.replicas_key)
-            replicas = self._replicas[name.topic] = ThrottledReplicas.parse(text or "")
-        return replicas.includes(name.partition, self._me)
+        parsed = self._parsed.get(name.topic)
+        if parsed is None:
+            text = self._list_of(name.topic)
+            if len(text) > SHORT_LIST_CHARACTERS_MAX:
+                if not self._unparsed:
+                    asyncio.get_running_loop().call_soon(self._parse_next)
+                self._unparsed[name.topic] = None
+                return True
+            parsed = self._parsed[name.topic] = _OwnPartitions(text, self._me)
+        return name.partition in parsed
+
+    def _list_of(self, topic: str) -> str:
+        return self.image.config(ResourceType.TOPIC, topic).get(self._side.replicas_key, "")
+
+    def _parse_next(self) -> None:
+        topic = next(iter(self._unparsed))
+        del self._unparsed[topic]
+        self._parsed[topic] = _OwnPartitions(self._list_of(topic), self._me)
+        if self._unparsed:
+            asyncio.get_running_loop().call_soon(self._parse_next)
+        else:
+            self.changes += 1
 
     def count(self, size_bytes: int) -> None:
         """Add throttled bytes to the metric."""
