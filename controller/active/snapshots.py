@@ -14,6 +14,7 @@ import asyncio
 import random
 import time
 from collections.abc import Callable, Iterator
+from functools import partial
 from typing import ParamSpec, TypeVar
 
 from controller.active.decisions import DecisionLog
@@ -33,7 +34,7 @@ from klamm.common.ids import Offset, OffsetAndEpoch
 from klamm.common.log.disk_errors import NO_SPACE
 from klamm.common.log.records import CorruptBatchError
 from klamm.common.log.snapshot import CorruptSnapshotError, PartFile, format_name
-from klamm.common.metadata.snapshot_batches import last_timestamp_ms
+from klamm.common.metadata.snapshot_batches import last_timestamp_ms, read_first_batch
 from klamm.common.telemetry import metrics
 from klamm.common.telemetry.logs import RepeatedFailures, logger
 
@@ -69,9 +70,6 @@ commit."""
 
 SYNC_BYTES = 512 * 1024
 """Bytes written to a snapshot's file between two fsyncs."""
-
-HEADER_BYTES_MAX = 1024 * 1024
-"""How much of a snapshot is read to find its timestamp."""
 
 
 class Snapshots:
@@ -296,10 +294,9 @@ class Snapshots:
 
     async def _timestamp_ms(self, snapshot_id: OffsetAndEpoch) -> int:
         if snapshot_id not in self._timestamps:
-            data = await _in_thread(
-                self._quorum.snapshot_files.read, snapshot_id, 0, HEADER_BYTES_MAX
-            )
+            read = partial(self._quorum.snapshot_files.read, snapshot_id)
             try:
+                data = await _in_thread(read_first_batch, read)
                 self._timestamps[snapshot_id] = last_timestamp_ms(data)
             except (CorruptBatchError, CorruptSnapshotError):
                 # The snapshot is damaged, or was deleted meanwhile: its age does not matter.

@@ -12,7 +12,7 @@ from google.protobuf.message import DecodeError
 from controller.raft.effects import AppendControl, AppendVoters
 from controller.raft.messages import FetchedBatch
 from controller.raft.voters import REMOVED_MAX, ReplicaKey, Voter, VoterHistory, VoterSet
-from klamm.common.config.listeners import is_host
+from klamm.common.config.listeners import ENDPOINT_CHARACTERS_MAX, is_host
 from klamm.common.data_format import FORMAT
 from klamm.common.ids import NO_NODE, DirectoryId, Epoch, NodeId, Offset
 from klamm.common.log.record_batch import build_batch, iter_batches, read_records
@@ -24,8 +24,6 @@ from klamm.common.quorum.event_codec import loss_to_wire
 from klamm.common.quorum.events import ElectionCause, LossReason
 from klamm.v1 import records_pb2 as pb
 
-ENDPOINT_CHARACTERS_MAX = 255
-"""Maximum length of a host name (the DNS limit) or a listener name."""
 PORT_MAX = 65_535
 
 HEADER_RECORDS = Offset(2)
@@ -206,6 +204,23 @@ def endpoint_from_wire(at: pb.Endpoint) -> Endpoint:
     return Endpoint(
         name=at.name, host=at.host, port=at.port, security_protocol=at.security_protocol
     )
+
+
+def reported_endpoint(at: pb.Endpoint) -> Endpoint:
+    """Parse and validate the endpoint that a controller reports for itself.
+
+    The leader may write it to the log, so its security protocol has a limit. `endpoint_from_wire`
+    cannot enforce that limit, because it also reads the logs that were written without one.
+
+    Raises:
+        ValueError: The endpoint is invalid.
+    """
+    if len(at.security_protocol) > ENDPOINT_CHARACTERS_MAX:
+        raise ValueError(
+            f"invalid endpoint: security_protocol must be at most {ENDPOINT_CHARACTERS_MAX} "
+            f"characters, got {len(at.security_protocol)}"
+        )
+    return endpoint_from_wire(at)
 
 
 def voter_from_wire(wire: pb.Voter) -> Voter:

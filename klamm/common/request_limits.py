@@ -23,3 +23,9 @@ TOTAL_REPLICAS_MAX = 100_000
 
 INCARNATIONS_MAX = 100
 """Incarnations that a broker remembers, of starts that have failed while they registered."""
+
+CALLER_CHARACTERS_MAX = 1_024
+"""The length of a principal, a user name, a request id, or a string in an ACL."""
+
+SECRET_BYTES_MAX = 1_024
+"""The size of the salt, and of each key, of a SCRAM credential."""

@@ -12,6 +12,7 @@ from collections.abc import Iterable
 
 from klamm.common.directory import InitialUsers
 from klamm.common.metadata.access import ScramCredential, ScramMechanism, ScramUser
+from klamm.common.request_limits import CALLER_CHARACTERS_MAX, SECRET_BYTES_MAX
 from klamm.common.security import scram
 from klamm.kafka_cli.command import ToolError
 
@@ -51,6 +52,11 @@ def _user(text: str) -> tuple[ScramUser, ScramCredential]:
         values[key.strip()] = value[1:-1] if is_quoted else value
     if not values.get("name"):
         raise ToolError("You must supply 'name' to add-scram")
+    if len(values["name"]) > CALLER_CHARACTERS_MAX:
+        raise ToolError(
+            f"The 'name' of --add-scram must be at most {CALLER_CHARACTERS_MAX} characters, got "
+            f"{len(values['name'])}"
+        )
     number = values.get("iterations", str(ITERATIONS[0]))
     if not number.isdecimal() or int(number) not in ITERATIONS:
         raise ToolError(
@@ -79,4 +85,8 @@ def _bytes(values: dict[str, str], key: str) -> bytes:
         data = b""
     if not data:
         raise ToolError(f"The '{key}' of --add-scram must be non-empty base64")
+    if len(data) > SECRET_BYTES_MAX:
+        raise ToolError(
+            f"The '{key}' of --add-scram must be at most {SECRET_BYTES_MAX} bytes, got {len(data)}"
+        )
     return data

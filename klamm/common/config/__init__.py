@@ -15,7 +15,7 @@ Later sources override earlier ones: file, environment, --override.
     client                    reads the file of --command-config
     properties, listeners, durations, initial_topics    parsers of files and values
 
-    keys                      defines a key's type, default and allowed values
+    keys                      defines a key's type, default and allowed values, and parses them
     node_keys, broker_keys, controller_keys, security_keys, share_keys    the keys of nodes
     topic_keys, group_keys, client_metrics_keys    the keys of topics, groups and subscriptions
     dynamic_keys              the keys that can be changed while brokers run

@@ -15,6 +15,8 @@ from ipaddress import IPv6Address, ip_address
 from klamm.common.ids import NodeId
 
 PORT_MAX = 65_535
+ENDPOINT_CHARACTERS_MAX = 255
+"""Maximum length of a host name (the DNS limit), a listener name or a security protocol."""
 SECURITY_PROTOCOLS = ("PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL")
 
 _LISTENER = re.compile(r"([A-Za-z0-9_.-]+)://(\[[0-9A-Fa-f:.%]+\]|[^:/\[\]@,\s]*):(-?\d+)")
@@ -127,6 +129,8 @@ def _listener(text: str, protocols: dict[str, str], controller_names: tuple[str,
     if match is None:
         raise ValueError(f"must be a list of NAME://HOST:PORT, got {text!r}")
     name = match.group(1).upper()
+    _check_length(name, "listener names")
+    _check_length(match.group(2), "host names")
     protocol = protocols.get(name, "PLAINTEXT" if name in controller_names else "")
     if not protocol:
         raise ValueError(
@@ -167,7 +171,16 @@ def _voter(text: str) -> QuorumVoter:
         host, port = parse_address(match.group(2))
     except ValueError:
         raise ValueError(f"must be a list of ID@HOST:PORT, got {text!r}") from None
+    _check_length(host, "host names")
     return QuorumVoter(voter_id=NodeId(int(match.group(1))), host=host, port=port)
+
+
+def _check_length(text: str, what: str) -> None:
+    """Endpoints are written to the metadata log, whose readers reject longer names."""
+    if len(text) > ENDPOINT_CHARACTERS_MAX:
+        raise ValueError(
+            f"must use {what} of at most {ENDPOINT_CHARACTERS_MAX} characters, got {len(text)}"
+        )
 
 
 def _port(text: str, whole: str) -> int:

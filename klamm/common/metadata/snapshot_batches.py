@@ -7,7 +7,7 @@
 Header and footer are control batches. The header contains the voters (KIP-630).
 """
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 from google.protobuf.message import DecodeError
@@ -37,11 +37,15 @@ from klamm.common.metadata.snapshot import records
 from klamm.v1 import records_pb2 as pb
 
 BATCH_BYTES = 32 * 1024
-"""A batch ends when it has reached this size. Since a record has a few KiB at most, it is never
-much larger."""
+"""A batch ends when it has reached this size. Its last record can make it larger."""
 
 BATCH_RECORDS_MAX = 250
 """A batch also ends after this many records."""
+
+FIRST_BATCH_BYTES_MAX = 32 * 1024 * 1024
+"""The most that is read of a snapshot's first batch, which contains the voters. It usually has less
+than a kilobyte, but endpoints were once limited only by the size of a request: 2 MiB for each of up
+to 15 voters."""
 
 
 def image_batches(
@@ -155,6 +159,21 @@ class SnapshotReader:
             self.header = header
             self.last_timestamp_ms = header.last_contained_log_timestamp_ms
         self._complete = kind == ControlType.SNAPSHOT_FOOTER
+
+
+def read_first_batch(read: Callable[[int, int], bytes]) -> bytes:
+    """Read a snapshot's first batch, or as much of it as exists.
+
+    Args:
+        read: Takes a position and a maximum size, and returns those bytes of the snapshot.
+
+    Raises:
+        CorruptBatchError: The snapshot does not begin with a batch.
+    """
+    start = read(0, HEADER_BYTES)
+    if len(start) < HEADER_BYTES:
+        return start
+    return read(0, min(peek_header(start).size_bytes, FIRST_BATCH_BYTES_MAX))
 
 
 def last_timestamp_ms(first_batch: bytes | memoryview) -> int:

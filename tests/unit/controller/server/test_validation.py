@@ -185,13 +185,13 @@ def names(*given: str) -> list[admin.NewTopic]:
         (
             validation.change_voters(
                 admin.ChangeVotersRequest(
-                    remove=records_pb2.Voter(
+                    update=records_pb2.Voter(
                         voter_id=0,
                         endpoint=records_pb2.Endpoint(name="x" * 250, host="c1", port=9093),
                     )
                 )
             ),
-            ["remove.endpoint.name"],
+            ["update.endpoint.name"],
         ),
         # The fuzzer's findings: with each of these, a handler or a task has raised an exception.
         (

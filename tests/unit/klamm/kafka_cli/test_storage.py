@@ -134,6 +134,17 @@ def test_what_has_no_effect_is_named(
     assert re.search(f"WARN {options[0]} .*has no effect", capsys.readouterr().err)
 
 
+@pytest.mark.parametrize(
+    "values", [f"name={'a' * 1_025}", f"name=a,salt={'A' * 1_368}"], ids=["name", "salt"]
+)
+def test_initial_users_have_the_same_limits_as_others(
+    values: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    user = f"SCRAM-SHA-256=[{values},password=b]"
+    assert run("format", "-t", "orders", "-c", configured(tmp_path, BOTH), "-S", user) == 1
+    assert "at most 1024" in " ".join(capsys.readouterr().err.split())
+
+
 def test_the_controller_gets_users_without_their_passwords(tmp_path: Path) -> None:
     mechanism = ScramMechanism.SCRAM_SHA_512
     salt = b"salt"

@@ -31,6 +31,8 @@ def test_listeners() -> None:
         (("PLAINTEXT://h:65536",), "ports between 0 and 65535"),
         (("PLAINTEXT://h:-1",), "ports between 0 and 65535"),
         (("OTHER://h:1",), "OTHER, which has no protocol in listener.security.protocol.map"),
+        ((f"HOST://{'h' * 256}:1",), "host names of at most 255 characters, got 256"),
+        ((f"{'N' * 256}://h:1",), "listener names of at most 255 characters, got 256"),
         (("HOST://h:1", "HOST://h:2"), "lists HOST twice"),
         (("HOST://h:1", "PLAINTEXT://h:1"), "a different port for each listener"),
     ],
@@ -39,6 +41,11 @@ def test_invalid_listeners_are_refused(texts: tuple[str, ...], sentence: str) ->
     with pytest.raises(ValueError, match=r".") as caught:
         parse_listeners(texts, PROTOCOLS, ())
     assert sentence in str(caught.value)
+
+
+def test_a_voters_host_must_fit_in_the_metadata_log() -> None:
+    with pytest.raises(ValueError, match="host names of at most 255 characters, got 256"):
+        parse_voters((f"1@{'h' * 256}:1",))
 
 
 def test_voters_are_ordered_by_id() -> None:
