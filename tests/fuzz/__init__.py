@@ -11,6 +11,8 @@ coverage.py   the engine that is guided by coverage
 whole_controller.py   a controller with simulated time, disk and sockets, for controller_requests.py
 largest_calls.py      the most expensive gRPC calls, and the stored states that make them so
 longest_step.py       measures how long those calls hold a controller's event loop
+odd_values.py         boundary values and odd spellings for config keys, strings and quotas
+stored_values.py      requests that put those values in every field, and a controller that uses them
 
 The targets are in controller_requests.py, kafka_codec.py, log_files.py, metadata_records.py,
 quorum_messages.py, record_batches.py, sasl_messages.py, small_files.py and snapshots.py.

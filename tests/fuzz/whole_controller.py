@@ -163,6 +163,9 @@ class WholeController:
             running.result()
         return call
 
+    async def write_snapshot(self) -> None:
+        await self._app._snapshots.write()
+
     def check(self) -> None:
         """Check that the controller still runs, and that other nodes would have its metadata."""
         self._check_tasks()

@@ -9,10 +9,9 @@ An extreme value may make a broker refuse its clients. But nothing may crash.
 
 import asyncio
 import logging
-from collections.abc import Callable, Coroutine, Iterator
-from contextlib import closing, suppress
+from collections.abc import Callable, Iterator
+from contextlib import closing
 from pathlib import Path
-from typing import Any
 
 import pytest
 from confluent_kafka import Consumer, KafkaException, Producer
@@ -22,14 +21,13 @@ from klamm.common.config.group_keys import GROUP_KEYS
 from klamm.common.config.keys import INT_MAX, ConfigKey, Kind, Scope
 from klamm.common.config.settings import ALL_KEYS
 from klamm.common.config.topic_keys import BROKER_SYNONYMS, TOPIC_KEYS
-from klamm.common.errors import KlammError
 from klamm.common.ids import NodeId
 from klamm.common.metadata.records import ResourceType
 from tests.deadline import PROCESSES_S, until
 from tests.process.secured import SecuredNode
 from tests.sim import loop
 from tests.sim.brokers import copies, groups, shares
-from tests.sim.brokers.world import SETTINGS, BrokersWorld, FaultProfile, Scenario
+from tests.sim.brokers.world import SETTINGS, FaultProfile, ForgivingWorld, Scenario
 from tests.sim.partition.deadlines import check_deadlines
 from tests.sim.partition.world import IDEMPOTENT, TRANSACTIONAL, World
 
@@ -97,21 +95,11 @@ def _topic_key_of(name: str) -> str:
     return next((key for key, synonym in BROKER_SYNONYMS.items() if synonym == in_ms), "")
 
 
-class ExtremeWorld(BrokersWorld):
-    """Its clients may fail, but its brokers may not."""
-
+class ExtremeWorld(ForgivingWorld):
     settings: dict[str, str]
 
     def config(self, node_id: NodeId) -> BrokerConfig:
         return BrokerConfig.for_tests(**{"node.id": str(node_id), **self.settings})
-
-    async def _watch(self, work: Coroutine[Any, Any, None]) -> None:
-        if loop.NODE.get().startswith("broker-"):
-            await super()._watch(work)
-            return
-        del self._not_begun[work]
-        with suppress(KlammError, AssertionError):
-            await work
 
 
 def try_on_simulated_brokers(key: ConfigKey, value: str, directory: Path) -> None:

@@ -4,7 +4,7 @@ import asyncio
 import itertools
 import random
 from collections.abc import Callable, Coroutine, Mapping
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from itertools import count
 from typing import Any, ClassVar
 from unittest import mock
@@ -14,6 +14,7 @@ from broker.listener import dispatch
 from broker.replica import fetcher, upkeep
 from klamm.common.config.broker import BrokerConfig
 from klamm.common.config.broker_keys import RACK_AWARE
+from klamm.common.errors import KlammError
 from klamm.common.ids import NodeId
 from klamm.common.log import segment_indexes
 from tests.sim.brokers.broker import Obstacle, SimBroker, SimClock
@@ -21,7 +22,7 @@ from tests.sim.brokers.claims import FlushClaims
 from tests.sim.brokers.controllers import LeaseHeldError, SimulatedControllers
 from tests.sim.brokers.network import Network
 from tests.sim.brokers.quorum import Quorum, SimController
-from tests.sim.loop import SimulatedLoop
+from tests.sim.loop import NODE, SimulatedLoop
 from tests.sim.threads import Threads
 
 PARTITIONS = 2
@@ -206,6 +207,18 @@ class BrokersWorld:
         """
         if self._errors:
             raise AssertionError(f"{self._errors[0]!r}") from self._errors[0]
+
+
+class ForgivingWorld(BrokersWorld):
+    """Its clients may fail, but its brokers may not."""
+
+    async def _watch(self, work: Coroutine[Any, Any, None]) -> None:
+        if NODE.get().startswith("broker-"):
+            await super()._watch(work)
+            return
+        del self._not_begun[work]
+        with suppress(KlammError, AssertionError):
+            await work
 
 
 class Scenario:
