@@ -70,7 +70,8 @@ def reference_markdown() -> str:
         f"On nodes: {_names(ALL_KEYS)}.\n\nOn topics: {_names(TOPIC_KEYS)}.\n\n"
         f"On groups: {_names(GROUP_KEYS)}.\n\n"
         "On client metrics subscriptions, which no broker collects: "
-        f"{_names(CLIENT_METRICS_KEYS)}.\n"
+        f"{_names(CLIENT_METRICS_KEYS)}. The patterns in `match` are checked as Python's regular "
+        "expressions over bytes, so escapes such as `\\u00e9` and `\\p{L}` are rejected.\n"
     )
     return "\n".join(sections)
 
