@@ -13,6 +13,7 @@ leaders.
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
+from functools import lru_cache
 from ipaddress import ip_address
 
 from klamm.common.config.keys import (
@@ -37,6 +38,11 @@ from klamm.common.config.topic_keys import BROKER_SYNONYMS
 
 MIN_INSYNC = "min.insync.replicas"
 UNCLEAN_ELECTION = "unclean.leader.election.enable"
+OVERRIDES = "max.connections.per.ip.overrides"
+
+OVERRIDES_BYTES_MAX = 64 * 1024
+"""The maximum total size of the values of OVERRIDES in one request, since addresses are slow to
+parse."""
 
 _CLUSTER_WIDE = """
 background.threads config.providers errors.deadletterqueue.auto.create.topics.enable
@@ -163,22 +169,24 @@ def lockouts(values: Mapping[str, str]) -> list[str]:
         except ValueError:
             return False  # Brokers ignore it.
 
-    def has_override() -> bool:
-        try:
-            overrides = connections_by_address(values.get("max.connections.per.ip.overrides", ""))
-        except ValueError:
-            return False
-        return any(overrides.values())
-
     found = []
     if is_zero("max.connections"):
         found.append("max.connections must be positive, got 0: no client would be able to connect.")
-    if is_zero("max.connections.per.ip") and not has_override():
+    if is_zero("max.connections.per.ip") and not _allows_an_address(values.get(OVERRIDES, "")):
         found.append(
             "max.connections.per.ip can be set to zero only if max.connections.per.ip.overrides "
             "property is set, and allows an address to connect."
         )
     return found
+
+
+@lru_cache(maxsize=2)
+def _allows_an_address(overrides: str) -> bool:
+    """Cached, because a change checks the old and new cluster-wide value for each broker."""
+    try:
+        return any(connections_by_address(overrides).values())
+    except ValueError:
+        return False
 
 
 def connections_by_address(text: str) -> Mapping[str, int]:
@@ -199,9 +207,7 @@ def connections_by_address(text: str) -> Mapping[str, int]:
     return found
 
 
-_PARSERS: Mapping[str, Callable[[str], Mapping[str, int]]] = {
-    "max.connections.per.ip.overrides": connections_by_address
-}
+_PARSERS: Mapping[str, Callable[[str], Mapping[str, int]]] = {OVERRIDES: connections_by_address}
 
 
 @dataclass(slots=True)

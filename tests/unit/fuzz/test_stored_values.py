@@ -191,9 +191,21 @@ def test_a_controller_cannot_report_a_huge_endpoint_for_itself() -> None:
     assert huge == quorum_pb2.QUORUM_ERROR_INVALID_REQUEST
 
 
-def test_the_client_patterns_of_a_request_share_one_limit() -> None:
-    alteration = {"key": "match", "operation": 1, "value": "client_id=" + "a" * 3_000}
-    resource = {"resource_type": ResourceType.CLIENT_METRICS, "alterations": [alteration]}
+@pytest.mark.parametrize(
+    ("kind", "key", "value"),
+    [
+        (ResourceType.CLIENT_METRICS, "match", "client_id=" + "a" * 3_000),
+        (ResourceType.BROKER, "max.connections.per.ip.overrides", "::1:5," * 5_000),
+    ],
+    ids=["patterns", "addresses"],
+)
+def test_values_that_are_slow_to_check_share_a_limit(
+    kind: ResourceType, key: str, value: str
+) -> None:
+    resource = {
+        "resource_type": kind,
+        "alterations": [{"key": key, "operation": 1, "value": value}],
+    }
     for count, fields in ((2, []), (3, ["resources"])):
         asked = request("IncrementalAlterConfigs", resources=[resource] * count)
         assert list(validation.incremental_alter_configs(asked)) == fields
