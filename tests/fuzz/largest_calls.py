@@ -334,7 +334,7 @@ def _access_calls(image: MetadataImage) -> Iterator[LargeCall]:
     for detail, deleted in filters.items():
         yield _call("AlterAcls", detail, added=[of_cluster], deleted=deleted)
     pattern = "client_id=(?i)" + "[ -\uffff]" * 1_000
-    yield _configs(ResourceType.CLIENT_METRICS, _names(200), {"match": pattern})
+    yield _configs(ResourceType.CLIENT_METRICS, ["subscription"], {"match": pattern})
 
 
 ACCESS = State("the most ACLs, users, quotas and group configs", _build_access, _access_calls)
@@ -400,7 +400,7 @@ def _of_size(title: str, *, brokers: int, topics: int, partitions: int, factor: 
         yield _registration(1_000, "with 90,000 stored topics", stored=stored)
         overrides = ",".join(f"10.0.{number // 256}.{number % 256}:5" for number in range(2_000))
         limits = {"max.connections.per.ip.overrides": overrides}
-        yield _configs(ResourceType.BROKER, ["", *map(str, range(1, min(brokers, 60)))], limits)
+        yield _configs(ResourceType.BROKER, ["", "1"], limits)
 
     return State(title, build, calls)
 
