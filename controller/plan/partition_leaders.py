@@ -17,7 +17,7 @@ shrinks (as in Kafka since metadata.version 3.6-IV0). It is also bumped when a r
 or its log fails, so that the leader forgets that replica's acknowledgements.
 """
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection
 from typing import NamedTuple
 
 from controller.plan import unclean_recovery
@@ -53,20 +53,17 @@ class Rules(NamedTuple):
     """The topic's `unclean.leader.election.enable`."""
 
 
-def rules_of(view: View, topic: str, configs: Mapping[str, str] | None = None) -> Rules:
+def rules_of(view: View, topic: str) -> Rules:
     """The election rules that follow from a topic's configs.
 
     A failover calls this for every topic, so it parses only the two values that it needs.
-
-    Args:
-        configs: The topic's configs, or None to use the configs in the metadata image.
 
     Raises:
         ValueError: One of the two values is invalid. No request can store such a value, and
             guessing a rule could elect a leader that lacks committed records.
     """
     image = view.image
-    own = image.config(ResourceType.TOPIC, topic) if configs is None else configs
+    own = image.config(ResourceType.TOPIC, topic)
     of_cluster = image.config(ResourceType.BROKER, "")
     min_insync = own.get(MIN_INSYNC, of_cluster.get(MIN_INSYNC))
     unclean = own.get(UNCLEAN_ELECTION, of_cluster.get(UNCLEAN_ELECTION))
@@ -201,21 +198,17 @@ def _with_leader(partition: PartitionImage, election: Election, rules: Rules) ->
     )
 
 
-def after_config(
-    view: View, topic: str, configs: Mapping[str, str]
-) -> tuple[PartitionChangeRecord, ...]:
+def after_config(view: View, topic: TopicImage) -> tuple[PartitionChangeRecord, ...]:
     """Return the partition changes that must be written atomically with a topic config change.
 
     For example, lowering `min.insync.replicas` lets a leader commit records that the eligible
-    leader replicas do not have, so they must stop being eligible.
+    leader replicas do not have, so they must stop being eligible. `view` must already have the new
+    configs.
     """
-    of = view.image.topics.named(topic)
-    assert of is not None, f"there is no topic {topic}"
-    rules = rules_of(view, topic, configs)
     active = active_brokers(view)
     changes = Changes(view)
-    for partition in below_min_isr(of):
-        changes.add(of.topic_id, partition, Update(partition.isr), active.__contains__, rules)
+    for partition in below_min_isr(topic):
+        changes.add(topic.topic_id, partition, Update(partition.isr), active.__contains__)
     return changes.records()
 
 

@@ -28,10 +28,10 @@ POISON = "retention.ms"
 def plant_bug(monkeypatch: pytest.MonkeyPatch, error: Exception) -> None:
     honest = partition_leaders.rules_of
 
-    def rules_of(view: View, topic: str, configs: Any = None) -> partition_leaders.Rules:
-        if configs is None and POISON in view.image.config(ResourceType.TOPIC, topic):
+    def rules_of(view: View, topic: str) -> partition_leaders.Rules:
+        if POISON in view.image.config(ResourceType.TOPIC, topic):
             raise error
-        return honest(view, topic, configs)
+        return honest(view, topic)
 
     monkeypatch.setattr(partition_leaders, "rules_of", rules_of)
     monkeypatch.setattr("controller.server.partition_counts.rules_of", rules_of)

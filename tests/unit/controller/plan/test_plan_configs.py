@@ -332,3 +332,14 @@ def test_limits_that_lock_all_clients_out_are_refused(
     expected = ErrorCode.INVALID_REQUEST if is_refused else ErrorCode.NONE
     assert decision.results[0].error is expected
     assert bool(decision.records) != is_refused
+
+
+@pytest.mark.parametrize("order", [1, -1])
+def test_two_resources_of_one_request_cannot_lock_all_clients_out(order: int) -> None:
+    view = replayed(VIEW, [ConfigRecord(ResourceType.BROKER, "", OVERRIDES, "10.0.0.1:5")])
+    asked = (
+        AlterResource(ResourceType.BROKER, "1", (Alteration(PER_IP, Operation.SET, "0"),)),
+        AlterResource(ResourceType.BROKER, "", (Alteration(OVERRIDES, Operation.DELETE),)),
+    )
+    results = configs.alter(view, asked[::order]).results
+    assert [result.error for result in results] == [ErrorCode.NONE, ErrorCode.INVALID_REQUEST]

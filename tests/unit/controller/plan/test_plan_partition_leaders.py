@@ -240,6 +240,16 @@ class TestUnclean:
         own = replayed(view, alter(view, key, "false"))
         assert len(alter(own, key, "true", ALL_BROKERS)) == 1, "that of the topic counts more"
 
+    @pytest.mark.parametrize("order", [1, -1])
+    def test_one_request_can_exempt_a_topic_from_a_new_default(self, order: int) -> None:
+        key = "unclean.leader.election.enable"
+        asked = (
+            AlterResource(*ORDERS, (Alteration(key, Operation.SET, "false"),)),
+            AlterResource(*ALL_BROKERS, (Alteration(key, Operation.SET, "true"),)),
+        )
+        view = back(nobody_complete(), 3)
+        assert state(replayed(view, configs.alter(view, asked[::order]).records))[0] == NO_NODE
+
 
 ALL_BROKERS = (ResourceType.BROKER, "")
 
@@ -271,6 +281,18 @@ def test_the_default_of_min_insync_replicas_counts_for_topics_without_their_own(
         assert state(view) == (1, (1,), (2,))
         view = replayed(view, configs.alter(view, (change("1"),)).records)
         assert state(view) == (1, (1,), eligible)
+
+
+@pytest.mark.parametrize("order", [1, -1])
+def test_one_request_can_lower_the_default_and_make_a_topic_use_it(order: int) -> None:
+    key = "min.insync.replicas"
+    view = fenced(replayed(orders(), [ConfigRecord(*ALL_BROKERS, key, "2")]), 3, 2)
+    assert state(view) == (1, (1,), (2,))
+    asked = (
+        AlterResource(*ORDERS, (Alteration(key, Operation.DELETE),)),
+        AlterResource(*ALL_BROKERS, (Alteration(key, Operation.SET, "1"),)),
+    )
+    assert state(replayed(view, configs.alter(view, asked[::order]).records)) == (1, (1,), ())
 
 
 @pytest.mark.parametrize(
