@@ -20,8 +20,15 @@ from klamm.common.metadata.image import MetadataImage
 from klamm.common.rpc.status import BadRequestError
 from klamm.v1 import metadata_pb2 as pb
 
+TOKEN_CHARACTERS_MAX = 512 * 1024
+"""The longest page token. Callers can forge tokens, and decoding one holds the event loop. It has
+room for the longest key of any stored item: a config name of 32,768 characters, with up to twelve
+characters for each."""
+
 _TOKEN_BODY = re.compile(
-    r"(?P<offset>\d{1,18}):(?P<query>[0-9a-f]{8}):(?P<cluster_uid>[\w-]*):(?P<after>[^:]+)",
+    r"(?P<offset>\d{1,18}):(?P<query>[0-9a-f]{8}):(?P<cluster_uid>[\w-]*):"
+    # Only what `quote` writes, because other text takes several times as long to decode.
+    r"(?P<after>(?:[\w.~/-]|%[0-9A-F]{2})++)",
     re.ASCII,
 )
 
@@ -105,6 +112,8 @@ def _parse(token: str, query: str) -> tuple[Offset, str, Identity]:
     Raises:
         BadRequestError: The token is damaged or belongs to a different query.
     """
+    if len(token) > TOKEN_CHARACTERS_MAX:
+        raise _invalid(f"must be at most {TOKEN_CHARACTERS_MAX} characters long, got {len(token)}")
     body, _, checksum = token.rpartition(":")
     parts = _TOKEN_BODY.fullmatch(body)
     if parts is None or checksum != _checksum(body):

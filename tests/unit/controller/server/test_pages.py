@@ -1,5 +1,6 @@
 """All pages of a list show one state, and a token never leads to a wrong page."""
 
+import zlib
 from collections.abc import AsyncIterator
 from dataclasses import replace
 from typing import Any
@@ -102,6 +103,15 @@ async def test_any_damage_to_a_token_is_noticed(one: Controller) -> None:
         damaged.add(token[:at] + chr(ord(token[at]) ^ 1) + token[at + 1 :])
     for text in damaged:
         assert "is damaged" in await why_refused(one.next_page(text)), text
+
+
+@pytest.mark.parametrize(
+    "key", ["%é" * 1_000, "%" * 1_000, "%41" * 600_000], ids=["unicode", "percent", "long"]
+)
+async def test_a_forged_key_that_is_slow_to_decode_is_refused(one: Controller, key: str) -> None:
+    beginning, _key, _checksum = (await one.first_token()).rsplit(":", 2)
+    body = f"{beginning}:{key}"
+    assert await why_refused(one.next_page(f"{body}:{zlib.crc32(body.encode()):08x}"))
 
 
 @pytest.mark.parametrize(
