@@ -54,6 +54,14 @@ class ControllerApi(Protocol):
         self, request: "metadata.DescribeClusterRequest", timeout_ms: int
     ) -> "metadata.DescribeClusterResponse": ...
 
+    async def describe_features(
+        self, request: "metadata.DescribeFeaturesRequest", timeout_ms: int
+    ) -> "metadata.DescribeFeaturesResponse": ...
+
+    async def find_controller(
+        self, request: "metadata.FindControllerRequest", timeout_ms: int
+    ) -> "metadata.FindControllerResponse": ...
+
     async def describe_quorum(
         self, timeout_ms: int
     ) -> "metadata.MetadataServiceDescribeQuorumResponse": ...

@@ -132,9 +132,9 @@ async def _end_offset(controllers: ControllerApi, timeout_ms: int) -> int:
     """The last committed offset, at which a dump ends."""
     from klamm.v1 import metadata_pb2 as metadata
 
-    request = metadata.DescribeClusterRequest()
-    answer = await controllers.describe_cluster(request, timeout_ms=timeout_ms)
-    return answer.header.offset
+    # This query reads no configs, so a value that breaks other queries can still be dumped.
+    response = await controllers.describe_features(metadata.DescribeFeaturesRequest(), timeout_ms)
+    return response.header.offset
 
 
 def _write_events(events: Iterable[dict[str, Any]], format_: Output) -> None:

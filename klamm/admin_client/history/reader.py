@@ -189,12 +189,16 @@ class Reader:
                 return
 
     async def _confirm_end(self, timeout_ms: int) -> Offset:
-        """Ask the active controller where the committed log ends."""
+        """Ask the active controller where the committed log ends.
+
+        These queries read no configs, so they work even if a stored value breaks DescribeCluster.
+        """
         from klamm.v1 import metadata_pb2 as pb
 
-        cluster = await self._controllers.describe_cluster(pb.DescribeClusterRequest(), timeout_ms)
-        self.history.set_voters(controller.node_id for controller in cluster.controllers)
-        self._confirmed_end = Offset(cluster.header.offset)
+        latest = await self._controllers.describe_features(pb.DescribeFeaturesRequest(), timeout_ms)
+        found = await self._controllers.find_controller(pb.FindControllerRequest(), timeout_ms)
+        self.history.set_voters(controller.node_id for controller in found.controllers)
+        self._confirmed_end = Offset(latest.header.offset)
         return self._confirmed_end
 
     async def _find_end(self) -> Offset:
@@ -227,8 +231,9 @@ class Reader:
 
         level = pb.CONSISTENCY_LEVEL_BOUNDED if min_offset else pb.CONSISTENCY_LEVEL_LOCAL
         consistency = pb.Consistency(level=level, min_offset=min_offset, timeout_ms=1)
-        request = pb.DescribeClusterRequest(consistency=consistency)
-        return Offset((await self._controllers.describe_cluster(request, timeout_ms)).header.offset)
+        request = pb.DescribeFeaturesRequest(consistency=consistency)
+        response = await self._controllers.describe_features(request, timeout_ms)
+        return Offset(response.header.offset)
 
     async def _start_at(self, offset: Offset) -> None:
         """Skip to the first offset of a compacted log, and load the topics as of that offset."""

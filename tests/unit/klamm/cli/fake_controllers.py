@@ -112,14 +112,29 @@ class FakeControllers:
         self._hear(request)
         return metadata.DescribeClusterResponse(
             header=HEADER,
-            controllers=[
-                metadata.Controller(node_id=voter, grpc=f"c{voter}:9093", active=voter == 2)
-                for voter in self.voters
-            ],
+            controllers=self._controllers(),
             brokers=self.brokers,
             topic_count=len(self.topics),
             partition_count=6,
         )
+
+    async def describe_features(
+        self, request: metadata.DescribeFeaturesRequest, timeout_ms: int
+    ) -> metadata.DescribeFeaturesResponse:
+        self._hear(request)
+        return metadata.DescribeFeaturesResponse(header=HEADER)
+
+    async def find_controller(
+        self, request: metadata.FindControllerRequest, timeout_ms: int
+    ) -> metadata.FindControllerResponse:
+        self._hear(request)
+        return metadata.FindControllerResponse(header=HEADER, controllers=self._controllers())
+
+    def _controllers(self) -> list[metadata.Controller]:
+        return [
+            metadata.Controller(node_id=voter, grpc=f"c{voter}:9093", active=voter == 2)
+            for voter in self.voters
+        ]
 
     async def describe_quorum(
         self, timeout_ms: int

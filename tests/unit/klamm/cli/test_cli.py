@@ -276,6 +276,29 @@ def test_status_names_a_failing_task_even_if_the_cluster_cannot_be_described(
     assert "the handler has a bug" in output.err
 
 
+@pytest.mark.parametrize("command", [("events",), ("metadata", "dump")])
+def test_the_log_can_be_read_even_if_the_cluster_cannot_be_described(
+    command: tuple[str, ...],
+    controllers: FakeControllers,
+    capsys: pytest.CaptureFixture[str],
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """These commands help to find the value that breaks a periodic task."""
+
+    async def describe_cluster(*_: object, **__: object) -> None:
+        raise ApiError(ErrorCode.UNKNOWN_SERVER_ERROR, "the handler has a bug")
+
+    monkeypatch.setattr(controllers, "describe_cluster", describe_cluster)
+    config = records.ConfigRecord(
+        resource_type=records.CONFIG_RESOURCE_TYPE_BROKER, key="log.retention.ms", value="5"
+    )
+    record = records.MetadataRecord(config=config)
+    request = "IncrementalAlterConfigs"
+    controllers.events = [metadata.WatchEvent(offset=41, request=request, record=record)]
+    succeed(controllers, *command)
+    assert "log.retention.ms" in capsys.readouterr().out
+
+
 def test_status_does_not_show_controllers_of_other_machines_as_down(
     controllers: FakeControllers, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

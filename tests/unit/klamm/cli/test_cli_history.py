@@ -148,13 +148,13 @@ def test_a_stale_log_is_marked_as_last_known(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def describe_locally(
-        request: pb.DescribeClusterRequest, _: int
-    ) -> pb.DescribeClusterResponse:
+        request: pb.DescribeFeaturesRequest, _: int
+    ) -> pb.DescribeFeaturesResponse:
         if not request.HasField("consistency"):
             raise UnreachableError("no leader")
-        return pb.DescribeClusterResponse(header=HEADER)
+        return pb.DescribeFeaturesResponse(header=HEADER)
 
-    monkeypatch.setattr(controllers, "describe_cluster", describe_locally)
+    monkeypatch.setattr(controllers, "describe_features", describe_locally)
     assert run([command, "--controller", "c:1"], controllers.network()) == 0
     assert "last known" in capsys.readouterr().err
 
@@ -162,10 +162,10 @@ def test_a_stale_log_is_marked_as_last_known(
 def test_a_log_that_no_controller_has_applied_does_not_pass_for_empty(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def refuse(*_: object, **__: object) -> pb.DescribeClusterResponse:
+    async def refuse(*_: object, **__: object) -> pb.DescribeFeaturesResponse:
         raise NoMetadataError("it has applied no metadata")
 
-    monkeypatch.setattr(FakeControllers, "describe_cluster", refuse)
+    monkeypatch.setattr(FakeControllers, "describe_features", refuse)
     network = FakeControllers(survey=Survey((leaderless(1, 2, 3),))).network()
     assert run(["events", "--controller", "c:1"], network) == 0
     assert "The metadata log is unavailable" in capsys.readouterr().err
