@@ -289,10 +289,11 @@ def _stored_acls() -> Iterator[dict[str, Any]]:
         yield _acl("*", principal=f"User:{number}")
         yield _acl("t", pattern_type=PatternType.PREFIXED, principal=f"User:{number}")
         yield _acl("*", host=f"10.{number // 256}.{number % 256}.0/24")
-    for length in range(1, 250):
+    for length in range(1, 101):
         yield _acl("t" * length, pattern_type=PatternType.PREFIXED)
     for number in range(5):
-        yield from (_acl(name, principal=f"User:{number}") for name in _names(10_000))
+        for index, name in enumerate(_names(10_000)):
+            yield _acl(name, principal=f"User:{number}", host=f"2001:db8::{number}:{index}")
 
 
 async def _build_access(controller: WholeController) -> None:

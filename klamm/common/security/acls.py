@@ -14,6 +14,7 @@ Source: Kafka's StandardAuthorizer.
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from enum import IntEnum, auto
+from functools import lru_cache
 from ipaddress import ip_address, ip_network
 from typing import NamedTuple
 
@@ -279,13 +280,7 @@ class Authorizer:
         if latest is self._acls:
             return
         self._by_type = defaultdict(_Index)
-        hosts = {ANYTHING: ANYTHING}
         for entry in latest:
-            # There may be 50,000 ACLs, and parsing an address takes longer than all the rest.
-            if entry.host not in hosts:
-                hosts[entry.host] = normal_address(entry.host)
-            if hosts[entry.host] != entry.host:
-                entry = entry._replace(host=hosts[entry.host])
             self._by_type[entry.resource_type].add(entry)
         self._cache.clear()
         self._acls = latest
@@ -298,16 +293,20 @@ def _combined(who: Requester, operation: AclOperation, patterns: Iterable[_Patte
 
 def _fits(entry: AccessControlEntry, who: Requester) -> bool:
     return entry.principal in (who.principal, EVERYBODY) and (
-        entry.host in (who.host, ANYTHING) or ("/" in entry.host and _is_in(who.host, entry.host))
+        entry.host == ANYTHING or _includes(entry.host, who.host)
     )
 
 
-def _is_in(host: str, network: str) -> bool:
-    """Whether an address is in a network such as 10.0.0.0/8."""
+@lru_cache(CACHED_MAX)
+def _includes(acl_host: str, address: str) -> bool:
+    """Whether an ACL's host is this address in any notation, or a network such as 10.0.0.0/8 that
+    contains it. Cached, because parsing an address takes longer than all the rest."""
+    if "/" not in acl_host:
+        return normal_address(acl_host) == address
     try:
-        return ip_address(host) in ip_network(network, strict=False)
+        return ip_address(address) in ip_network(acl_host, strict=False)
     except ValueError:
-        return False  # The host is not an IP address.
+        return False  # The client has no IP address.
 
 
 def _is_about(entry: AccessControlEntry, operation: AclOperation) -> bool:
