@@ -67,7 +67,7 @@ def status(
     try:
         quorum = connection.quorum_status()
     except UnreachableError:
-        _write(_without_leader(combine(Survey()), {}, directory), directory, format_)
+        _write(_without_description(combine(Survey()), {}, directory), directory, format_)
         raise
     if quorum.state is QuorumState.LEADER:
         if connection.controller is not None:
@@ -78,16 +78,16 @@ def status(
         try:
             cluster = connection.ask(question)
         except KlammError:
+            if not quorum.failing_tasks:
+                raise
             # Whatever breaks a periodic task may also prevent the cluster from being described.
-            if quorum.failing_tasks:
-                _write(_without_leader(quorum, {}, directory), directory, format_)
-            raise
+            cluster = _without_description(quorum, {}, directory)
         _write(cluster, directory, format_)
         return
     brokers = {}
     if quorum.survey.views:
         brokers = connection.ask(_last_known_brokers, at_most_s=FOREVER_S, needs_majority=False)
-    _write(_without_leader(quorum, brokers, directory), directory, format_)
+    _write(_without_description(quorum, brokers, directory), directory, format_)
     raise diagnosis.error_of(quorum, directory)
 
 
@@ -101,7 +101,7 @@ def _write(cluster: dict[str, Any], directory: Path | None, format_: Output) -> 
     if cluster["controllers"]:
         typer.echo()
         _write_nodes(cluster)
-    if cluster["leader_id"] is not None:
+    if cluster["offset"] is not None:
         usual = {state.default_directory(secure=secure) for secure in (False, True)}
         where = "" if directory is None or directory in usual else f" in {directory}"
         typer.echo(
@@ -146,17 +146,19 @@ async def _last_known_brokers(controllers: ControllerApi) -> dict[int, dict[str,
     return {}
 
 
-def _without_leader(
+def _without_description(
     quorum: QuorumStatus, brokers: dict[int, dict[str, Any]], directory: Path | None
 ) -> dict[str, Any]:
-    """Build the same fields as `_with_leader`, from what is known without a leader."""
+    """Build the same fields as `_with_leader`, if no leader has described the cluster."""
     for node in () if directory is None else cluster_file.read(directory).brokers:
         brokers.setdefault(node.node_id, {"id": node.node_id, "rack": node.rack, "listeners": {}})
     unknown = dict.fromkeys(("leaders", "replicas", "broker_epoch", "records_behind"))
     return {
         "verdict": health_wording.to_json(assess(quorum, None), quorum),
         "cluster_id": next((view.cluster_id for view in quorum.survey.views), None),
-        **dict.fromkeys(("leader_id", "epoch", "offset")),
+        "leader_id": None if quorum.leader is None else quorum.leader.id,
+        "epoch": quorum.epoch,
+        "offset": None,
         **_quorum_json(quorum, [] if brokers else ["The list of brokers is unavailable."]),
         "brokers": [
             {**brokers[node_id], **unknown, "state": "unknown"} for node_id in sorted(brokers)

@@ -270,10 +270,10 @@ def test_status_names_a_failing_task_even_if_the_cluster_cannot_be_described(
 
     monkeypatch.setattr(controllers, "describe_cluster", describe_cluster)
     controllers.quorum.responder_failing_tasks.append("FenceBroker")
-    assert run(["status", "--controller", "c2:9093"], controllers.network()) == 1
-    output = capsys.readouterr()
-    assert "its periodic task FenceBroker keeps failing" in output.out
-    assert "the handler has a bug" in output.err
+    assert run(["status", "--controller", "c2:9093"], controllers.network()) == 0
+    output = capsys.readouterr().out
+    assert "its periodic task FenceBroker keeps failing" in output
+    assert "The list of brokers is unavailable." in output
 
 
 @pytest.mark.parametrize("command", [("events",), ("metadata", "dump")])
