@@ -214,10 +214,16 @@ class Authentication:
         self.principal = principal
         self._authenticated_by = self._mechanism
         self._mechanism = ""
+        self._scram = None
         self.expects_raw_message = False
         self._authenticated_ms = now_ms
         self.on_authenticated()
         return step.answer, min(known, default=0)
+
+    def close(self) -> None:
+        """The connection has closed. Drop the callback, which refers back to this object, so that
+        the state of the login is freed without the garbage collector."""
+        self.on_authenticated = lambda: None
 
     def fail(self, **fields: object) -> None:
         """Log why authentication has failed, and answer nothing more."""

@@ -94,3 +94,4 @@ def _by_sasl(
 
     authentication.on_authenticated = on_authenticated
     client.authentication = authentication
+    client.connection.on_closed[authentication] = authentication.close

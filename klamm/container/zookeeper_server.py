@@ -10,6 +10,7 @@ import asyncio
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager, closing, suppress
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -21,7 +22,7 @@ from klamm.common.errors import KlammError, StartError
 from klamm.common.ids import random_cluster_id
 from klamm.common.log.checkpoint import write_atomically
 from klamm.common.log.files import SystemFiles
-from klamm.common.net.strangers import Strangers
+from klamm.common.net.strangers import Strangers, StrangerStream
 from klamm.common.telemetry.logs import logger
 from klamm.container import membership, zookeeper_client
 from klamm.container.configuration import DEFAULT
@@ -131,8 +132,9 @@ class ZooKeeperServer:
             StartError: The port cannot be used.
         """
         port = self._ensemble.client_port
+        protocol = partial(StrangerStream, self._connections, self._serve, MESSAGE_BYTES_MAX)
         try:
-            opened = await asyncio.start_server(self._serve, None, port, limit=MESSAGE_BYTES_MAX)
+            opened = await asyncio.get_running_loop().create_server(protocol, None, port)
         except OSError as error:
             raise StartError(
                 f"ZooKeeper's port {port} cannot be used: {error.strerror}; choose another."
@@ -142,7 +144,6 @@ class ZooKeeperServer:
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with closing(writer), suppress(OSError, EOFError, ValueError, asyncio.CancelledError):
-            self._connections.add(writer.transport)
             async with asyncio.timeout(REQUEST_TIMEOUT_S):
                 command = await reader.readexactly(len(COMMAND))
                 line = await reader.readline() if command == COMMAND else b""

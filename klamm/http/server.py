@@ -150,6 +150,7 @@ def _limited_protocol(strangers: Strangers) -> type[asyncio.Protocol]:
 
         def connection_lost(self, exc: Exception | None) -> None:
             self._deadline.cancel()
+            strangers.on_closed(self.transport)
             super().connection_lost(exc)
 
         def shutdown(self) -> None:

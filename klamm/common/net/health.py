@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from functools import partial
 
 from klamm.common.errors import StartError
-from klamm.common.net.strangers import Strangers, TlsServerProtocol
+from klamm.common.net.strangers import Strangers, StrangerStream, TlsServerProtocol
 from klamm.common.not_ready import NotReady
 from klamm.common.telemetry.logs import logger
 
@@ -98,14 +98,14 @@ class HealthServer:
             self._server = None
 
     def _protocol(self, tls: ssl.SSLContext | None) -> asyncio.BaseProtocol:
-        plain = asyncio.StreamReaderProtocol(asyncio.StreamReader(REQUEST_BYTES_MAX), self._serve)
+        plain = StrangerStream(self._connections, self._serve, REQUEST_BYTES_MAX)
         if tls is None:
             return plain
-        return TlsServerProtocol(plain, tls, REQUEST_TIMEOUT_S, self._connections.add)
+        return TlsServerProtocol(
+            plain, tls, REQUEST_TIMEOUT_S, plain.on_accepted, plain.on_socket_closed
+        )
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        if writer.get_extra_info("sslcontext") is None:
-            self._connections.add(writer.transport)
         # So that `drain` waits until all is sent, and no connection outlasts its deadline.
         writer.transport.set_write_buffer_limits(high=1, low=0)
         try:

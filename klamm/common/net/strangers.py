@@ -6,6 +6,9 @@
 At the limit, an old connection is closed to make room for the new one. Otherwise a few idle
 connections could lock out all clients and health checks. Each server also enforces its own
 deadline.
+
+Anyone can open and close connections quickly, so a closed one must be freed immediately. It must
+not end up in a reference cycle, because the garbage collector may not get to it for a long time.
 """
 
 import asyncio
@@ -13,7 +16,7 @@ import os
 import ssl
 from asyncio.sslproto import SSLProtocol
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
 from klamm.common.net import descriptors
@@ -29,7 +32,8 @@ SCARCE_COUNT_MAX = 8
 
 
 class Strangers:
-    """The strangers of one server. Those that are closed need not be removed."""
+    """The strangers of one server, which calls `on_closed` for each connection that it closes or
+    loses."""
 
     def __init__(self, count_max: int) -> None:
         """With a low limit for open files, they get at most a quarter of them."""
@@ -53,6 +57,12 @@ class Strangers:
         """The client has logged in."""
         self._hosts.pop(transport, None)
 
+    def on_closed(self, transport: asyncio.Transport) -> None:
+        """Let go of a closed TCP connection, whether or not it was a stranger."""
+        self.remove(transport)
+        # asyncio's transport stores one of its own methods, which is a reference cycle.
+        vars(transport).pop("_read_ready_cb", None)
+
     def close_one(self) -> bool:
         """Close the oldest connection of the host that has the most, so that a flood displaces only
         itself. Returns False if there is no stranger."""
@@ -68,6 +78,43 @@ class Strangers:
     def _forget_closed(self) -> None:
         for closed in [transport for transport in self._hosts if transport.is_closing()]:
             del self._hosts[closed]
+
+
+class StrangerStream(asyncio.StreamReaderProtocol):
+    """A connection to a port at which nobody logs in. As with `asyncio.start_server`, a coroutine
+    serves it through a reader and a writer."""
+
+    def __init__(
+        self,
+        strangers: Strangers,
+        serve: Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]],
+        line_bytes_max: int,
+    ) -> None:
+        super().__init__(asyncio.StreamReader(line_bytes_max), serve)
+        self._strangers = strangers
+        self._socket: asyncio.Transport | None = None
+
+    def on_accepted(self, socket: asyncio.BaseTransport) -> None:
+        """Count the TCP connection. With TLS, this is called before the handshake."""
+        assert isinstance(socket, asyncio.Transport), "it is a TCP connection"
+        self._socket = socket
+        self._strangers.add(socket)
+
+    def on_socket_closed(self, _error: BaseException | None) -> None:
+        """The TCP connection has ended, possibly during a TLS handshake."""
+        if self._socket is not None:
+            self._strangers.on_closed(self._socket)
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        if self._socket is None:
+            self.on_accepted(transport)
+        super().connection_made(transport)
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        # Report a reset as the end of the stream. The reader would store the exception and raise
+        # it, and its traceback would then refer back to the reader and its buffer.
+        super().connection_lost(None)
+        self.on_socket_closed(exc)
 
 
 class TlsServerProtocol(SSLProtocol):
@@ -87,7 +134,7 @@ class TlsServerProtocol(SSLProtocol):
         context: ssl.SSLContext,
         handshake_timeout_s: float,
         on_accepted: Callable[[asyncio.BaseTransport], None],
-        on_closed: Callable[[BaseException | None], None] = lambda _: None,
+        on_closed: Callable[[BaseException | None], None],
     ) -> None:
         """
         Args:
