@@ -21,7 +21,6 @@ import pytest
 from broker.listener import authentication
 from klamm.common.metadata.access import ScramMechanism
 from klamm.common.metadata.records import UserScramCredentialRecord
-from klamm.common.protocol import codec, header
 from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.api_versions import ApiVersionsRequest
 from klamm.common.protocol.messages.metadata import MetadataRequest
@@ -36,6 +35,7 @@ from tests.leaks import Limits, check_leaks
 from tests.unit.broker.api.asking import message
 from tests.unit.broker.api.one_broker import OneBroker, write_topic
 from tests.unit.broker.api.worlds import batch
+from tests.unit.broker.listener.blocking import ask, frame, receive
 from tests.unit.broker.listener.live import SASL_KEYS
 from tests.unit.controller.server.secured import secured
 from tests.unit.klamm.common.security.issuer import publish, signed
@@ -57,22 +57,6 @@ TOKEN = signed()
 
 Visit = Callable[[socket.socket], object]
 """What a client does between connecting and disconnecting."""
-
-
-def frame(key: ApiKey, version: int, request: object) -> bytes:
-    body = codec.encode_request(key, version, request)
-    return b"".join(header.request_frame(key, version, 1, "test", body))
-
-
-def receive(peer: socket.socket) -> bytes:
-    with peer.makefile("rb") as file:
-        return file.read(int.from_bytes(file.read(4)))
-
-
-def ask(peer: socket.socket, key: ApiKey, version: int, request: object) -> Any:
-    peer.sendall(frame(key, version, request))
-    _, body = header.read_response_header(key, version, memoryview(receive(peer)))
-    return codec.decode_response(key, version, body)
 
 
 def send_until_closed(data: bytes, peer: socket.socket) -> None:

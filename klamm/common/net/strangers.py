@@ -153,18 +153,29 @@ class TlsServerProtocol(SSLProtocol):
         )
         self._on_accepted = on_accepted
         self._on_closed = on_closed
-        self._descriptor = -1
+        self._socket: asyncio.BaseTransport | None = None
+        """The TCP connection, while it is open."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._descriptor = transport.get_extra_info("socket").fileno()
+        self._socket = transport
         self._on_accepted(transport)
         super().connection_made(transport)
 
+    def resume_writing(self) -> None:
+        # Later, because the base class writes to the socket. If that fails during this call,
+        # asyncio closes the connection twice.
+        asyncio.get_running_loop().call_soon(self._resume_writing_now)
+
+    def _resume_writing_now(self) -> None:
+        if self._socket is not None:
+            super().resume_writing()
+
     def connection_lost(self, exc: BaseException | None) -> None:
-        if isinstance(exc, ssl.SSLError):
+        if isinstance(exc, ssl.SSLError) and self._socket is not None:
             # The socket is closed after this call. It may be full.
             with suppress(OSError):
-                os.write(self._descriptor, self._outgoing.read())
+                os.write(self._socket.get_extra_info("socket").fileno(), self._outgoing.read())
+        self._socket = None
         super().connection_lost(exc)
         self._on_closed(exc)
         if exc is not None:
