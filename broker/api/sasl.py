@@ -58,15 +58,17 @@ async def authenticate(
         message, lifetime_ms = await authentication.authenticate(bytes(request.auth_bytes))
     except KlammError as error:
         _fail(context, authentication, error)
-        await asyncio.sleep(authentication.failure_delay_ms / 1_000)
         answer = SaslAuthenticateResponse(
             error_code=ErrorCode.SASL_AUTHENTICATION_FAILED,
             error_message="Authentication failed: invalid credentials",
         )
         if isinstance(error, ApiError):
             answer = SaslAuthenticateResponse(error_code=error.code, error_message=error.message)
-        raise LastAnswerError(answer) from error
-    return SaslAuthenticateResponse(auth_bytes=message, session_lifetime_ms=lifetime_ms)
+    else:
+        return SaslAuthenticateResponse(auth_bytes=message, session_lifetime_ms=lifetime_ms)
+    # Outside of `except`, because the error's traceback holds several copies of the message.
+    await asyncio.sleep(authentication.failure_delay_ms / 1_000)
+    raise LastAnswerError(answer)
 
 
 def _fail(context: RequestContext, authentication: Authentication, error: KlammError) -> None:

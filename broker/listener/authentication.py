@@ -46,6 +46,8 @@ _SCRAM = {
     "SCRAM-SHA-256": ScramMechanism.SCRAM_SHA_256,
     "SCRAM-SHA-512": ScramMechanism.SCRAM_SHA_512,
 }
+_REFUSAL_CHARACTERS_MAX = 500
+"""The reason for refusing a token may quote it, and is kept until the client's next message."""
 _FAKE_SALT_BYTES = 16
 _FAKE_ITERATIONS = 4_096
 """The same values as `kafka-configs` uses."""
@@ -273,6 +275,6 @@ class Authentication:
         try:
             token = await verifier.verify(token_of(message))
         except TokenError as error:
-            self._token_refusal = str(error)
+            self._token_refusal = str(error)[:_REFUSAL_CHARACTERS_MAX]
             return FAILED_TOKEN
         return AuthenticatedUser(token.user, expires_ms=token.expires_ms)

@@ -11,7 +11,9 @@ A large frame's buffer grows as bytes arrive, because the declared size cannot b
 larger than FIRST_BUFFER_BYTES must first reserve memory for its full size (a *lease*, see
 `queued`). Smaller frames need a lease too when many clients have incomplete frames.
 
-Unauthenticated clients cannot take leases. They use a small separate budget instead.
+Unauthenticated clients cannot take leases. They use a small separate budget instead. Their
+complete frames keep counting against it until they have authenticated or disconnected, because a
+login may be held for a while: the response to a wrong password is delayed, for example.
 """
 
 import struct
@@ -35,12 +37,16 @@ UNLEASED_BYTES_MAX = 64 * 1024 * 1024
 SHORT_SCRATCH_BYTES = 4 * 1024
 """Above that limit, so little is read of a frame before it has a lease."""
 
+STRANGER_SCRATCH_BYTES = 512
+"""How much is read at once from a client that has not authenticated, unless a frame has begun. A
+whole scratch buffer can contain 16,384 empty frames, and splitting those takes 10 ms."""
+
 STRANGER_BYTES = 16 * 1024
-"""A client that has not authenticated can always have a buffer of this size. Logins are smaller,
-except for very large tokens."""
+"""The buffers of a client that has not authenticated can always add up to this size. Logins are
+smaller, except for very large tokens."""
 
 STRANGERS_BYTES_MAX = 16 * 1024 * 1024
-"""It can have a larger one while the buffers of all such clients together are below this."""
+"""They can be larger while the buffers of all such clients together are below this."""
 
 GROWTH = 4
 """Factor by which a full buffer grows. The bytes are copied to a new buffer, which is faster than
@@ -67,15 +73,17 @@ class Scratch:
     """What all connections of one thread share: a buffer, in which they keep nothing, and the size
     of the frames that have begun."""
 
-    __slots__ = ("buffer", "short_buffer", "strangers_bytes", "unleased_bytes")
+    __slots__ = ("buffer", "short_buffer", "stranger_buffer", "strangers_bytes", "unleased_bytes")
 
     def __init__(self) -> None:
         self.buffer = memoryview(bytearray(SCRATCH_BYTES))
         self.short_buffer = self.buffer[:SHORT_SCRATCH_BYTES]
+        self.stranger_buffer = self.buffer[:STRANGER_SCRATCH_BYTES]
         self.unleased_bytes = 0
         """Buffers of frames that have not arrived completely, and have no lease."""
         self.strangers_bytes = 0
-        """The same for clients that have not authenticated, which are not included above."""
+        """The buffers of clients that have not authenticated, including their complete frames.
+        They are not included above."""
 
     @property
     def is_short(self) -> bool:
@@ -90,6 +98,7 @@ class FrameReader:
         "_filled",
         "_frame",
         "_is_stranger",
+        "_login_bytes",
         "_needs_lease",
         "_scratch",
         "_size",
@@ -111,21 +120,24 @@ class FrameReader:
         self._unleased_bytes = 0
         """What this frame adds to that of `Scratch`."""
         self._is_stranger = False
+        self._login_bytes = 0
+        """The complete frames that count against the budget of strangers."""
 
     def set_limits(self, frame_bytes_max: int, *, is_stranger: bool) -> None:
         """Set the size of the largest frame, and whether the client still has to authenticate."""
         self.frame_bytes_max = frame_bytes_max
         size_bytes = self._unleased_bytes
         self._count_unleased(0)
+        self._forget_login()
         self._is_stranger = is_stranger
         self._count_unleased(size_bytes)
 
     @property
     def is_over_budget(self) -> bool:
-        """Whether the client has not authenticated, and its frame takes more than it may."""
+        """Whether the client has not authenticated, and its frames take more than they may."""
         return (
             self._is_stranger
-            and self._unleased_bytes > STRANGER_BYTES
+            and self._login_bytes + self._unleased_bytes > STRANGER_BYTES
             and self._scratch.strangers_bytes > STRANGERS_BYTES_MAX
         )
 
@@ -150,14 +162,21 @@ class FrameReader:
         self._count_unleased(0)
 
     def abandon(self) -> None:
-        """Discard the frame that is being received: the connection is closed."""
+        """Discard the frame that is being received: no more requests are accepted."""
         self._frame = None
         self._count_unleased(0)
+
+    def close(self) -> None:
+        """The connection is closed, and none of its requests is in progress."""
+        self.abandon()
+        self._forget_login()
 
     def buffer(self) -> memoryview:
         """Returns the buffer for the next bytes; it is never empty."""
         frame = self._frame
         if frame is None:
+            if self._is_stranger:
+                return self._scratch.stranger_buffer
             return self._scratch.short_buffer if self._scratch.is_short else self._scratch.buffer
         if self._filled == len(frame):
             larger = LargeFrame(min(len(frame) * GROWTH, self._size))
@@ -183,6 +202,9 @@ class FrameReader:
             return []
         self._frame = None
         self._count_unleased(0)
+        if self._is_stranger:
+            self._login_bytes += len(frame)
+            self._scratch.strangers_bytes += len(frame)
         return [frame]
 
     def _cut(self, count: int) -> list[bytearray]:
@@ -219,6 +241,10 @@ class FrameReader:
         self._frame[: len(head)] = head
         self._size = size
         self._filled = len(head)
+
+    def _forget_login(self) -> None:
+        self._scratch.strangers_bytes -= self._login_bytes
+        self._login_bytes = 0
 
     def _count_unleased(self, size_bytes: int) -> None:
         if self._is_stranger:

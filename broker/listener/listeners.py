@@ -155,8 +155,9 @@ class Listeners:
             )
             if protection.renewal is not None:
                 self._renewals.append(asyncio.create_task(protection.renewal, name=f"tls {name}"))
+            login_turns = ConnectionTurns(loop)
             make = partial(
-                self._connection, dispatcher, name, queued, turns, loop, protection.identify
+                self._connection, dispatcher, name, queued, turns, login_turns, protection.identify
             )
             port = sockets[0].getsockname()[1]
             context = protection.context
@@ -261,11 +262,14 @@ class Listeners:
         listener: str,
         queued: QueuedRequests,
         turns: ConnectionTurns,
-        loop: asyncio.AbstractEventLoop,
+        login_turns: ConnectionTurns,
         identify: Identify | None,
     ) -> Connection:
         reader = FrameReader(self._scratch, self._config.socket_request_max_bytes)
-        return Connection(self, dispatcher, listener, reader, queued, turns, loop, identify)
+        loop = asyncio.get_running_loop()
+        return Connection(
+            self, dispatcher, listener, reader, queued, turns, login_turns, loop, identify
+        )
 
     def _sweep_later(self, loop: asyncio.AbstractEventLoop) -> None:
         max_idle_ms = self._config.connections_max_idle_ms

@@ -31,7 +31,8 @@ because responses that are ready together are sent together, which is cheaper.""
 
 
 class ConnectionTurns:
-    """The queue of connections that wait for the event loop. There is one for each broker."""
+    """The queue of connections that wait for the event loop. A broker has one for its
+    clients, and each listener has another for clients that have not authenticated yet."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop

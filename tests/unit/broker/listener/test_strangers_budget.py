@@ -1,0 +1,145 @@
+"""Clients that have not logged in get little of a broker's memory and time, even together."""
+
+import asyncio
+import base64
+import json
+import socket
+import tracemalloc
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from broker.api import sasl
+from broker.listener import frames, listeners, turns
+from broker.listener.authentication import FAILED_TOKEN
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.sasl_authenticate import SaslAuthenticateRequest
+from klamm.common.protocol.messages.sasl_handshake import SaslHandshakeRequest
+from tests.deadline import DEADLINE_MS, DEADLINE_S, wait_until
+from tests.unit.broker.listener.blocking import frame
+from tests.unit.broker.listener.live import SASL_KEYS, connect, listening
+from tests.unit.klamm.common.security.issuer import publish
+
+CLIENTS = 20
+LOGIN = {ApiKey.SASL_HANDSHAKE: sasl.handshake, ApiKey.SASL_AUTHENTICATE: sasl.authenticate}
+KEYS = SASL_KEYS | {"sasl_server_max_receive_size": "524288"}
+WIDE = "\N{GRINNING FACE}"
+"""Python needs four bytes for each character of a string that contains this one."""
+
+
+@pytest.fixture(autouse=True)
+def without_deadline(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(listeners, "AUTHENTICATE_S_MAX", 10 * DEADLINE_S)
+
+
+@contextmanager
+def tracing() -> Iterator[None]:
+    tracemalloc.start()
+    try:
+        yield
+    finally:
+        tracemalloc.stop()
+
+
+async def test_large_logins_count_against_the_budget_until_they_are_answered(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """The broker holds on to a failed login while it delays the response."""
+    budget_bytes = 1_000_000
+    monkeypatch.setattr(frames, "STRANGERS_BYTES_MAX", budget_bytes)
+    request = SaslAuthenticateRequest(auth_bytes=f"\0{WIDE}{'x' * 400_000}\0a".encode())
+    login = frame(ApiKey.SASL_AUTHENTICATE, 1, request)
+    handled = 0
+
+    def authenticate(*arguments: Any) -> Any:
+        nonlocal handled
+        handled += 1
+        return sasl.authenticate(*arguments)
+
+    handlers = LOGIN | {ApiKey.SASL_AUTHENTICATE: authenticate}
+    keys = KEYS | {"connection_failed_authentication_delay_ms": str(10 * DEADLINE_MS)}
+    async with listening(handlers, **keys) as server:
+        for _ in range(CLIENTS):
+            client = await connect(server, "SASL_PLAINTEXT")
+            await client.ask(ApiKey.SASL_HANDSHAKE, 1, SaslHandshakeRequest(mechanism="PLAIN"))
+            client.writer.write(login)
+            await wait_until(lambda: server.count == handled)  # It was handled, or closed.
+        assert handled == budget_bytes // len(login)
+
+
+async def test_a_closed_connection_returns_its_share_of_the_budget(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(frames, "STRANGERS_BYTES_MAX", 150_000)
+    request = SaslAuthenticateRequest(auth_bytes=bytes(100_000))
+    async with listening(LOGIN, **KEYS) as server:
+        for _ in range(3):
+            client = await connect(server, "SASL_PLAINTEXT")
+            assert (await client.ask(ApiKey.SASL_AUTHENTICATE, 1, request)).error_code != 0
+            await wait_until(lambda: server.count == 0)
+
+
+async def test_the_reason_for_rejecting_a_token_takes_little_memory(tmp_path: Path) -> None:
+    """It quotes the token, and is kept until the client confirms the error."""
+    publish(tmp_path / "keys.json", "one")
+    keys = KEYS | {
+        "sasl_enabled_mechanisms": "OAUTHBEARER",
+        "sasl_oauthbearer_jwks_endpoint_url": f"file://{tmp_path}/keys.json",
+        "sasl_oauthbearer_expected_audience": "klamm",
+        "sasl_oauthbearer_expected_issuer": "us",
+    }
+    header = json.dumps({"alg": "RS256", "kid": WIDE + "\x7f" * 40_000}, ensure_ascii=False)
+    token = base64.urlsafe_b64encode(header.encode()).rstrip(b"=") + b".e30.AAAA"
+    request = SaslAuthenticateRequest(auth_bytes=b"n,,\x01auth=Bearer " + token + b"\x01\x01")
+    handshake = SaslHandshakeRequest(mechanism="OAUTHBEARER")
+    async with listening(LOGIN, **keys) as server:
+        with tracing():
+            for _ in range(CLIENTS):
+                client = await connect(server, "SASL_PLAINTEXT")
+                await client.ask(ApiKey.SASL_HANDSHAKE, 1, handshake)
+                response = await client.ask(ApiKey.SASL_AUTHENTICATE, 1, request)
+                assert response.auth_bytes == FAILED_TOKEN
+            held_bytes, _ = tracemalloc.get_traced_memory()
+    assert held_bytes < CLIENTS * 50_000
+
+
+async def test_a_stranger_cannot_make_the_broker_split_thousands_of_frames() -> None:
+    """Zeros are empty frames. 900 clients with 64 KiB each blocked a broker for ten seconds.
+    Memory stands in for time here, because each frame is an object."""
+    zeros = bytes(frames.SCRATCH_BYTES)
+    async with listening(LOGIN, **KEYS) as server:
+        with socket.create_connection(("127.0.0.1", server.ports["SASL_PLAINTEXT"])) as peer:
+            await wait_until(lambda: server.count == 1)
+            peer.setblocking(False)
+            with tracing():
+                peer.send(zeros)
+                await wait_until(lambda: server.count == 0)
+                _, peak_bytes = tracemalloc.get_traced_memory()
+    assert peak_bytes < 200_000
+
+
+async def test_strangers_take_turns(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(turns, "TURN_S_MAX", 1e-9)  # Any request uses up a turn.
+    handled = 0
+
+    def handshake(*arguments: Any) -> Any:
+        nonlocal handled
+        handled += 1
+        return sasl.handshake(*arguments)
+
+    request = frame(ApiKey.SASL_HANDSHAKE, 1, SaslHandshakeRequest(mechanism="PLAIN"))
+    async with listening({ApiKey.SASL_HANDSHAKE: handshake}, **KEYS) as server:
+        address = ("127.0.0.1", server.ports["SASL_PLAINTEXT"])
+        with ExitStack() as stack:
+            peers = [stack.enter_context(socket.create_connection(address)) for _ in range(CLIENTS)]
+            await wait_until(lambda: server.count == CLIENTS)
+            for peer in peers:
+                peer.sendall(request)
+            async with asyncio.timeout(DEADLINE_S):
+                while handled < CLIENTS:
+                    handled_before = handled
+                    await asyncio.sleep(0)
+                    assert handled - handled_before < CLIENTS // 2
