@@ -8,8 +8,10 @@ import pytest
 
 from broker.listener.intake import REQUESTS_IN_FLIGHT_MAX
 from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.errors import MalformedFrameError
 from klamm.common.protocol.messages.api_versions import ApiVersionsRequest
 from klamm.common.protocol.messages.delete_groups import DeleteGroupsRequest, DeleteGroupsResponse
+from tests.deadline import wait_until
 from tests.unit.broker.listener.live import (
     COORDINATOR,
     VERSION,
@@ -35,6 +37,22 @@ async def test_a_response_waits_for_earlier_ones() -> None:
         handler.answer("later-1")
         assert await hosts(client, 4) == ["later-1", "at once", "later-2", "at once too"]
         await client.close()
+
+
+async def test_earlier_responses_are_sent_although_a_later_request_closes_the_connection() -> None:
+    """The broker cancels the third request, and that must not affect the first."""
+    handler = DelayedHandler()
+    async with listening({COORDINATOR: handler.handle}) as listeners:
+        client = await connect(listeners)
+        for key in ("later-1", "later-2", "later-3"):
+            client.writer.write(client.frame(COORDINATOR, VERSION, ask(key)))
+        await wait_until(lambda: len(handler.waiting) == 3)
+        handler.waiting["later-2"].set_exception(MalformedFrameError("found by the handler"))
+        await wait_until(handler.waiting["later-3"].cancelled)
+        await asyncio.sleep(0)
+        handler.answer("later-1")
+        assert await hosts(client, 1) == ["later-1"]
+        assert await client.is_closed()
 
 
 async def test_a_request_sees_the_changes_of_earlier_requests() -> None:
