@@ -121,6 +121,11 @@ def _bitnamis_stores(config: Configuration, machine: Machine) -> None:
     client_auth = config.take("tls.client.auth")
     password = config.take("certificate.password")
     truststore = config.take("tls.truststore.file")
+    for name in listeners.protocols(config):
+        # KAFKA_TLS_<LISTENER>_CLIENT_AUTH. Only this one applies to a SASL_SSL listener.
+        if given := config.take(f"tls.{name.lower().replace('_', '.')}.client.auth"):
+            key = f"listener.name.{name.lower()}.ssl.client.auth"
+            config.set_default(key, given.text, given.origin)
     has_tls = any(protocol.endswith("SSL") for protocol in listeners.protocols(config).values())
     own = ("ssl.keystore.location", "ssl.keystore.key")
     if not has_tls or any(given.key.endswith(own) for given in config.given):

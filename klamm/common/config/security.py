@@ -5,7 +5,7 @@ ssl.* and sasl.* keys, for the listener or for all ──▶ ListenerSecurity �
 
 import re
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from klamm.common.config.listeners import Listener
 from klamm.common.config.node import protocol_map, setting_error
@@ -137,6 +137,8 @@ def listener_security(
     """The security settings of a listener."""
     protocol = listener.security_protocol
     tls = tls_config(settings, listener.name) if protocol.endswith("SSL") else None
+    if tls is not None and _ignores_client_auth(settings, listener.name, protocol):
+        tls = replace(tls, client_auth="none")
     if tls is not None and not tls.has_identity:
         problems.add(
             f"{listener.name} is {protocol}: ssl.keystore.location must be set to a file with "
@@ -144,6 +146,14 @@ def listener_security(
         )
     sasl = _sasl(settings, listener, problems) if protocol.startswith("SASL") else None
     return ListenerSecurity(tls=tls, sasl=sasl)
+
+
+def _ignores_client_auth(settings: Settings, listener: str, protocol: str) -> bool:
+    """Whether the broker-wide ssl.client.auth asks for certificates, but does not apply to this
+    listener. As in Kafka, a SASL_SSL listener honors only its own key (KIP-684)."""
+    setting = settings.of_listener(listener, "ssl.client.auth")
+    is_broker_wide = setting is settings["ssl.client.auth"]
+    return protocol == "SASL_SSL" and is_broker_wide and setting.value != "none"
 
 
 def tls_config(settings: Settings, listener: str) -> TlsConfig:
@@ -282,6 +292,15 @@ def check_nodes_known(
 def warnings(settings: Settings) -> Iterator[str]:
     """Sentences about settings that are accepted, but protect less than their author may think."""
     names = [text.partition("://")[0] for text in settings.members("listeners")]
+    protocols = protocol_map(settings, Problems())
+    for name in map(str.upper, names):
+        if _ignores_client_auth(settings, name, protocols.get(name, name)):
+            value = settings.text("ssl.client.auth")
+            yield (
+                f"ssl.client.auth={value} does not apply to the SASL_SSL listener {name}, so its "
+                f"clients need no certificate: set listener.name.{name.lower()}.ssl.client.auth "
+                f"to {value} to change that, or to none to silence this warning"
+            )
     names += (
         *settings.members("controller.listener.names"),
         _controller_listener(settings),

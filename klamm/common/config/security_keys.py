@@ -57,8 +57,9 @@ SECURITY_KEYS: KeyTable = table(
     _node.text(
         "ssl.client.auth",
         "none",
-        "Whether clients need a certificate. On SASL listeners, the certificate does not "
-        "determine the user.",
+        "Whether clients need a certificate. As in Kafka, a SASL_SSL listener ignores this key "
+        "unless it is set for that listener, as listener.name.NAME.ssl.client.auth. The "
+        "certificate then does not determine the user.",
         allowed=CLIENT_AUTH,
     ),
     _node.members(

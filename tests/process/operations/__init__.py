@@ -2,6 +2,7 @@
 
 test_server.py           `kafka-server-start`
 test_bad_start.py        nodes that cannot start, and say why
+test_client_auth.py      which ports demand a client certificate
 test_three_hosts.py      the guide for three hosts
 test_chart_rendering.py  the Helm chart, without a cluster
 test_metrics.py          metrics that show what needs a person

@@ -194,6 +194,11 @@ NODES = {
         """ssl.truststore.location=/bitnami/kafka/config/certs/kafka.truststore.jks
         ssl.keystore.password=secret ssl.client.auth=required""",
     ),
+    "Bitnami's client certificates for one listener": (
+        f"{ZK} KAFKA_CFG_LISTENERS=SASL_SSL://:1 KAFKA_TLS_SASL_SSL_CLIENT_AUTH=required",
+        {"/bitnami/kafka/config/certs/kafka.keystore.jks": ""},
+        "listener.name.sasl_ssl.ssl.client.auth=required",
+    ),
     "a JAAS file": (
         f"{SASL} {JAAS}",
         {"/jaas": JAAS_FILE},
