@@ -161,7 +161,7 @@ class Listeners:
             )
             port = sockets[0].getsockname()[1]
             context = protection.context
-            protocol = make if context is None else partial(_with_tls, make, context)
+            protocol = make if context is None else partial(_with_tls, make, context, login_turns)
             for socket in sockets:
                 self._servers.append(await descriptors.accept(protocol, socket, backlog))
             log.info("listening", listener=name, port=port)
@@ -328,7 +328,9 @@ class Listeners:
         self._sockets.clear()
 
 
-def _with_tls(make: Callable[[], Connection], context: ssl.SSLContext) -> asyncio.BaseProtocol:
+def _with_tls(
+    make: Callable[[], Connection], context: ssl.SSLContext, turns: ConnectionTurns
+) -> asyncio.BaseProtocol:
     connection = make()
     return TlsServerProtocol(
         connection,
@@ -336,4 +338,5 @@ def _with_tls(make: Callable[[], Connection], context: ssl.SSLContext) -> asynci
         HANDSHAKE_TIMEOUT_S,
         connection.on_accepted,
         connection.on_socket_closed,
+        turns.run,
     )

@@ -32,7 +32,7 @@ because responses that are ready together are sent together, which is cheaper.""
 
 class ConnectionTurns:
     """The queue of connections that wait for the event loop. A broker has one for its
-    clients, and each listener has another for clients that have not authenticated yet."""
+    clients, and each listener has another for TLS handshakes and logins."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
@@ -66,6 +66,19 @@ class ConnectionTurns:
         if not (self._waiting or self._is_serving):
             self._loop.call_soon(self._serve)
         self._waiting.append(work)
+
+    def run(self, work: Callable[[], None]) -> None:
+        """Call `work` now if this turn has time left, and otherwise queue it. Its time counts."""
+
+        def timed_work() -> None:
+            began_s = self._loop.time()
+            work()
+            self.spent(self._loop.time() - began_s)
+
+        if self.share():
+            timed_work()
+        else:
+            self.wait(timed_work)
 
     def _serve(self) -> None:
         self._spent_s = 0.0

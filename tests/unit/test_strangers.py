@@ -129,6 +129,21 @@ async def test_a_handshake_counts_against_the_limit_of_its_host(
         assert not silent.done()
 
 
+async def test_a_bug_in_identifying_a_tls_client_closes_its_connection(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Otherwise the client would be served as User:ANONYMOUS."""
+    errors: list[type[object]] = []
+    loop = asyncio.get_running_loop()
+    loop.set_exception_handler(lambda _, context: errors.append(type(context["exception"])))
+    identify = Mock(side_effect=[None, ZeroDivisionError])  # `kafka` connects a client of its own.
+    monkeypatch.setattr("broker.listener.protection._by_certificate", identify)
+    async with kafka("SSL", tmp_path) as port:
+        client = await connect(port.number, has_tls=True)
+        assert await client.is_closed()
+    assert errors == [ZeroDivisionError]
+
+
 async def test_large_requests_of_strangers_have_a_small_budget(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -125,6 +125,8 @@ class TlsServerProtocol(SSLProtocol):
     """
 
     max_size = TLS_BUFFER_BYTES
+    _incoming: ssl.MemoryBIO
+    """Of the base class: what the socket has received, and OpenSSL has not read yet."""
     _outgoing: ssl.MemoryBIO
     """Of the base class: what OpenSSL has written, and the socket has not got yet."""
 
@@ -135,12 +137,14 @@ class TlsServerProtocol(SSLProtocol):
         handshake_timeout_s: float,
         on_accepted: Callable[[asyncio.BaseTransport], None],
         on_closed: Callable[[BaseException | None], None],
+        take_turn: Callable[[Callable[[], None]], None] = lambda work: work(),
     ) -> None:
         """
         Args:
             inner: Gets the connection after the handshake.
             on_accepted: Gets the TCP connection before the handshake, and may abort it.
             on_closed: Gets the error with which that has ended, also if `inner` never got it.
+            take_turn: Runs one step of the handshake, now or later. A step can take milliseconds.
         """
         super().__init__(
             asyncio.get_running_loop(),
@@ -153,13 +157,32 @@ class TlsServerProtocol(SSLProtocol):
         )
         self._on_accepted = on_accepted
         self._on_closed = on_closed
-        self._socket: asyncio.BaseTransport | None = None
+        self._take_turn = take_turn
+        self._socket: asyncio.Transport | None = None
         """The TCP connection, while it is open."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        assert isinstance(transport, asyncio.Transport), "it is a TCP connection"
         self._socket = transport
         self._on_accepted(transport)
         super().connection_made(transport)
+
+    def _do_handshake(self) -> None:
+        """The base class calls this at the start, and whenever more of the handshake arrives."""
+        if self._socket is not None and self._incoming.pending:
+            self._socket.pause_reading()
+            self._take_turn(self._continue_handshake)
+
+    def _continue_handshake(self) -> None:
+        socket = self._socket
+        if socket is None or socket.is_closing():
+            return
+        socket.resume_reading()
+        try:
+            super()._do_handshake()
+        except Exception:
+            socket.abort()  # `inner` may have failed to identify the client.
+            raise
 
     def resume_writing(self) -> None:
         # Later, because the base class writes to the socket. If that fails during this call,

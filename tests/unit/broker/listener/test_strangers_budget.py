@@ -3,10 +3,12 @@
 import asyncio
 import base64
 import json
+import select
 import socket
+import ssl
 import tracemalloc
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -22,6 +24,7 @@ from tests.deadline import DEADLINE_MS, DEADLINE_S, wait_until
 from tests.unit.broker.listener.blocking import frame
 from tests.unit.broker.listener.live import SASL_KEYS, connect, listening
 from tests.unit.klamm.common.security.issuer import publish
+from tests.unit.ports import keystore
 
 CLIENTS = 20
 LOGIN = {ApiKey.SASL_HANDSHAKE: sasl.handshake, ApiKey.SASL_AUTHENTICATE: sasl.authenticate}
@@ -143,3 +146,35 @@ async def test_strangers_take_turns(monkeypatch: pytest.MonkeyPatch) -> None:
                     handled_before = handled
                     await asyncio.sleep(0)
                     assert handled - handled_before < CLIENTS // 2
+
+
+def client_hello() -> bytes:
+    outgoing = ssl.MemoryBIO()
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    with suppress(ssl.SSLWantReadError):
+        context.wrap_bio(ssl.MemoryBIO(), outgoing, server_hostname="127.0.0.1").do_handshake()
+    return outgoing.read()
+
+
+async def test_tls_handshakes_take_turns(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """900 of them at the same moment blocked a broker for two seconds."""
+    monkeypatch.setattr(turns, "TURN_S_MAX", 1e-9)
+    monkeypatch.setattr(listeners, "HANDSHAKE_TIMEOUT_S", 10 * DEADLINE_S)
+    hello = client_hello()
+    keys = {"listeners": "SSL://127.0.0.1:0", "ssl_keystore_location": keystore(tmp_path)}
+    async with listening({}, **keys) as server:
+        address = ("127.0.0.1", server.ports["SSL"])
+        with ExitStack() as stack:
+            peers = [stack.enter_context(socket.create_connection(address)) for _ in range(CLIENTS)]
+            await wait_until(lambda: server.count == CLIENTS)
+            responses = select.poll()
+            for peer in peers:
+                responses.register(peer, select.POLLIN)
+                peer.sendall(hello)
+            answered = 0
+            async with asyncio.timeout(DEADLINE_S):
+                while answered < CLIENTS:
+                    answered_before = answered
+                    await asyncio.sleep(0)
+                    answered = len(responses.poll(0))
+                    assert answered - answered_before < CLIENTS // 2
