@@ -101,11 +101,11 @@ async def _perform(operations: Operations, count: int) -> None:
 
 def _check_garbage(count: int, bytes_max: int) -> None:
     """Collect the garbage of `count` operations, and check its size."""
-    # The first collection frees only the interpreter's free lists, which are not garbage.
     gc.set_debug(gc.DEBUG_SAVEALL)
     gc.collect()
     gc.set_debug(0)
     kinds = Counter(type(found).__qualname__ for found in gc.garbage).most_common(20)
+    gc.collect()  # Empties the interpreter's free lists, which are not garbage.
     before_bytes = _traced_bytes()
     gc.garbage.clear()
     gc.collect()

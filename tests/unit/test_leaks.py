@@ -85,7 +85,9 @@ async def check_connections(port: int, visit: Visit, *, has_tls: bool) -> None:
             with peer:
                 visit(peer)
 
-    await check_leaks(partial(asyncio.to_thread, visit_repeatedly), CONNECTIONS, CONNECTION_LIMITS)
+    await check_leaks(
+        lambda count: asyncio.to_thread(visit_repeatedly, count), CONNECTIONS, CONNECTION_LIMITS
+    )
 
 
 @asynccontextmanager

@@ -179,7 +179,7 @@ class TlsServerProtocol(SSLProtocol):
             return
         socket.resume_reading()
         try:
-            super()._do_handshake()
+            super()._do_handshake()  # type: ignore[misc]  # The type stubs lack it.
         except Exception:
             socket.abort()  # `inner` may have failed to identify the client.
             raise

@@ -15,6 +15,7 @@ from typing import Any
 import pytest
 
 from broker.api import sasl
+from broker.api.context import Handler
 from broker.listener import frames, listeners, turns
 from broker.listener.authentication import FAILED_TOKEN
 from klamm.common.protocol.api import ApiKey
@@ -27,7 +28,10 @@ from tests.unit.klamm.common.security.issuer import publish
 from tests.unit.ports import keystore
 
 CLIENTS = 20
-LOGIN = {ApiKey.SASL_HANDSHAKE: sasl.handshake, ApiKey.SASL_AUTHENTICATE: sasl.authenticate}
+LOGIN: dict[ApiKey, Handler] = {
+    ApiKey.SASL_HANDSHAKE: sasl.handshake,
+    ApiKey.SASL_AUTHENTICATE: sasl.authenticate,
+}
 KEYS = SASL_KEYS | {"sasl_server_max_receive_size": "524288"}
 WIDE = "\N{GRINNING FACE}"
 """Python needs four bytes for each character of a string that contains this one."""
