@@ -5,7 +5,7 @@ import base64
 import socket
 import ssl
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, closing
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, NamedTuple
@@ -152,7 +152,8 @@ async def console(_: Path) -> AsyncIterator[Port]:
 @asynccontextmanager
 async def proxy(_: Path) -> AsyncIterator[Port]:
     network = relay._Network()
-    async with await asyncio.start_server(network.serve, "127.0.0.1", 0) as serving:
+    # Not `async with`: from Python 3.12 on, that waits until all clients have disconnected.
+    with closing(await asyncio.start_server(network.serve, "127.0.0.1", 0)) as serving:
         port = serving.sockets[0].getsockname()[1]
         login = base64.b64encode(f"me:{network.password}".encode()).decode()
         request = f"CONNECT 127.0.0.1:{port} HTTP/1.1\r\nProxy-Authorization: Basic {login}\r\n\r\n"
