@@ -387,15 +387,15 @@ async def delete_offsets(
             raise ApiError(
                 ErrorCode.GROUP_ID_NOT_FOUND, f"group {request.group_id!r} does not exist"
             )
+        subscribed = entry.group.subscribed_among({topic.name for topic in request.topics})
         for topic in request.topics:
             image = services.image.topics.named(topic.name)
-            reads = entry.group.reads(topic.name)
             answer = OffsetDeleteResponseTopic(name=topic.name)
             for inner in topic.partitions:
                 row = OffsetDeleteResponsePartition(partition_index=inner.partition_index)
                 if image is None or not 0 <= row.partition_index < len(image.partitions):
                     row.error_code = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
-                elif reads:
+                elif topic.name in subscribed:
                     row.error_code = ErrorCode.GROUP_SUBSCRIBED_TO_TOPIC
                 else:
                     gone.append((topic.name, row.partition_index))

@@ -154,7 +154,7 @@ def _is_meant(entry: GroupEntry, command: Rebalance, topics: Iterable[str]) -> b
         member.client.client_id if isinstance(member, Member) else member.client_id
         for member in group.members.values()
     }
-    return client_ids != {TEST_PRODUCER} and any(map(group.reads, topics))
+    return client_ids != {TEST_PRODUCER} and bool(group.subscribed_among(set(topics)))
 
 
 def _take_partitions(partition: GroupPartition, entry: GroupEntry, *, expels: bool) -> None:

@@ -17,6 +17,7 @@ These modules are pure, meaning that they do no I/O:
 The other modules are:
 
     topic_patterns    subscriptions by regular expression
+    target_assignment runs an assignor, in a thread if that takes long
     configs           per-group config overrides
     group_partition   the groups in one __consumer_offsets partition (see `broker/coordination`)
     coordinator       all groups that this broker coordinates

@@ -10,6 +10,7 @@
 from collections.abc import Callable, Iterable, Mapping
 from hashlib import blake2b
 from itertools import chain
+from operator import attrgetter
 from typing import NamedTuple
 from uuid import UUID
 
@@ -19,6 +20,9 @@ Partition = tuple[UUID, int]
 Partitions = frozenset[Partition]
 
 NOTHING: Partitions = frozenset()
+
+_ID_ORDER = attrgetter("int")
+"""Sorts topic ids as they compare, but several times faster."""
 
 
 class Subscriber(NamedTuple):
@@ -58,7 +62,7 @@ def _readers(
         for topic in subscription & topics.keys():
             wanted_by.setdefault(topic, []).append(subscription)
     together: dict[tuple[frozenset[UUID], ...], list[UUID]] = {}
-    for topic in sorted(wanted_by):
+    for topic in sorted(wanted_by, key=_ID_ORDER):
         together.setdefault(tuple(wanted_by[topic]), []).append(topic)
     return [
         (sorted(chain.from_iterable(alike[subscription] for subscription in subscriptions)), read)
@@ -159,12 +163,12 @@ def shared(
 
 def metadata_hash(counts: Mapping[UUID, int]) -> int:
     """Changes when subscribed topics come, go, or get more partitions."""
-    text = ",".join(f"{topic_id}:{counts[topic_id]}" for topic_id in sorted(counts))
+    text = ",".join(f"{topic_id}:{counts[topic_id]}" for topic_id in sorted(counts, key=_ID_ORDER))
     return int.from_bytes(blake2b(text.encode(), digest_size=8).digest(), signed=True)
 
 
 def by_topic(partitions: Iterable[Partition]) -> dict[UUID, list[int]]:
     found: dict[UUID, list[int]] = {}
-    for topic, partition in sorted(partitions):
+    for topic, partition in sorted(partitions, key=lambda pair: (pair[0].int, pair[1])):
         found.setdefault(topic, []).append(partition)
     return found

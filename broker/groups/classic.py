@@ -378,12 +378,16 @@ class ClassicGroup(Group[Member]):
         )
         return members + ENTRY_BYTES * len(self._pending)
 
-    def reads(self, topic: str) -> bool:
-        """Whether any member subscribes to `topic`, or has a subscription that cannot be parsed."""
-        subscriptions = [
-            subscribed_topics(member.metadata(self.protocol)) for member in self.members.values()
-        ]
-        return any(topics is None or topic in topics for topics in subscriptions)
+    def subscribed_among(self, topics: set[str]) -> set[str]:
+        """Return those of `topics` that any member subscribes to, or all of them if a member has a
+        subscription that cannot be parsed."""
+        subscribed: set[str] = set()
+        for metadata in {member.metadata(self.protocol) for member in self.members.values()}:
+            names = subscribed_topics(metadata)
+            if names is None:
+                return topics
+            subscribed |= topics.intersection(names)
+        return subscribed
 
     def give_up(self, code: ErrorCode) -> Answers:
         self.state = GroupState.DEAD

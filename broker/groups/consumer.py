@@ -16,7 +16,7 @@ Source: Kafka's GroupMetadataManager and CurrentAssignmentBuilder.
 """
 
 from collections import Counter
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Mapping
 from copy import copy
 from dataclasses import dataclass, replace
 from typing import Any
@@ -30,7 +30,6 @@ from broker.groups.assignors import (
     NOTHING,
     Partition,
     Partitions,
-    Subscriber,
     by_topic,
     metadata_hash,
 )
@@ -58,6 +57,7 @@ from broker.groups.group import (
     GroupState,
     Now,
 )
+from broker.groups.target_assignment import AssignmentInputs, Subscription, TargetAssignments
 from broker.groups.topic_patterns import EVERYTHING, TopicPatterns, VisibleTopics
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import TopicId
@@ -132,6 +132,7 @@ class ConsumerGroup(Group[MemberValue]):
         """Each member's deadline for confirming that it has revoked partitions."""
         self._last = _LastAssignment()
         self.patterns = TopicPatterns()
+        self.assignments = TargetAssignments()
 
     # Persistence.
 
@@ -225,8 +226,9 @@ class ConsumerGroup(Group[MemberValue]):
         votes = Counter(member.server_assignor for member in members if member.server_assignor)
         return max(ASSIGNORS, key=votes.__getitem__)
 
-    def reads(self, topic: str) -> bool:
-        return any(topic in self._names(member) for member in self.members.values())
+    def subscribed_among(self, topics: set[str]) -> set[str]:
+        """Return those of `topics` that any member subscribes to."""
+        return topics & self._subscribed_names()
 
     # Requests of the consumer protocol.
 
@@ -579,7 +581,8 @@ class ConsumerGroup(Group[MemberValue]):
         """Compute a new target assignment if topics, members or subscriptions have changed.
 
         For large groups, this is rate-limited (see LARGE_SIZE). A member whose heartbeat comes too
-        soon receives the new assignment with a later heartbeat.
+        soon receives the new assignment with a later heartbeat. So does one whose group's
+        assignment is computed in a thread (see `target_assignment`).
         """
         last = self._last
         is_assigned = self.epoch == self.assignment_epoch
@@ -594,18 +597,10 @@ class ConsumerGroup(Group[MemberValue]):
         last.topics = now.topics
         last.visible = now.visible
         last.is_written = True
-        # Thousands of members may have the same subscription to thousands of topics.
-        of_subscription: dict[object, frozenset[UUID]] = {}
-        subscribed = {}
-        for member_id, member in self.members.items():
-            subscription = _subscription(member)
-            if subscription not in of_subscription:
-                ids = map(now.topics.by_name.get, self._names(member))
-                of_subscription[subscription] = frozenset(filter(None, ids))
-            subscribed[member_id] = of_subscription[subscription]
-        counts = {
-            topic_id: len(now.topics.by_id[TopicId(topic_id)].partitions)
-            for topic_id in frozenset[UUID]().union(*of_subscription.values())
+        names = sorted(self._subscribed_names())
+        topic_ids = {name: topic_id for name in names if (topic_id := now.topics.by_name.get(name))}
+        counts: dict[UUID, int] = {
+            topic_id: len(now.topics.by_id[topic_id].partitions) for topic_id in topic_ids.values()
         }
         topics_hash = metadata_hash(counts)
         changes: list[Change] = []
@@ -615,26 +610,35 @@ class ConsumerGroup(Group[MemberValue]):
             changes.append((GROUP, "", GroupValue(epoch=epoch, metadata_hash=topics_hash)))
         if epoch == self.assignment_epoch:
             return changes
-        targets = ASSIGNORS[self.assignor](
-            {
-                member_id: Subscriber(
-                    topics,
-                    self.targets.get(member_id, NOTHING),
-                    self.members[member_id].instance_id,
-                )
-                for member_id, topics in subscribed.items()
-            },
-            counts,
-        )
         size = len(self.members) + sum(counts.values())
         if size > LARGE_SIZE:
             last.again_ms = now.ms + size // SIZE_PER_MS
+        targets = self.assignments.get(self._assignment_inputs(topic_ids, counts))
+        if targets is None:
+            last.is_written = False
+            return changes
         changes += [
             (TARGET, member_id, target)
             for member_id, target in targets.items()
             if target != self.targets.get(member_id)
         ]
         return [*changes, (ASSIGNMENT, "", AssignmentValue(assignment_epoch=epoch))]
+
+    def _assignment_inputs(
+        self, topic_ids: Mapping[str, UUID], partition_counts: Mapping[UUID, int]
+    ) -> AssignmentInputs:
+        # Thousands of members may have the same subscription to thousands of topics.
+        subscribers: dict[Subscription, dict[str, str | None]] = {}
+        for member_id, member in self.members.items():
+            subscribers.setdefault(_subscription(member), {})[member_id] = member.instance_id
+        return AssignmentInputs(
+            assignor=self.assignor,
+            subscribers=subscribers,
+            matches=self.patterns.matches(self._last.visible),
+            topic_ids=topic_ids,
+            partition_counts=partition_counts,
+            previous=dict(self.targets),
+        )
 
     def _match_patterns(self, topics: TopicsImage) -> bool:
         """Match some more topics against the subscribed patterns, and return whether all are done.
@@ -648,11 +652,15 @@ class ConsumerGroup(Group[MemberValue]):
             self._last.is_written = False
         return not self.patterns.is_pending
 
-    def _names(self, member: MemberValue) -> frozenset[str]:
-        names = frozenset(member.subscribed_topic_names)
-        if member.subscribed_topic_regex is not None:
-            names |= self.patterns.matches(member.subscribed_topic_regex, self._last.visible)
-        return names
+    def _subscribed_names(self) -> set[str]:
+        """Return the names that any member subscribes to, by name or by a pattern."""
+        members = self.members.values()
+        matches = self.patterns.matches(self._last.visible)
+        patterns = matches.keys() & {member.subscribed_topic_regex for member in members}
+        return set[str]().union(
+            *(member.subscribed_topic_names for member in members),
+            *(matches[pattern] for pattern in patterns),
+        )
 
     def reconcile(self, member_id: str, owned: Partitions | None) -> Current:
         """Return the member's assignment after one step towards its target (see `_advance`)."""
@@ -758,8 +766,8 @@ def _protocols(member: MemberValue) -> list[ClassicProtocol]:
     return [] if classic is None else classic.supported_protocols
 
 
-def _subscription(member: MemberValue) -> object:
-    return tuple(member.subscribed_topic_names), member.subscribed_topic_regex
+def _subscription(member: MemberValue) -> Subscription:
+    return Subscription(tuple(member.subscribed_topic_names), member.subscribed_topic_regex)
 
 
 def _subscribes(request: ConsumerGroupHeartbeatRequest) -> bool:

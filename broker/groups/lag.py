@@ -112,7 +112,7 @@ async def logs_of(
         topic = image.topics.named(place[0])
         if partition is not None and partition.usable:
             logs[place] = Log(partition.log_start_offset, partition.high_watermark)
-        elif topic is not None and place[1] < len(topic.partitions):
+        elif topic is not None and 0 <= place[1] < len(topic.partitions):
             elsewhere.setdefault(topic.partitions[place[1]].leader, []).append(place)
     requests = [
         _ask(leader, theirs, config, image, connect) for leader, theirs in elsewhere.items()

@@ -59,6 +59,10 @@ from klamm.common.protocol.messages.share_group_heartbeat import (
 JOIN_EPOCH = 0
 LEAVE_EPOCH = -1
 
+SUBSCRIBED_NAMES_MAX = 40_000
+"""Limit for the topic names in all different subscriptions of a group, because a heartbeat computes
+the assignment from them in one step. Members with the same subscription count only once."""
+
 Members = Mapping[str, ShareMemberValue]
 
 
@@ -122,8 +126,9 @@ class ShareGroup(Group[ShareMemberValue]):
             for member_id, member in self.members.items()
         )
 
-    def reads(self, topic: str) -> bool:
-        return any(topic in member.subscribed_topic_names for member in self.members.values())
+    def subscribed_among(self, topics: set[str]) -> set[str]:
+        """Return those of `topics` that any member subscribes to."""
+        return topics & _subscribed_names(self.members)
 
     def assignment(self, topics: TopicsImage) -> dict[str, Partitions]:
         """The partitions of each member."""
@@ -138,7 +143,8 @@ class ShareGroup(Group[ShareMemberValue]):
         `validate`.
 
         Raises:
-            ApiError: UNKNOWN_MEMBER_ID, FENCED_MEMBER_EPOCH, GROUP_MAX_SIZE_REACHED.
+            ApiError: UNKNOWN_MEMBER_ID, FENCED_MEMBER_EPOCH, GROUP_MAX_SIZE_REACHED,
+                INVALID_REQUEST.
         """
         member_id = request.member_id
         epoch = request.member_epoch
@@ -164,6 +170,8 @@ class ShareGroup(Group[ShareMemberValue]):
         )
         members = self.members if member == known else {**self.members, member_id: member}
         is_new = known is None or member.subscribed_topic_names != known.subscribed_topic_names
+        if is_new:
+            _check_subscriptions(members, self.members)
         records = [] if member == known else [self._record(MEMBER, member_id, member)]
         if is_new or now.topics is not self._topics:
             records += self._follow_topics(members, now.topics, is_new=is_new)
@@ -352,16 +360,42 @@ def validate(request: ShareGroupHeartbeatRequest) -> None:
         raise ApiError(ErrorCode.INVALID_REQUEST, wrong)
 
 
+def _check_subscriptions(after: Members, before: Members) -> None:
+    """Check that a change does not take a group's subscriptions above their limit.
+
+    Raises:
+        ApiError: INVALID_REQUEST.
+    """
+    count = _count_names(after)
+    if count > SUBSCRIBED_NAMES_MAX and count > _count_names(before):
+        why = (
+            f"the different subscriptions of a share group may name at most {SUBSCRIBED_NAMES_MAX} "
+            f"topics together, got {count}"
+        )
+        raise ApiError(ErrorCode.INVALID_REQUEST, why)
+
+
+def _count_names(members: Members) -> int:
+    return sum(map(len, {tuple(member.subscribed_topic_names) for member in members.values()}))
+
+
+def _subscribed_names(members: Members) -> set[str]:
+    return set[str]().union(*(member.subscribed_topic_names for member in members.values()))
+
+
 def _counts(members: Members, topics: TopicsImage) -> dict[UUID, int]:
     """The numbers of partitions of all subscribed topics."""
-    names = {name for member in members.values() for name in member.subscribed_topic_names}
-    ids = filter(None, map(topics.by_name.get, sorted(names)))
+    ids = filter(None, map(topics.by_name.get, sorted(_subscribed_names(members))))
     return {topic_id: len(topics.by_id[TopicId(topic_id)].partitions) for topic_id in ids}
 
 
 def _assignment(members: Members, topics: TopicsImage) -> dict[str, Partitions]:
-    subscribed = {
-        member_id: frozenset(filter(None, map(topics.by_name.get, member.subscribed_topic_names)))
-        for member_id, member in members.items()
-    }
+    # Hundreds of members may have the same subscription to thousands of topics.
+    of_subscription: dict[tuple[str, ...], frozenset[UUID]] = {}
+    subscribed = {}
+    for member_id, member in members.items():
+        names = tuple(member.subscribed_topic_names)
+        if names not in of_subscription:
+            of_subscription[names] = frozenset(filter(None, map(topics.by_name.get, names)))
+        subscribed[member_id] = of_subscription[names]
     return dict.fromkeys(members, NOTHING) | shared(subscribed, _counts(members, topics))

@@ -103,16 +103,20 @@ class TopicPatterns:
             if not names:
                 del self._pending[pattern]
 
-    def matches(self, pattern: str, visible: VisibleTopics) -> frozenset[str]:
-        """The visible topics whose whole names are known to match."""
-        if pattern not in self._matches:
-            return frozenset()
+    def matches(self, visible: VisibleTopics) -> dict[str, frozenset[str]]:
+        """For each expression, the visible topics whose whole names are known to match."""
         if visible.acls is not self._acls:
             self._acls = visible.acls
             self._visible = {}
-        if pattern not in self._visible:
-            self._visible[pattern] = frozenset(filter(visible.is_visible, self._matches[pattern]))
-        return self._visible[pattern]
+        changed = {
+            pattern: names
+            for pattern, names in self._matches.items()
+            if pattern not in self._visible
+        }
+        # Many expressions may match the same topics, so each topic is authorized only once.
+        allowed = frozenset(filter(visible.is_visible, set[str]().union(*changed.values())))
+        self._visible |= {pattern: allowed & names for pattern, names in changed.items()}
+        return dict(self._visible)
 
 
 def match_some(expression: "re2._Regexp", names: list[str], steps: int) -> tuple[list[str], int]:

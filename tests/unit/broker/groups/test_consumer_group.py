@@ -443,7 +443,7 @@ def test_expressions_match_only_new_topics_after_a_change(
     def matches(topics: list[str], seen: topic_patterns.VisibleTopics) -> frozenset[str]:
         patterns.follow({"a.*"}, topics)
         patterns.match_more()
-        return patterns.matches("a.*", seen)
+        return patterns.matches(seen).get("a.*", frozenset())
 
     monkeypatch.setattr(topic_patterns, "match_some", match_some)
     patterns = topic_patterns.TopicPatterns()

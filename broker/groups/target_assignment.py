@@ -1,0 +1,108 @@
+"""Computes a consumer group's target assignment, in a thread if that takes long.
+
+An assignor divides each set of topics that have the same subscribers among those subscribers. When
+all members subscribe to the same topics, there is only one such set. But a dozen different regular
+expressions can split 10,000 topics into thousands of sets, and then an assignment takes seconds.
+
+The members keep their previous targets while the thread works. A later heartbeat finds the result,
+and uses it only if nothing that it depends on has changed.
+"""
+
+import asyncio
+from collections.abc import Mapping
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from typing import NamedTuple
+from uuid import UUID
+
+from broker.groups.assignors import ASSIGNORS, NOTHING, Partitions, Subscriber
+
+STEPS_AT_ONCE = 50_000
+"""An assignment that may take more steps is computed in the thread. A step takes some 3 µs."""
+
+Targets = dict[str, Partitions]
+"""The partitions that each member should have, by member id."""
+
+_thread = ThreadPoolExecutor(1, thread_name_prefix="assignments")
+"""Producers' batches do not wait for this thread, as they would for `records_thread`."""
+
+
+class Subscription(NamedTuple):
+    names: tuple[str, ...]
+    pattern: str | None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AssignmentInputs:
+    """A copy of everything that a target assignment depends on."""
+
+    assignor: str
+    subscribers: Mapping[Subscription, Mapping[str, str | None]]
+    """For each different subscription, the ids of its members, with their instance ids."""
+    matches: Mapping[str, frozenset[str]]
+    """The names of the topics that each pattern matches."""
+    topic_ids: Mapping[str, UUID]
+    """The subscribed topics that exist, by name."""
+    partition_counts: Mapping[UUID, int]
+    previous: Targets
+
+    @property
+    def steps(self) -> int:
+        """An upper limit for the work of `compute`, apart from that for each partition."""
+        names = sum(
+            len(names) + len(self.matches.get(pattern or "", ()))
+            for names, pattern in self.subscribers
+        )
+        members = sum(map(len, self.subscribers.values()))
+        topic_sets = min(2 ** len(self.subscribers) - 1, len(self.topic_ids))
+        return names + topic_sets * members
+
+    def compute(self) -> Targets:
+        """Run the assignor."""
+        members = {}
+        for (names, pattern), instance_ids in self.subscribers.items():
+            wanted = self.matches.get(pattern or "", frozenset()).union(names)
+            topics = frozenset(filter(None, map(self.topic_ids.get, wanted)))
+            for member_id, instance_id in instance_ids.items():
+                owned = self.previous.get(member_id, NOTHING)
+                members[member_id] = Subscriber(topics, owned, instance_id)
+        return ASSIGNORS[self.assignor](members, self.partition_counts)
+
+
+class TargetAssignments:
+    """The assignments of one group. Call `compute_wanted` whenever `is_wanted` is true."""
+
+    def __init__(self) -> None:
+        self._wanted: AssignmentInputs | None = None
+        self._computed: tuple[AssignmentInputs, Targets] | None = None
+        self._is_computing = False
+
+    def get(self, inputs: AssignmentInputs) -> Targets | None:
+        """Return the assignment for these inputs, or None if the thread has to compute it first."""
+        computed = self._computed
+        self._computed = None
+        self._wanted = None
+        if computed is not None and computed[0] == inputs:
+            return computed[1]
+        if inputs.steps <= STEPS_AT_ONCE:
+            return inputs.compute()
+        self._wanted = inputs
+        return None
+
+    @property
+    def is_wanted(self) -> bool:
+        """Whether the group needs an assignment from the thread, and has none under way."""
+        return self._wanted is not None and not self._is_computing
+
+    async def compute_wanted(self) -> None:
+        """Compute the assignment that `get` could not return, for a later call of `get`."""
+        inputs = self._wanted
+        if inputs is None or self._is_computing:
+            return
+        self._is_computing = True
+        try:
+            targets = await asyncio.get_running_loop().run_in_executor(_thread, inputs.compute)
+        finally:
+            self._is_computing = False
+        self._computed = (inputs, targets)
+        self._wanted = None
