@@ -5,16 +5,18 @@ the broker responds once it has applied them. As in Kafka, these APIs return SEC
 authorizer is configured.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from enum import IntEnum
 from itertools import groupby
 from typing import TypeVar
 
+from broker import records_thread
 from broker.api.changes import change, request_id
 from broker.api.context import BrokerServices, RequestContext
-from broker.api.declaration import ALTER, DESCRIBE, Api, Rule, on_cluster
+from broker.api.declaration import ALTER, DESCRIBE, Api, Limit, Rule, on_cluster
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.metadata.access import (
+    AccessControlEntry,
     AclFilter,
     AclOperation,
     AclResourceType,
@@ -42,6 +44,7 @@ from klamm.common.protocol.messages.describe_acls import (
     DescribeAclsResource,
     DescribeAclsResponse,
 )
+from klamm.common.request_limits import ACLS_MAX
 from klamm.v1 import admin_pb2 as pb
 from klamm.v1 import records_pb2
 
@@ -51,7 +54,7 @@ ALTER_TIMEOUT_MS = 30_000
 Number = TypeVar("Number", bound=IntEnum)
 
 
-def describe(
+async def describe(
     services: BrokerServices, context: RequestContext, request: DescribeAclsRequest
 ) -> DescribeAclsResponse:
     """Return the ACLs that match the filter, grouped by resource."""
@@ -65,7 +68,11 @@ def describe(
         _number(AclOperation, request.operation),
         _number(Permission, request.permission_type),
     )
-    found = sorted(acl for acl in services.image.acls if matches_filter(acl, which))
+    return await records_thread.run(_described, services.image.acls, which)
+
+
+def _described(acls: Iterable[AccessControlEntry], which: AclFilter) -> DescribeAclsResponse:
+    found = sorted(acl for acl in acls if matches_filter(acl, which))
     return DescribeAclsResponse(
         resources=[
             DescribeAclsResource(
@@ -112,7 +119,10 @@ async def delete(
     """Delete all ACLs that match one of the filters, and return them."""
     _check_enabled(services)
     wire = pb.AlterAclsRequest(deleted=[_filter(row) for row in request.filters])
-    answer = await _alter(services, context, wire)
+    return await records_thread.run(_deleted, await _alter(services, context, wire))
+
+
+def _deleted(response: pb.AlterAclsResponse) -> DeleteAclsResponse:
     return DeleteAclsResponse(
         filter_results=[
             DeleteAclsFilterResult(
@@ -129,7 +139,7 @@ async def delete(
                     for entry in result.entries
                 ]
             )
-            for result in answer.deleted
+            for result in response.deleted
         ]
     )
 
@@ -209,6 +219,19 @@ def _number(kind: type[Number], number: int) -> Number:
 
 APIS = (
     Api(ApiKey.DESCRIBE_ACLS, describe, Rule(on_cluster(DESCRIBE)), has_large_responses=True),
-    Api(ApiKey.CREATE_ACLS, create, Rule(on_cluster(ALTER)), is_change=True),
-    Api(ApiKey.DELETE_ACLS, delete, Rule(on_cluster(ALTER)), is_change=True),
+    Api(
+        ApiKey.CREATE_ACLS,
+        create,
+        Rule(on_cluster(ALTER)),
+        is_change=True,
+        limits=[Limit(ACLS_MAX, "ACLs", ["creations"])],
+    ),
+    Api(
+        ApiKey.DELETE_ACLS,
+        delete,
+        Rule(on_cluster(ALTER)),
+        is_change=True,
+        limits=[Limit(ACLS_MAX, "filters", ["filters"])],
+        has_large_responses=True,
+    ),
 )

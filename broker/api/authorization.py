@@ -4,9 +4,9 @@
             ──▶ rule.each: allowed elements are handled; the others get an error
     response ─▶ rule.hide
 
-Metadata, Fetch, DescribeTopicPartitions and ListTransactions can return resources that the request
-does not name, so their handlers check ACLs themselves. If no authorizer is configured, nothing is
-checked.
+Metadata, Fetch, DescribeTopicPartitions, ListGroups and ListTransactions can return resources that
+the request does not name, so their handlers check ACLs themselves. If no authorizer is configured,
+nothing is checked.
 """
 
 from collections.abc import Awaitable, Callable

@@ -5,10 +5,11 @@ client ─▶ any broker ─▶ active controller ─▶ committed at offset N
 client ◀─────┘
 """
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable
 from typing import Protocol, TypeVar
 
 from broker.api.context import BrokerServices, RequestContext
+from broker.api.declaration import Limit
 from klamm.common.clock import SystemClock
 from klamm.common.errors import (
     NOTHING_CHANGED,
@@ -20,11 +21,17 @@ from klamm.common.errors import (
     KlammError,
 )
 from klamm.common.ids import Offset
-from klamm.common.protocol.messages.create_partitions import CreatePartitionsTopic
-from klamm.common.protocol.messages.create_topics import CreatableTopic
-from klamm.common.request_limits import PARTITIONS_MAX, TIMEOUT_MS_MAX
+from klamm.common.request_limits import PARTITIONS_MAX, TIMEOUT_MS_MAX, TOPICS_MAX
 from klamm.common.rpc.status import BadRequestError
 from klamm.v1 import admin_pb2 as pb
+
+NEW_PARTITIONS_LIMITS = (
+    Limit(TOPICS_MAX, "topics", ["topics"]),
+    Limit(
+        PARTITIONS_MAX, "assigned partitions", ["topics.assignments"], ErrorCode.POLICY_VIOLATION
+    ),
+)
+"""For CreateTopics and CreatePartitions."""
 
 _clock = SystemClock()
 
@@ -70,30 +77,6 @@ async def change(
     except KlammError as error:
         raise _as_api_error(error) from error
     return response
-
-
-def check_count(
-    count: int, limit: int, what: str, code: ErrorCode = ErrorCode.INVALID_REQUEST
-) -> None:
-    """Check the number of items in a request.
-
-    Raises:
-        ApiError: `count` exceeds the controllers' limit for one request.
-    """
-    if count > limit:
-        raise ApiError(code, f"at most {limit} {what} are allowed, got {count}")
-
-
-def check_assignments(
-    topics: Sequence[CreatableTopic] | Sequence[CreatePartitionsTopic],
-) -> None:
-    """Check how many partitions a request assigns replicas to.
-
-    Raises:
-        ApiError: POLICY_VIOLATION: Replicas are assigned to too many partitions.
-    """
-    count = sum(len(topic.assignments or ()) for topic in topics)
-    check_count(count, PARTITIONS_MAX, "assigned partitions", ErrorCode.POLICY_VIOLATION)
 
 
 def request_id(context: RequestContext) -> str:

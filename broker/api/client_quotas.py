@@ -5,10 +5,11 @@ Quotas are read from this broker's image. Changes are sent to the active control
 
 from collections.abc import Callable
 
-from broker.api.changes import change, check_count, request_id
-from broker.api.context import BrokerServices, RequestContext
-from broker.api.declaration import ALTER_CONFIGS, DESCRIBE_CONFIGS, Api, Rule, on_cluster
+from broker.api.changes import change, request_id
+from broker.api.context import BrokerServices, RequestContext, in_thread
+from broker.api.declaration import ALTER_CONFIGS, DESCRIBE_CONFIGS, Api, Limit, Rule, on_cluster
 from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.metadata.image import MetadataImage
 from klamm.common.metadata.quotas import CLIENT_ID, DEFAULT, IP, USER
 from klamm.common.metadata.records import QuotaEntity
 from klamm.common.protocol.api import ApiKey
@@ -45,7 +46,7 @@ Matches = Callable[[str], bool]
 
 
 def describe(
-    services: BrokerServices, context: RequestContext, request: DescribeClientQuotasRequest
+    image: MetadataImage, context: RequestContext, request: DescribeClientQuotasRequest
 ) -> DescribeClientQuotasResponse:
     """Return the quotas of entities that match all components of the filter. If `strict`, they may
     have no other components."""
@@ -55,7 +56,7 @@ def describe(
         return DescribeClientQuotasResponse(
             error_code=error.code, error_message=error.message, entries=None
         )
-    quotas = services.image.quotas
+    quotas = image.quotas
     found = sorted(quota for quota in quotas if _fits(quota, wanted, strict=request.strict))
     entries = [
         EntryData(
@@ -118,9 +119,6 @@ async def alter(
 ) -> AlterClientQuotasResponse:
     """Change quotas, and wait until this broker's image includes them. Each entity has its own
     result."""
-    check_count(len(request.entries), RESOURCES_MAX, "entities")
-    parts = sum(len(entry.entity) + len(entry.ops) for entry in request.entries)
-    check_count(parts, PARTS_MAX, "parts of entities and quotas")
     refusals = [_refusal(entry) for entry in request.entries]
     good = [entry for entry, why in zip(request.entries, refusals, strict=True) if why is None]
     results = iter(await _alter(services, context, request, good) if good else ())
@@ -183,6 +181,20 @@ def _altered(entry: RequestEntryData, code: int, message: str) -> altering.Entry
 
 
 APIS = (
-    Api(ApiKey.DESCRIBE_CLIENT_QUOTAS, describe, Rule(on_cluster(DESCRIBE_CONFIGS))),
-    Api(ApiKey.ALTER_CLIENT_QUOTAS, alter, Rule(on_cluster(ALTER_CONFIGS)), is_change=True),
+    Api(
+        ApiKey.DESCRIBE_CLIENT_QUOTAS,
+        in_thread(describe),
+        Rule(on_cluster(DESCRIBE_CONFIGS)),
+        has_large_responses=True,
+    ),
+    Api(
+        ApiKey.ALTER_CLIENT_QUOTAS,
+        alter,
+        Rule(on_cluster(ALTER_CONFIGS)),
+        is_change=True,
+        limits=[
+            Limit(RESOURCES_MAX, "entities", ["entries"]),
+            Limit(PARTS_MAX, "parts of entities and quotas", ["entries.entity", "entries.ops"]),
+        ],
+    ),
 )

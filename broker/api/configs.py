@@ -11,13 +11,14 @@ this process, and are not persisted.
 from collections.abc import Iterable
 
 from broker.api import config_entries, loggers
-from broker.api.changes import change, check_count, request_id
+from broker.api.changes import change, request_id
 from broker.api.config_entries import Entries
-from broker.api.context import BrokerServices, RequestContext
+from broker.api.context import BrokerServices, RequestContext, in_thread
 from broker.api.declaration import (
     ALTER_CONFIGS,
     DESCRIBE_CONFIGS,
     Api,
+    Limit,
     Rule,
     on_cluster,
     on_config,
@@ -25,6 +26,7 @@ from broker.api.declaration import (
 from broker.groups.configs import beyond_limits
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.metadata import topic_names
+from klamm.common.metadata.image import MetadataImage
 from klamm.common.metadata.records import ResourceType
 from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.alter_configs import AlterConfigsRequest, AlterConfigsResponse
@@ -49,7 +51,7 @@ from klamm.common.protocol.messages.list_config_resources import (
     ListConfigResourcesRequest,
     ListConfigResourcesResponse,
 )
-from klamm.common.request_limits import RESOURCES_MAX
+from klamm.common.request_limits import RESOURCES_MAX, TOTAL_CONFIGS_MAX
 from klamm.v1 import admin_pb2 as pb
 from klamm.v1 import records_pb2
 
@@ -65,7 +67,6 @@ async def alter(
 ) -> IncrementalAlterConfigsResponse:
     """Change configs, and wait until this broker's image includes them. Each resource has its own
     result."""
-    check_count(len(request.resources), RESOURCES_MAX, "resources")
     decided = [
         _decide(services, resource, validate_only=request.validate_only)
         for resource in request.resources
@@ -80,7 +81,6 @@ async def replace(
 ) -> AlterConfigsResponse:
     """AlterConfigs (key 33): as `alter`, but dynamic values that are not in the request are
     deleted."""
-    check_count(len(request.resources), RESOURCES_MAX, "resources")
     resources = []
     for resource in request.resources:
         given = {row.name: row.value for row in resource.configs}
@@ -122,7 +122,6 @@ async def describe(
 ) -> DescribeConfigsResponse:
     """Return the configs of topics, groups and this broker. Other clients are served in between:
     this broker's own configs take some milliseconds."""
-    check_count(len(request.resources), RESOURCES_MAX, "resources")
     results = []
     distinct = {
         (resource.resource_type, resource.resource_name): resource for resource in request.resources
@@ -149,11 +148,10 @@ async def describe(
 
 
 def list_resources(
-    services: BrokerServices, context: RequestContext, request: ListConfigResourcesRequest
+    image: MetadataImage, context: RequestContext, request: ListConfigResourcesRequest
 ) -> ListConfigResourcesResponse:
     """List topics, brokers, their loggers, and groups and subscriptions to clients' metrics that
     have configs (KIP-1142). Version 0 lists only subscriptions."""
-    image = services.image
     topics = ((ResourceType.TOPIC, topic.name) for topic in image.topics)
     brokers = [(ResourceType.BROKER, str(broker)) for broker in sorted(image.brokers)]
     logging = [(loggers.BROKER_LOGGER, name) for _, name in brokers]
@@ -325,6 +323,8 @@ def _add(wire: pb.IncrementalAlterConfigsRequest, resource: AlterConfigsResource
         )
 
 
+_RESOURCES = Limit(RESOURCES_MAX, "resources", ["resources"])
+_ALTER_LIMITS = (_RESOURCES, Limit(TOTAL_CONFIGS_MAX, "configs", ["resources.configs"]))
 _MAY_ALTER = Rule(each={"resources": on_config(ALTER_CONFIGS)})
 
 APIS = (
@@ -332,9 +332,15 @@ APIS = (
         ApiKey.DESCRIBE_CONFIGS,
         describe,
         Rule(each={"resources": on_config(DESCRIBE_CONFIGS)}),
+        limits=[_RESOURCES],
         has_large_responses=True,
     ),
-    Api(ApiKey.ALTER_CONFIGS, replace, _MAY_ALTER, is_change=True),
-    Api(ApiKey.INCREMENTAL_ALTER_CONFIGS, alter, _MAY_ALTER, is_change=True),
-    Api(ApiKey.LIST_CONFIG_RESOURCES, list_resources, Rule(on_cluster(DESCRIBE_CONFIGS))),
+    Api(ApiKey.ALTER_CONFIGS, replace, _MAY_ALTER, is_change=True, limits=_ALTER_LIMITS),
+    Api(ApiKey.INCREMENTAL_ALTER_CONFIGS, alter, _MAY_ALTER, is_change=True, limits=_ALTER_LIMITS),
+    Api(
+        ApiKey.LIST_CONFIG_RESOURCES,
+        in_thread(list_resources),
+        Rule(on_cluster(DESCRIBE_CONFIGS)),
+        has_large_responses=True,
+    ),
 )

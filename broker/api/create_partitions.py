@@ -1,6 +1,6 @@
 """CreatePartitions (key 37), which is forwarded to the active controller. Source: KIP-195."""
 
-from broker.api.changes import change, charge, check_assignments, request_id
+from broker.api.changes import NEW_PARTITIONS_LIMITS, change, charge, request_id
 from broker.api.context import BrokerServices, RequestContext
 from broker.api.declaration import ALTER, Api, Rule, on_topic
 from klamm.common.protocol.api import ApiKey
@@ -19,7 +19,6 @@ async def handle(
     services: BrokerServices, context: RequestContext, request: CreatePartitionsRequest
 ) -> CreatePartitionsResponse:
     """Add partitions, and wait until this broker's image includes them."""
-    check_assignments(request.topics)
     wire = pb.CreatePartitionsRequest(
         topics=[
             pb.MorePartitions(
@@ -57,5 +56,11 @@ async def handle(
 
 
 APIS = (
-    Api(ApiKey.CREATE_PARTITIONS, handle, Rule(each={"topics": on_topic(ALTER)}), is_change=True),
+    Api(
+        ApiKey.CREATE_PARTITIONS,
+        handle,
+        Rule(each={"topics": on_topic(ALTER)}),
+        is_change=True,
+        limits=NEW_PARTITIONS_LIMITS,
+    ),
 )

@@ -5,13 +5,13 @@
 The required permissions follow Kafka's KafkaApis and AuthHelper.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass, field
 from enum import Enum
 from typing import Any
 
 from broker.api.context import BrokerServices, Handler
-from klamm.common.errors import ErrorCode
+from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import TopicId
 from klamm.common.metadata.access import CLUSTER, AclOperation, AclResourceType
 from klamm.common.metadata.records import ResourceType
@@ -89,6 +89,39 @@ class Rule:
     """If an element is not allowed, nothing is done: the others get OPERATION_NOT_ATTEMPTED."""
 
 
+@dataclass(frozen=True, slots=True)
+class Limit:
+    """The most elements that some arrays of a request may have together."""
+
+    maximum: int
+    what: str
+    """What the error message calls the elements."""
+    arrays: Sequence[str]
+    """The path of each array, such as `topics.partitions`."""
+    code: ErrorCode = ErrorCode.INVALID_REQUEST
+
+    def __post_init__(self) -> None:
+        assert self.maximum >= ELEMENTS_AT_ONCE, "only long requests are counted"
+
+    def check(self, request: object) -> None:
+        """Count the elements of a request.
+
+        Raises:
+            ApiError: There are too many.
+        """
+        count = sum(len(_elements_at(request, path)) for path in self.arrays)
+        if count > self.maximum:
+            why = f"at most {self.maximum} {self.what} are allowed, got {count}"
+            raise ApiError(self.code, why)
+
+
+def _elements_at(request: object, path: str) -> list[object]:
+    elements = [request]
+    for name in path.split("."):
+        elements = [inner for outer in elements for inner in getattr(outer, name) or ()]
+    return elements
+
+
 class Role(Enum):
     """What a broker has to be to handle a request. Other brokers answer NOT_LEADER_OR_FOLLOWER or
     NOT_COORDINATOR."""
@@ -119,14 +152,28 @@ class Api:
     """For a change: meanwhile, no other request of the connection is handled at all."""
     is_divisible: bool = False
     """Each element of a request is answered by itself. So a request with many is handled in pieces,
-    and other clients do not have to wait. Other APIs limit the number of elements, or look them up
-    quickly."""
+    and other clients do not have to wait. Other APIs have `limits`, wait for `Turns` in their
+    handlers, or look their elements up quickly."""
+    costly_array: str | None = None
+    """For a divisible API: the outermost array, if the work for one of its elements grows with the
+    stored state, such as the size of a group. Each of these elements is a piece of its own."""
+    limits: Sequence[Limit] = ()
+    """A request that exceeds one is rejected before its elements are authorized or handled."""
     elements_at_once: int = ELEMENTS_AT_ONCE
     """A request with more elements in its arrays is long: it is decoded in a thread."""
     merges_repetitions: bool = False
     """What a request names several times gets one result, because results can be large."""
     has_large_responses: bool = False
     """Responses can be large even if the request is small. They are encoded in a thread."""
+
+    def check_limits(self, request: object) -> None:
+        """Check a request, or a piece of it if the API is divisible.
+
+        Raises:
+            ApiError: It exceeds one of the `limits`.
+        """
+        for limit in self.limits:
+            limit.check(request)
 
 
 def on_cluster(operation: AclOperation) -> Check:

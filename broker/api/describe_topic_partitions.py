@@ -3,8 +3,7 @@
 The response always includes the authorized operations, because the request cannot opt out.
 """
 
-from collections.abc import Iterator
-
+from broker import records_thread
 from broker.api.authorization import may, operations
 from broker.api.context import BrokerServices, RequestContext
 from broker.api.declaration import Api, Rule
@@ -40,7 +39,9 @@ async def handle(
     left = max(1, min(request.response_partition_limit, PARTITIONS_MAX))
     response = DescribeTopicPartitionsResponse()
     rows = TopicRows(image, _AS_METADATA, context.listener)
-    for name in _names(image, request):
+    turns = services.long_work.turns
+    for name in await records_thread.run(_names, image, request):
+        await turns.wait()
         topic = image.topics.named(name)
         code = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION if topic is None else ErrorCode.NONE
         if not may(services, context, AclOperation.DESCRIBE, AclResourceType.TOPIC, name):
@@ -69,6 +70,7 @@ async def handle(
             response.next_cursor = Cursor(topic_name=name, partition_index=next_index)
             break
     for found_topic in response.topics:
+        await turns.wait()
         if (
             found_topic.name is not None
             and found_topic.error_code != ErrorCode.TOPIC_AUTHORIZATION_FAILED
@@ -78,10 +80,10 @@ async def handle(
     return response
 
 
-def _names(image: MetadataImage, request: DescribeTopicPartitionsRequest) -> Iterator[str]:
+def _names(image: MetadataImage, request: DescribeTopicPartitionsRequest) -> list[str]:
     names = {topic.name for topic in request.topics} or set(image.topics.by_name)
     start = "" if request.cursor is None else request.cursor.topic_name
-    return (name for name in sorted(names) if name >= start)
+    return sorted(name for name in names if name >= start)
 
 
 def _partition(
@@ -104,4 +106,5 @@ def _partition(
     )
 
 
-APIS = (Api(ApiKey.DESCRIBE_TOPIC_PARTITIONS, handle, Rule()),)  # Rights are checked above.
+# The handler checks the rights itself.
+APIS = (Api(ApiKey.DESCRIBE_TOPIC_PARTITIONS, handle, Rule(), has_large_responses=True),)

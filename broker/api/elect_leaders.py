@@ -3,9 +3,9 @@
 from itertools import groupby
 from operator import itemgetter
 
-from broker.api.changes import change, check_count, request_id
+from broker.api.changes import change, request_id
 from broker.api.context import BrokerServices, RequestContext
-from broker.api.declaration import ALTER, Api, Rule, on_cluster
+from broker.api.declaration import ALTER, Api, Limit, Rule, on_cluster
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.elect_leaders import (
@@ -25,10 +25,6 @@ async def handle(
     services: BrokerServices, context: RequestContext, request: ElectLeadersRequest
 ) -> ElectLeadersResponse:
     """Elect leaders, and wait until this broker's image includes them."""
-    count = sum(
-        len(topic_partition.partitions) for topic_partition in request.topic_partitions or ()
-    )
-    check_count(count, PARTITIONS_MAX, "partitions")
     rows = [
         (topic_partition.topic, number)
         for topic_partition in request.topic_partitions or ()
@@ -78,4 +74,9 @@ def _result(result: pb.ElectLeaderResult) -> PartitionResult:
     )
 
 
-APIS = (Api(ApiKey.ELECT_LEADERS, handle, Rule(on_cluster(ALTER)), is_change=True),)
+_LIMITS = (
+    Limit(PARTITIONS_MAX, "partitions", ["topic_partitions.partitions"]),
+    Limit(PARTITIONS_MAX, "topics", ["topic_partitions"]),
+)
+
+APIS = (Api(ApiKey.ELECT_LEADERS, handle, Rule(on_cluster(ALTER)), is_change=True, limits=_LIMITS),)

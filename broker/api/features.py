@@ -6,7 +6,7 @@ same. Source: KIP-584, KIP-778.
 
 from broker.api.changes import change, request_id
 from broker.api.context import BrokerServices, RequestContext
-from broker.api.declaration import ALTER, Api, Rule, on_cluster
+from broker.api.declaration import ALTER, Api, Limit, Rule, on_cluster
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.update_features import (
@@ -20,6 +20,9 @@ from klamm.v1 import admin_pb2 as pb
 TYPES_VERSION = 1
 """From this version on, requests have an upgrade type. Before, they only say whether a downgrade is
 allowed."""
+
+UPDATES_MAX = 1_000
+"""Limit for one request, including repeated updates of the same feature."""
 
 _TYPES = {
     1: pb.FEATURE_UPGRADE_TYPE_UPGRADE,
@@ -71,4 +74,12 @@ def _update(asked: FeatureUpdateKey, version: int) -> pb.FeatureUpdate:
     return pb.FeatureUpdate(feature=name, level=level, upgrade_type=_TYPES[kind])
 
 
-APIS = (Api(ApiKey.UPDATE_FEATURES, update, Rule(on_cluster(ALTER)), is_change=True),)
+APIS = (
+    Api(
+        ApiKey.UPDATE_FEATURES,
+        update,
+        Rule(on_cluster(ALTER)),
+        is_change=True,
+        limits=[Limit(UPDATES_MAX, "updates", ["feature_updates"])],
+    ),
+)

@@ -7,7 +7,7 @@ repeats a large group could produce an enormous response.
 
 from collections.abc import Iterable
 
-from broker.api.authorization import operations
+from broker.api.authorization import may, operations
 from broker.api.context import BrokerServices, RequestContext
 from broker.api.declaration import (
     DELETE,
@@ -19,7 +19,6 @@ from broker.api.declaration import (
     Role,
     Rule,
     on_name,
-    visible,
 )
 from broker.groups.assignors import NOTHING, Partitions, by_topic
 from broker.groups.classic import ClassicGroup
@@ -75,28 +74,34 @@ MISSING_GROUP_VERSION = 6
 group in state Dead."""
 
 
-def list_all(
+async def list_all(
     services: BrokerServices, context: RequestContext, request: ListGroupsRequest
 ) -> ListGroupsResponse:
+    """Return the groups that this broker coordinates, and that the client may see."""
     states = {state.lower() for state in request.states_filter}
     types = {type_.lower() for type_ in request.types_filter}
-    groups = [
-        entry.group
+    sees_all = may(services, context, DESCRIBE, AclResourceType.CLUSTER)
+    entries = [
+        entry
         for partition in services.groups.partitions.loaded()
         for entry in partition.groups.values()
     ]
-    return ListGroupsResponse(
-        groups=[
-            ListedGroup(
-                group_id=group.group_id,
-                protocol_type=group.protocol_type or "",
-                group_state=group.state,
-                group_type=group.kind,
+    response = ListGroupsResponse()
+    for entry in entries:
+        await services.long_work.turns.wait()
+        group = entry.group
+        state = group.state
+        is_wanted = (not states or state.lower() in states) and (not types or group.kind in types)
+        if is_wanted and (sees_all or may(services, context, DESCRIBE, GROUP, group.group_id)):
+            response.groups.append(
+                ListedGroup(
+                    group_id=group.group_id,
+                    protocol_type=group.protocol_type or "",
+                    group_state=state,
+                    group_type=group.kind,
+                )
             )
-            for group in groups
-            if (not states or group.state.lower() in states) and (not types or group.kind in types)
-        ]
-    )
+    return response
 
 
 def describe(
@@ -295,11 +300,6 @@ async def _delete(services: BrokerServices, group_id: str) -> ErrorCode:
     return ErrorCode.NONE
 
 
-def _hide_groups(caller: Caller, request: object, response: ListGroupsResponse) -> None:
-    if caller.check(DESCRIBE):
-        visible(DESCRIBE, GROUP, "groups", "group_id")(caller, request, response)
-
-
 def _hide_members(
     caller: Caller,
     _: object,
@@ -320,12 +320,13 @@ def _hide_members(
 
 
 APIS = (
-    Api(ApiKey.LIST_GROUPS, list_all, Rule(hide=_hide_groups), has_large_responses=True),
+    Api(ApiKey.LIST_GROUPS, list_all, Rule(), has_large_responses=True),
     Api(
         ApiKey.DESCRIBE_GROUPS,
         describe,
         Rule(each={"groups": on_name(DESCRIBE, GROUP)}),
         is_divisible=True,
+        costly_array="groups",
         has_large_responses=True,
         role=Role.GROUP_COORDINATOR,
     ),
@@ -334,6 +335,7 @@ APIS = (
         describe_consumer_groups,
         Rule(each={"group_ids": on_name(DESCRIBE, GROUP)}, hide=_hide_members),
         is_divisible=True,
+        costly_array="group_ids",
         has_large_responses=True,
         role=Role.GROUP_COORDINATOR,
     ),
@@ -342,6 +344,7 @@ APIS = (
         describe_share_groups,
         Rule(each={"group_ids": on_name(DESCRIBE, GROUP)}, hide=_hide_members),
         is_divisible=True,
+        costly_array="group_ids",
         has_large_responses=True,
         role=Role.GROUP_COORDINATOR,
     ),
@@ -351,6 +354,7 @@ APIS = (
         Rule(each={"groups_names": on_name(DELETE, GROUP)}),
         is_change=True,
         is_divisible=True,
+        costly_array="groups_names",
         role=Role.GROUP_COORDINATOR,
     ),
 )

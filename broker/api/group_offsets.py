@@ -447,6 +447,7 @@ APIS = (
         fetch_offsets,
         Rule(_may_fetch, {"groups": on_field(DESCRIBE, GROUP, "group_id")}, _hide_offsets),
         is_divisible=True,
+        costly_array="groups",
         merges_repetitions=True,
         role=Role.GROUP_COORDINATOR,
     ),

@@ -35,30 +35,36 @@ from klamm.common.protocol.messages.describe_producers import (
 )
 
 
-def alter_replica_log_dirs(
+async def alter_replica_log_dirs(
     services: BrokerServices, context: RequestContext, request: AlterReplicaLogDirsRequest
 ) -> AlterReplicaLogDirsResponse:
     """Check moves to other log directories (KIP-113). A broker has only one, so there is nothing to
     move."""
+    turns = services.long_work.turns
     results = []
     for directory in request.dirs:
+        await turns.wait()
+        is_own = _is_own(services, directory.path)
         for topic in directory.topics:
-            partitions = [
-                AlterReplicaLogDirPartitionResult(
-                    partition_index=partition,
-                    error_code=_move_error(services, directory.path, topic.name, partition),
+            await turns.wait()
+            result = AlterReplicaLogDirTopicResult(topic_name=topic.name)
+            results.append(result)
+            for index in topic.partitions:
+                await turns.wait()
+                code = ErrorCode.LOG_DIR_NOT_FOUND
+                if is_own:
+                    code = _move_error(services, topic.name, index)
+                result.partitions.append(
+                    AlterReplicaLogDirPartitionResult(partition_index=index, error_code=code)
                 )
-                for partition in topic.partitions
-            ]
-            results.append(
-                AlterReplicaLogDirTopicResult(topic_name=topic.name, partitions=partitions)
-            )
     return AlterReplicaLogDirsResponse(results=results)
 
 
-def _move_error(services: BrokerServices, path: str, topic: str, partition: int) -> ErrorCode:
-    if Path(path).absolute() != Path(services.config.log_dirs[0]).absolute():
-        return ErrorCode.LOG_DIR_NOT_FOUND
+def _is_own(services: BrokerServices, path: str) -> bool:
+    return Path(path).absolute() == Path(services.config.log_dirs[0]).absolute()
+
+
+def _move_error(services: BrokerServices, topic: str, partition: int) -> ErrorCode:
     if services.replicas.partition(topic, partition) is not None:
         return ErrorCode.NONE
     code = services.replicas.absence(TopicPartition(topic, partition)).code

@@ -6,7 +6,7 @@ These are DescribeQuorum (key 55), UnregisterBroker (64), AddRaftVoter (80) and 
 
 from broker.api.changes import change, request_id
 from broker.api.context import BrokerServices, RequestContext
-from broker.api.declaration import ALTER, DESCRIBE, Api, Rule, on_cluster
+from broker.api.declaration import ALTER, DESCRIBE, Api, Limit, Rule, on_cluster
 from broker.api.error_responses import code_of
 from klamm.common.controller_client import kafka_quorum
 from klamm.common.errors import ApiError, ErrorCode, KlammError
@@ -28,7 +28,11 @@ from klamm.common.protocol.messages.unregister_broker import (
     UnregisterBrokerRequest,
     UnregisterBrokerResponse,
 )
+from klamm.common.request_limits import PARTITIONS_MAX
 from klamm.v1 import admin_pb2 as pb
+
+LISTENERS_MAX = 1_000
+"""Limit for the listeners of a new voter. The controllers accept fewer."""
 
 TIMEOUT_MS = 30_000
 """These requests have no timeout; this is Kafka's default `request.timeout.ms`."""
@@ -111,8 +115,18 @@ async def _change_voters(
 
 
 APIS = (
-    Api(ApiKey.ADD_RAFT_VOTER, add_raft_voter, Rule(on_cluster(ALTER))),
+    Api(
+        ApiKey.ADD_RAFT_VOTER,
+        add_raft_voter,
+        Rule(on_cluster(ALTER)),
+        limits=[Limit(LISTENERS_MAX, "listeners", ["listeners"])],
+    ),
     Api(ApiKey.REMOVE_RAFT_VOTER, remove_raft_voter, Rule(on_cluster(ALTER))),
-    Api(ApiKey.DESCRIBE_QUORUM, describe_quorum, Rule(on_cluster(DESCRIBE))),
+    Api(
+        ApiKey.DESCRIBE_QUORUM,
+        describe_quorum,
+        Rule(on_cluster(DESCRIBE)),
+        limits=[Limit(PARTITIONS_MAX, "topics and partitions", ["topics", "topics.partitions"])],
+    ),
     Api(ApiKey.UNREGISTER_BROKER, unregister_broker, Rule(on_cluster(ALTER))),
 )

@@ -8,9 +8,9 @@ from collections.abc import Iterable
 
 from broker import collisions
 from broker.api.changes import change, request_id
-from broker.api.context import BrokerServices, RequestContext
+from broker.api.context import BrokerServices, RequestContext, in_thread
 from broker.api.declaration import ALTER, DESCRIBE, Api, Rule, on_cluster
-from klamm.common.metadata.image import PartitionImage, TopicImage
+from klamm.common.metadata.image import MetadataImage, PartitionImage, TopicImage
 from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.alter_partition_reassignments import (
     AlterPartitionReassignmentsRequest,
@@ -73,10 +73,10 @@ def _request(request: AlterPartitionReassignmentsRequest) -> pb.AlterPartitionRe
 
 
 def list_all(
-    services: BrokerServices, context: RequestContext, request: ListPartitionReassignmentsRequest
+    image: MetadataImage, context: RequestContext, request: ListPartitionReassignmentsRequest
 ) -> ListPartitionReassignmentsResponse:
     """Return the ongoing reassignments of the requested partitions, or of all."""
-    topics = services.metadata.image.topics
+    topics = image.topics
     found: list[OngoingTopicReassignment] = []
     if request.topics is None:
         found += (_moving(topic, topic.partitions) for topic in topics)
@@ -117,5 +117,10 @@ APIS = (
         is_change=True,
         is_divisible=True,
     ),
-    Api(ApiKey.LIST_PARTITION_REASSIGNMENTS, list_all, Rule(on_cluster(DESCRIBE))),
+    Api(
+        ApiKey.LIST_PARTITION_REASSIGNMENTS,
+        in_thread(list_all),
+        Rule(on_cluster(DESCRIBE)),
+        has_large_responses=True,
+    ),
 )

@@ -8,10 +8,11 @@ from collections import Counter
 from collections.abc import Iterable
 
 from broker.api.changes import change, request_id
-from broker.api.context import BrokerServices, RequestContext
-from broker.api.declaration import ALTER, DESCRIBE, Api, Rule, on_cluster
+from broker.api.context import BrokerServices, RequestContext, in_thread
+from broker.api.declaration import ALTER, DESCRIBE, Api, Limit, Rule, on_cluster
 from klamm.common.errors import API_MESSAGE_CHARACTERS_MAX, ErrorCode
 from klamm.common.metadata.access import ScramMechanism
+from klamm.common.metadata.image import MetadataImage
 from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.alter_user_scram_credentials import (
     AlterUserScramCredentialsRequest,
@@ -24,6 +25,7 @@ from klamm.common.protocol.messages.describe_user_scram_credentials import (
     DescribeUserScramCredentialsResponse,
     DescribeUserScramCredentialsResult,
 )
+from klamm.common.request_limits import ACLS_MAX
 from klamm.common.security import scram
 from klamm.v1 import admin_pb2 as pb
 from klamm.v1 import records_pb2
@@ -38,11 +40,11 @@ _MISSING = "Attempt to describe a user credential that does not exist"
 
 
 def describe(
-    services: BrokerServices, context: RequestContext, request: DescribeUserScramCredentialsRequest
+    image: MetadataImage, context: RequestContext, request: DescribeUserScramCredentialsRequest
 ) -> DescribeUserScramCredentialsResponse:
     """Return the credentials of the requested users, or of all."""
     by_user: dict[str, list[CredentialInfo]] = {}
-    for (user, mechanism), credential in sorted(services.image.scram.items()):
+    for (user, mechanism), credential in sorted(image.scram.items()):
         row = CredentialInfo(mechanism=mechanism, iterations=credential.iterations)
         by_user.setdefault(user, []).append(row)
     asked = Counter(user.name for user in request.users or ()) or Counter(by_user.keys())
@@ -130,6 +132,17 @@ async def alter(
 
 
 APIS = (
-    Api(ApiKey.DESCRIBE_USER_SCRAM_CREDENTIALS, describe, Rule(on_cluster(DESCRIBE))),
-    Api(ApiKey.ALTER_USER_SCRAM_CREDENTIALS, alter, Rule(on_cluster(ALTER)), is_change=True),
+    Api(
+        ApiKey.DESCRIBE_USER_SCRAM_CREDENTIALS,
+        in_thread(describe),
+        Rule(on_cluster(DESCRIBE)),
+        has_large_responses=True,
+    ),
+    Api(
+        ApiKey.ALTER_USER_SCRAM_CREDENTIALS,
+        alter,
+        Rule(on_cluster(ALTER)),
+        is_change=True,
+        limits=[Limit(ACLS_MAX, "credentials", ["deletions", "upsertions"])],
+    ),
 )

@@ -15,6 +15,7 @@ from broker.api.declaration import (
     TOPIC,
     Api,
     Caller,
+    Limit,
     Role,
     Rule,
     on_field,
@@ -30,6 +31,7 @@ from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages import alter_share_group_offsets as altering
 from klamm.common.protocol.messages import delete_share_group_offsets as deleting
 from klamm.common.protocol.messages import describe_share_group_offsets as describing
+from klamm.common.request_limits import PARTITIONS_MAX
 
 UNKNOWN_LAG = -1
 
@@ -217,12 +219,16 @@ def _refused(
     )
 
 
+_TOPICS = Limit(PARTITIONS_MAX, "topics", ["topics"])
+"""A change of offsets is one decision of the group, so it cannot be handled in pieces."""
+
 APIS = (
     Api(
         ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS,
         describe,
         Rule(each={"groups": on_field(DESCRIBE, GROUP, "group_id")}, hide=_hide_topics),
         is_divisible=True,
+        costly_array="groups",
         merges_repetitions=True,
         role=Role.GROUP_COORDINATOR,
     ),
@@ -230,6 +236,7 @@ APIS = (
         ApiKey.ALTER_SHARE_GROUP_OFFSETS,
         alter,
         Rule(on_field(READ, GROUP, "group_id"), each={"topics": _on_topic_name}),
+        limits=[_TOPICS, Limit(PARTITIONS_MAX, "partitions", ["topics.partitions"])],
         is_change=True,
         role=Role.GROUP_COORDINATOR,
     ),
@@ -237,6 +244,7 @@ APIS = (
         ApiKey.DELETE_SHARE_GROUP_OFFSETS,
         delete,
         Rule(on_field(DELETE, GROUP, "group_id"), each={"topics": _on_topic_name}),
+        limits=[_TOPICS],
         is_change=True,
         role=Role.GROUP_COORDINATOR,
     ),

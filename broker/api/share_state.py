@@ -12,7 +12,7 @@ from typing import Any
 from uuid import UUID
 
 from broker.api.context import BrokerServices, RequestContext
-from broker.api.declaration import CLUSTER_ACTION, Api, Role, Rule, on_cluster
+from broker.api.declaration import CLUSTER_ACTION, Api, Limit, Role, Rule, on_cluster
 from broker.coordination.result import CoordinatorResult
 from broker.groups.share import ShareGroup
 from broker.groups.share_records import DeliveriesValue
@@ -21,6 +21,9 @@ from klamm.common.errors import ApiError
 from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages import read_share_group_state as reading
 from klamm.common.protocol.messages import write_share_group_state as writing
+
+ROWS_MAX = 2_000
+"""Limit for the topics and partitions of one request. Brokers send at most PARTITIONS_MAX each."""
 
 
 async def read(
@@ -34,6 +37,7 @@ async def read(
         result = reading.ReadStateResult(topic_id=topic.topic_id)
         results.append(result)
         for row in topic.partitions:
+            await services.long_work.turns.wait()
             partition = (topic.topic_id, row.partition)
             epoch = row.leader_epoch
             answer = reading.PartitionResult(partition=row.partition)
@@ -112,9 +116,22 @@ async def decide(
     return await response if isinstance(response, Awaitable) else response
 
 
+_ROWS = Limit(ROWS_MAX, "topics and partitions", ["topics", "topics.partitions"])
 _FOR_BROKERS = Rule(on_cluster(CLUSTER_ACTION))
 
 APIS = (
-    Api(ApiKey.READ_SHARE_GROUP_STATE, read, _FOR_BROKERS, role=Role.GROUP_COORDINATOR),
-    Api(ApiKey.WRITE_SHARE_GROUP_STATE, write, _FOR_BROKERS, role=Role.GROUP_COORDINATOR),
+    Api(
+        ApiKey.READ_SHARE_GROUP_STATE,
+        read,
+        _FOR_BROKERS,
+        limits=[_ROWS],
+        role=Role.GROUP_COORDINATOR,
+    ),
+    Api(
+        ApiKey.WRITE_SHARE_GROUP_STATE,
+        write,
+        _FOR_BROKERS,
+        limits=[_ROWS],
+        role=Role.GROUP_COORDINATOR,
+    ),
 )

@@ -7,7 +7,7 @@ express.
 from uuid import UUID
 
 from broker.api import config_entries
-from broker.api.changes import change, charge, check_assignments, check_count, request_id
+from broker.api.changes import NEW_PARTITIONS_LIMITS, change, charge, request_id
 from broker.api.context import BrokerServices, RequestContext
 from broker.api.declaration import (
     CREATE,
@@ -17,6 +17,7 @@ from broker.api.declaration import (
     TOPIC,
     Api,
     Caller,
+    Limit,
     Rule,
     on_topic,
 )
@@ -39,7 +40,7 @@ from klamm.common.protocol.messages.delete_topics import (
     DeleteTopicState,
 )
 from klamm.common.protocol.schema import ZERO_UUID
-from klamm.common.request_limits import TOPICS_MAX
+from klamm.common.request_limits import TOPICS_MAX, TOTAL_CONFIGS_MAX
 from klamm.v1 import admin_pb2 as pb
 
 DESCRIBED_VERSION = 5
@@ -58,8 +59,6 @@ async def create(
     services: BrokerServices, context: RequestContext, request: CreateTopicsRequest
 ) -> CreateTopicsResponse:
     """Create topics, and wait until this broker's image includes them."""
-    check_count(len(request.topics), TOPICS_MAX, "topics")
-    check_assignments(request.topics)
     results: dict[str, CreatableTopicResult] = {}
     for topic in request.topics:
         if (refusal := _create_refusal(topic)) is not None:
@@ -85,9 +84,9 @@ async def create(
         return await services.controllers.create_topics(wire, timeout_ms)
 
     response = await change(services, request.timeout_ms, call)
-    results |= {
-        result.name: _created_result(services, context, result) for result in response.results
-    }
+    for result in response.results:
+        await services.long_work.turns.wait()
+        results[result.name] = _created_result(services, context, result)
     return CreateTopicsResponse(
         throttle_time_ms=response.throttle_time_ms, topics=list(results.values())
     )
@@ -162,7 +161,6 @@ async def delete(
     services: BrokerServices, context: RequestContext, request: DeleteTopicsRequest
 ) -> DeleteTopicsResponse:
     """Delete topics, and wait until this broker's image does not include them any more."""
-    check_count(len(request.topics) + len(request.topic_names), TOPICS_MAX, "topics")
     topics = request.topics
     if context.api_version < BY_ID_VERSION:
         topics = [DeleteTopicState(name=topic_name) for topic_name in request.topic_names]
@@ -260,11 +258,14 @@ APIS = (
         create,
         Rule(each={"topics": _may_create}, hide=_hide_configs),
         is_change=True,
+        limits=[*NEW_PARTITIONS_LIMITS, Limit(TOTAL_CONFIGS_MAX, "configs", ["topics.configs"])],
+        has_large_responses=True,
     ),
     Api(
         ApiKey.DELETE_TOPICS,
         delete,
         Rule(each={"topics": _may_delete, "topic_names": _may_delete_named}),
         is_change=True,
+        limits=[Limit(TOPICS_MAX, "topics", ["topics", "topic_names"])],
     ),
 )

@@ -83,16 +83,29 @@ async def list_all(
     titles = {status.title for status in Status} | UNUSED_STATES
     states = set(request.state_filters)
     producer_ids = set(map(str, request.producer_id_filters))  # See broker/collisions.py.
-    found = {
-        entry.transactional_id: known
+    entries = [
+        entry
         for partition in services.transactions.coordinator.partitions.loaded()
         for entry in partition.transactions.values()
-        if (known := entry.known) is not None
-        and (not states or known.status.title in states)
-        and (not producer_ids or str(known.producer_id) in producer_ids)
-        and (request.duration_filter < 0 or now_ms - known.began_ms > request.duration_filter)
-    }
-    names = [name for name in found if may(services, context, DESCRIBE, TRANSACTIONAL_ID, name)]
+    ]
+    found = {}
+    for entry in entries:
+        await services.long_work.turns.wait()
+        name = entry.transactional_id
+        known = entry.known
+        if (
+            known is not None
+            and (not states or known.status.title in states)
+            and (not producer_ids or str(known.producer_id) in producer_ids)
+            and (request.duration_filter < 0 or now_ms - known.began_ms > request.duration_filter)
+            and may(services, context, DESCRIBE, TRANSACTIONAL_ID, name)
+        ):
+            found[name] = list_transactions.TransactionState(
+                transactional_id=name,
+                producer_id=known.producer_id,
+                transaction_state=known.status.title,
+            )
+    names = list(found)
     if request.transactional_id_pattern:
         try:
             names = await _matching(request.transactional_id_pattern, names)
@@ -102,14 +115,7 @@ async def list_all(
         unknown_state_filters=[
             state_filter for state_filter in request.state_filters if state_filter not in titles
         ],
-        transaction_states=[
-            list_transactions.TransactionState(
-                transactional_id=name,
-                producer_id=found[name].producer_id,
-                transaction_state=found[name].status.title,
-            )
-            for name in sorted(names)
-        ],
+        transaction_states=[found[name] for name in sorted(names)],
     )
 
 
@@ -142,6 +148,7 @@ APIS = (
         describe,
         Rule(each={"transactional_ids": on_name(DESCRIBE, TRANSACTIONAL_ID)}, hide=_hide_topics),
         is_divisible=True,
+        costly_array="transactional_ids",
         role=Role.TRANSACTION_COORDINATOR,
     ),
     Api(

@@ -23,12 +23,20 @@ _NAMES = ("group_id", "name", "topic_name", "topic_id")
 
 
 # Any: the class of a message depends on the API.
-def pieces(results: Results, request: Any) -> Iterator[Any]:
-    """Divide a request. Yields at least one."""
+def pieces(results: Results, request: Any, one_by_one: bool = False) -> Iterator[Any]:
+    """Divide a request. Yields at least one.
+
+    Args:
+        one_by_one: Put no two elements of the outermost array into the same piece.
+    """
     elements = getattr(request, results.elements)
     distinct = {_identity(element): element for element in elements or ()}
-    whole = replace(request, **{results.elements: list(distinct.values())}) if elements else request
-    yield from _divided(whole, results)
+    if not distinct:
+        yield request
+        return
+    parts = ([element] for element in distinct.values()) if one_by_one else [[*distinct.values()]]
+    for part in parts:
+        yield from _divided(replace(request, **{results.elements: part}), results)
 
 
 def without_repetitions(results: Results, message: Any) -> Any:

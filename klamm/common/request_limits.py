@@ -11,6 +11,12 @@ TOPICS_MAX = 1_000
 RESOURCES_MAX = 1_000
 """Resources whose configs, or entities whose quotas, one request changes."""
 
+TOTAL_CONFIGS_MAX = 20_000
+"""Configs that one request sets or deletes, in all its resources together."""
+
+ACLS_MAX = 1_000
+"""ACLs that one request adds, filters by which it deletes ACLs, or credentials that it changes."""
+
 PARTITIONS_MAX = 10_000
 """Partitions that one request creates, or that it names."""
 

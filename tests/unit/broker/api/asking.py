@@ -66,6 +66,7 @@ async def ask(
     context = context_of(key, version, listener)
     read = codec.decode_request(key, version, memoryview(bytearray(body)))
     try:
+        APIS[key].check_limits(read)
         answer: Any = APIS[key].handle(broker.services, context, read)
         if inspect.isawaitable(answer):
             answer = await answer

@@ -37,9 +37,9 @@ COUNTS = {"repeated": 60, "everything": 60, "numbered": 60, "refused": 60, "long
 QUOTED_CHARACTERS = 1_000
 """A name of this length adds little to a request, but much to each error that quotes it."""
 
-_TOPIC_NAMES = {"name", "topic", "topic_name", "topic_names", "subscribed_topic_names"}
-_GROUP_NAMES = {"group_id", "group_ids", "groups", "groups_names", "key", "coordinator_keys"}
-_NUMBERS = {"index", "partition", "partition_index", "partitions", "partition_indexes"}
+TOPIC_NAMES = {"name", "topic", "topic_name", "topic_names", "subscribed_topic_names"}
+GROUP_NAMES = {"group_id", "group_ids", "groups", "groups_names", "key", "coordinator_keys"}
+NUMBERS = {"index", "partition", "partition_index", "partitions", "partition_indexes"}
 _USUAL = {
     "acks": 1,
     "replica_id": -1,
@@ -110,8 +110,8 @@ class Requests:
         self._topic_id = broker.metadata.image.topics.by_name.get(TOPIC, ZERO_UUID)
         group = "share" if "SHARE" in key.name else "consumer"
         self._usual = {
-            **dict.fromkeys(_TOPIC_NAMES, TOPIC),
-            **dict.fromkeys(_GROUP_NAMES, group),
+            **dict.fromkeys(TOPIC_NAMES, TOPIC),
+            **dict.fromkeys(GROUP_NAMES, group),
             **_USUAL,
             **_OF_API.get(key, {}),
             **(values or {}),
@@ -161,7 +161,7 @@ class Requests:
             return self._topic_id
         if field.kind is Kind.RECORDS:
             return batch(b"x")
-        if field.name in _NUMBERS:
+        if field.name in NUMBERS:
             return self._usual.get(field.name, number)
         if field.name in self._usual:
             return self._usual[field.name]

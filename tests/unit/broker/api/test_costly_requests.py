@@ -8,6 +8,7 @@ from contextlib import AsyncExitStack
 from itertools import product
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import pytest
 
@@ -16,13 +17,14 @@ from broker.api.declaration import Role
 from broker.api.served import APIS
 from broker.groups import topic_patterns
 from broker.replica import admission
+from klamm.common import turns
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.log.compression import Compression
 from klamm.common.metadata.records import ConfigRecord, ResourceType
 from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.codec import REQUEST, message_layout
 from tests.costs import quick_collections
-from tests.deadline import DEADLINE_S
+from tests.deadline import DEADLINE_MS, DEADLINE_S
 from tests.unit.broker.api.asking import message
 from tests.unit.broker.api.backlogs import calls_with_backlog
 from tests.unit.broker.api.costly_requests import (
@@ -78,6 +80,8 @@ async def check_costs(directory: Path, key: ApiKey, versions: list[int]) -> None
     async with OneBroker(directory).serving() as broker, AsyncExitStack() as stack:
         await prepare(broker)
         stack.enter_context(quick_collections())
+        # A pause between turns makes calls, and their number would depend on the machine's speed.
+        stack.enter_context(mock.patch.object(turns, "TURN_MS", DEADLINE_MS))
         for version in versions:
             requests = Requests(broker, key, version)
             paths = list(arrays(requests.layout))
