@@ -14,6 +14,7 @@ These modules are commands. README.md in this directory explains how to run them
     security.py         the cost of TLS and ACLs
     function_calls.py   the Python function calls that one record causes in the brokers
     longest_steps_grpc.py   how long one gRPC call can hold a controller's event loop
+    longest_steps_kafka.py  how long one Kafka request can hold a broker's event loop
     yardstick/          which bugs of public projects the sweep finds
 
 These modules are parts of `beside_kafka.py`:
@@ -35,6 +36,7 @@ These modules support the benchmarks:
     records.py          producers and consumers of large batches
     groups.py           consumer groups that join and commit
     transactions.py     transactional producers
+    large_changes.py    large metadata changes, for `longest_steps_kafka.py`
     counted_broker.py   a broker that counts its function calls
 """
 

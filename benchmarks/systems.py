@@ -159,6 +159,11 @@ def longest_step_s(log: str) -> float:
     """The CPU time of the longest step of the event loop, for the running node of Klamm that has
     written this log. See docs/decisions/053-one-rule-for-the-event-loop.md."""
     port = re.findall(r"serving metrics and health checks port=(\d+)", log)[-1]
+    return longest_step_at_s(int(port))
+
+
+def longest_step_at_s(port: int) -> float:
+    """The CPU time of the longest step of the event loop, for the node with this metrics port."""
     without_proxy = urllib.request.build_opener(urllib.request.ProxyHandler({}))
     with without_proxy.open(f"http://{HOST}:{port}/metrics", timeout=SCRAPE_TIMEOUT_S) as response:
         page = response.read().decode()
