@@ -80,6 +80,8 @@ BENCHMARKS = (
     _benchmark("many-brokers", 15, "many_brokers"),
     _benchmark("security", 10, "security"),
     _benchmark("function-calls", 10, "function_calls"),
+    _benchmark("longest-steps-grpc", 15, "longest_steps_grpc"),
+    _benchmark("longest-steps-kafka", 120, "longest_steps_kafka"),
 )
 
 ROWS = (*CHECKS, *BENCHMARKS)
