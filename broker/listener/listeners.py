@@ -339,4 +339,5 @@ def _with_tls(
         connection.on_accepted,
         connection.on_socket_closed,
         turns.run,
+        partial(connection.is_unauthenticated, math.inf),
     )

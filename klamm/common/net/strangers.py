@@ -14,7 +14,7 @@ not end up in a reference cycle, because the garbage collector may not get to it
 import asyncio
 import os
 import ssl
-from asyncio.sslproto import SSLProtocol
+from asyncio.sslproto import SSLProtocol, SSLProtocolState
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
@@ -129,6 +129,9 @@ class TlsServerProtocol(SSLProtocol):
     """Of the base class: what the socket has received, and OpenSSL has not read yet."""
     _outgoing: ssl.MemoryBIO
     """Of the base class: what OpenSSL has written, and the socket has not got yet."""
+    _state: SSLProtocolState
+    _ssl_reading_paused: bool
+    """Of the base class: it has paused the socket, because `_incoming` is full."""
 
     def __init__(
         self,
@@ -138,13 +141,16 @@ class TlsServerProtocol(SSLProtocol):
         on_accepted: Callable[[asyncio.BaseTransport], None],
         on_closed: Callable[[BaseException | None], None],
         take_turn: Callable[[Callable[[], None]], None] = lambda work: work(),
+        is_stranger: Callable[[], bool] = lambda: True,
     ) -> None:
         """
         Args:
             inner: Gets the connection after the handshake.
             on_accepted: Gets the TCP connection before the handshake, and may abort it.
             on_closed: Gets the error with which that has ended, also if `inner` never got it.
-            take_turn: Runs one step of the handshake, now or later. A step can take milliseconds.
+            take_turn: Runs one step of TLS, now or later. A step can take milliseconds, even after
+                the handshake: one read can contain a thousand key updates.
+            is_stranger: Whether the steps after the handshake still have to take turns.
         """
         super().__init__(
             asyncio.get_running_loop(),
@@ -158,6 +164,8 @@ class TlsServerProtocol(SSLProtocol):
         self._on_accepted = on_accepted
         self._on_closed = on_closed
         self._take_turn = take_turn
+        self._is_stranger = is_stranger
+        self._step_is_due = False
         self._socket: asyncio.Transport | None = None
         """The TCP connection, while it is open."""
 
@@ -169,17 +177,44 @@ class TlsServerProtocol(SSLProtocol):
 
     def _do_handshake(self) -> None:
         """The base class calls this at the start, and whenever more of the handshake arrives."""
-        if self._socket is not None and self._incoming.pending:
-            self._socket.pause_reading()
-            self._take_turn(self._continue_handshake)
+        if self._incoming.pending:
+            self._step_in_turn()
 
-    def _continue_handshake(self) -> None:
+    def _do_read(self) -> None:
+        """The base class calls this to decrypt what has arrived."""
+        if self._incoming.pending and self._is_stranger():
+            self._step_in_turn()
+        else:
+            super()._do_read()  # type: ignore[misc]  # The type stubs lack these methods.
+
+    def _do_shutdown(self) -> None:
+        """The base class calls this to close TLS, which also decrypts what has arrived."""
+        if self._incoming.pending and self._is_stranger():
+            self._step_in_turn()
+        else:
+            super()._do_shutdown()  # type: ignore[misc]
+
+    def _step_in_turn(self) -> None:
+        if self._socket is not None and not self._step_is_due:
+            self._step_is_due = True
+            self._socket.pause_reading()
+            self._take_turn(self._step)
+
+    def _step(self) -> None:
+        """Process what has arrived. The state may have changed while this waited for its turn."""
+        self._step_is_due = False
         socket = self._socket
         if socket is None or socket.is_closing():
             return
-        socket.resume_reading()
+        if not self._ssl_reading_paused:
+            socket.resume_reading()
         try:
-            super()._do_handshake()  # type: ignore[misc]  # The type stubs lack it.
+            if self._state is SSLProtocolState.DO_HANDSHAKE:
+                super()._do_handshake()  # type: ignore[misc]
+            elif self._state is SSLProtocolState.SHUTDOWN:
+                super()._do_shutdown()  # type: ignore[misc]
+            else:
+                super()._do_read()  # type: ignore[misc]
         except Exception:
             socket.abort()  # `inner` may have failed to identify the client.
             raise

@@ -3,11 +3,12 @@
 import asyncio
 import base64
 import json
+import os
 import select
 import socket
 import ssl
 import tracemalloc
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Any
@@ -18,14 +19,16 @@ from broker.api import sasl
 from broker.api.context import Handler
 from broker.listener import frames, listeners, turns
 from broker.listener.authentication import FAILED_TOKEN
+from klamm.common.net import strangers
 from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.api_versions import ApiVersionsRequest
 from klamm.common.protocol.messages.sasl_authenticate import SaslAuthenticateRequest
 from klamm.common.protocol.messages.sasl_handshake import SaslHandshakeRequest
 from tests.deadline import DEADLINE_MS, DEADLINE_S, wait_until
-from tests.unit.broker.listener.blocking import frame
+from tests.unit.broker.listener.blocking import ask, frame
 from tests.unit.broker.listener.live import SASL_KEYS, connect, listening
 from tests.unit.klamm.common.security.issuer import publish
-from tests.unit.ports import keystore
+from tests.unit.ports import AUTHORITY, keystore
 
 CLIENTS = 20
 LOGIN: dict[ApiKey, Handler] = {
@@ -171,14 +174,50 @@ async def test_tls_handshakes_take_turns(tmp_path: Path, monkeypatch: pytest.Mon
         with ExitStack() as stack:
             peers = [stack.enter_context(socket.create_connection(address)) for _ in range(CLIENTS)]
             await wait_until(lambda: server.count == CLIENTS)
-            responses = select.poll()
-            for peer in peers:
-                responses.register(peer, select.POLLIN)
-                peer.sendall(hello)
-            answered = 0
-            async with asyncio.timeout(DEADLINE_S):
-                while answered < CLIENTS:
-                    answered_before = answered
-                    await asyncio.sleep(0)
-                    answered = len(responses.poll(0))
-                    assert answered - answered_before < CLIENTS // 2
+            await assert_responses_take_turns(peers, hello)
+
+
+async def assert_responses_take_turns(peers: Sequence[socket.socket], request: bytes) -> None:
+    """Send `request` on all connections at once, without TLS, and check that the server spreads its
+    responses over several iterations of the event loop."""
+    responses = select.poll()
+    for peer in peers:
+        responses.register(peer, select.POLLIN)
+        os.write(peer.fileno(), request)
+    answered = 0
+    async with asyncio.timeout(DEADLINE_S):
+        while answered < len(peers):
+            answered_before = answered
+            await asyncio.sleep(0)
+            answered = len(responses.poll(0))
+            assert answered - answered_before < len(peers) // 2
+
+
+def connect_with_tls(port: int) -> ssl.SSLSocket:
+    context = ssl.create_default_context(cadata=AUTHORITY.pem.certificate.decode())
+    plain = socket.create_connection(("127.0.0.1", port), DEADLINE_S)
+    peer = context.wrap_socket(plain, server_hostname="127.0.0.1")
+    ask(peer, ApiKey.API_VERSIONS, 0, ApiVersionsRequest())  # This reads the session tickets, too.
+    return peer
+
+
+@pytest.mark.parametrize("is_closing", [False, True])
+async def test_decrypting_takes_turns_until_the_login(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_closing: bool
+) -> None:
+    """100 clients with 32 KiB of key updates each blocked a broker for seconds. A forged record
+    stands in for them here, because the broker responds as soon as it has tried to decrypt it."""
+    monkeypatch.setattr(turns, "TURN_S_MAX", 1e-9)
+    monkeypatch.setattr(strangers, "TLS_SHUTDOWN_TIMEOUT_S", 10 * DEADLINE_S)
+    forged_record = b"\x17\x03\x03\x00\x20" + bytes(32)
+    keys = {"listeners": "SASL_SSL://127.0.0.1:0", "ssl_keystore_location": keystore(tmp_path)}
+    async with listening(LOGIN, **KEYS | keys) as server:
+        with ExitStack() as stack:
+            peers = []
+            for _ in range(CLIENTS):
+                peer = await asyncio.to_thread(connect_with_tls, server.ports["SASL_SSL"])
+                peers.append(stack.enter_context(peer))
+                if is_closing:
+                    peer.sendall(bytes(4))  # The broker now waits for the client's close_notify.
+                    assert await asyncio.to_thread(peer.recv, 1) == b""
+            await assert_responses_take_turns(peers, forged_record)
