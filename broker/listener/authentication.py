@@ -29,6 +29,7 @@ from klamm.common.security.principals import USER
 from klamm.common.security.scram import ScramError
 from klamm.common.security.tokens import TokenError, TokenVerifier, token_of
 from klamm.common.telemetry.logs import RateLimitedLogger, logger
+from klamm.common.turns import Turns
 
 OPEN_APIS = frozenset({ApiKey.API_VERSIONS, ApiKey.SASL_HANDSHAKE, ApiKey.SASL_AUTHENTICATE})
 """APIs that are answered before authentication."""
@@ -87,6 +88,8 @@ class Authenticator:
         oauth = None if security.sasl is None else security.sasl.oauth
         self.tokens = None if oauth is None else TokenVerifier(oauth, clock)
         self.failures = RateLimitedLogger(logger(__name__))
+        self.turns = Turns()
+        """For checking credentials. Parsing a large token takes milliseconds."""
         self._secret = cluster_id.encode()
 
     def credential(self, user: ScramUser) -> ScramCredential:
@@ -189,6 +192,9 @@ class Authentication:
             ApiError: ILLEGAL_SASL_STATE.
             AuthenticationError: Authentication failed; the connection is to be closed.
         """
+        await self._of.turns.wait()
+        if self.has_failed:  # An earlier message failed while this one waited.
+            raise ApiError(ErrorCode.ILLEGAL_SASL_STATE, "the client failed to authenticate")
         if not self._mechanism:
             raise ApiError(ErrorCode.ILLEGAL_SASL_STATE, "SaslHandshake must be sent first")
         if len(message) > self._sasl.request_bytes_max:  # Only frames of strangers are that small.

@@ -221,3 +221,19 @@ async def test_decrypting_takes_turns_until_the_login(
                     peer.sendall(bytes(4))  # The broker now waits for the client's close_notify.
                     assert await asyncio.to_thread(peer.recv, 1) == b""
             await assert_responses_take_turns(peers, forged_record)
+
+
+async def test_checking_credentials_takes_turns(monkeypatch: pytest.MonkeyPatch) -> None:
+    """It happens in tasks, after the requests have had their turns. 240 forged tokens blocked a
+    broker for over a second."""
+    monkeypatch.setattr(turns, "TURN_S_MAX", DEADLINE_S)
+    monkeypatch.setattr("klamm.common.turns.TURN_MS", 1e-6)
+    handshake = SaslHandshakeRequest(mechanism="PLAIN")
+    login = frame(ApiKey.SASL_AUTHENTICATE, 1, SaslAuthenticateRequest(auth_bytes=b"\0alice\0no"))
+    async with listening(LOGIN, **KEYS) as server:
+        address = ("127.0.0.1", server.ports["SASL_PLAINTEXT"])
+        with ExitStack() as stack:
+            peers = [stack.enter_context(socket.create_connection(address)) for _ in range(CLIENTS)]
+            for peer in peers:
+                await asyncio.to_thread(ask, peer, ApiKey.SASL_HANDSHAKE, 1, handshake)
+            await assert_responses_take_turns(peers, login)
