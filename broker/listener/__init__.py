@@ -9,7 +9,7 @@
     authentication    determines which user a client is
     dispatch          decodes a request, calls its handler, and encodes the response
     intake            decides which requests to handle next, and when to stop reading
-    turns, queued     share the event loop and memory fairly between connections
+    queued            shares memory fairly between connections
     throttle          delays clients that exceed their quotas
     pieces            splits up requests that have many elements
 

@@ -20,7 +20,6 @@ from broker.listener.dispatch import Client, ConnectionFault, Dispatcher
 from broker.listener.frames import FrameReader, Scratch
 from broker.listener.protection import Protection
 from broker.listener.queued import QueuedRequests
-from broker.listener.turns import ConnectionTurns
 from broker.peers import sending_broker
 from broker.quotas.connections import ConnectionQuotas
 from klamm.common.clock import Clock, SystemClock
@@ -30,6 +29,7 @@ from klamm.common.metadata.access import ScramCredential, ScramUser
 from klamm.common.net import descriptors
 from klamm.common.net.listening import listening
 from klamm.common.net.strangers import Strangers, TlsServerProtocol
+from klamm.common.net.turns import ConnectionTurns
 from klamm.common.telemetry.logs import RateLimitedLogger, logger
 from klamm.common.telemetry.metrics import BROKER_CONNECTIONS, BROKER_CONNECTIONS_REFUSED
 

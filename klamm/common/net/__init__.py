@@ -6,5 +6,6 @@ names        notices that another node's host name has a new IP address
 lookups      looks up host names in threads that do not delay the exit
 health       the HTTP server for metrics and health checks
 strangers    limits connections whose clients have not logged in
+turns        shares the event loop fairly between connections
 descriptors  keeps file descriptors free for the log
 """

@@ -18,6 +18,7 @@ from functools import partial
 
 from klamm.common.errors import StartError
 from klamm.common.net.strangers import Strangers, StrangerStream, TlsServerProtocol
+from klamm.common.net.turns import ConnectionTurns
 from klamm.common.not_ready import NotReady
 from klamm.common.telemetry.logs import logger
 
@@ -71,9 +72,10 @@ class HealthServer:
         Raises:
             StartError: The address cannot be used.
         """
+        loop = asyncio.get_running_loop()
         try:
-            self._server = await asyncio.get_running_loop().create_server(
-                partial(self._protocol, tls),
+            self._server = await loop.create_server(
+                partial(self._protocol, tls, ConnectionTurns(loop)),
                 host or None,
                 port,
                 backlog=1,  # See ListeningSocket in klamm/common/net/descriptors.py.
@@ -97,12 +99,12 @@ class HealthServer:
             self._server.close()
             self._server = None
 
-    def _protocol(self, tls: ssl.SSLContext | None) -> asyncio.BaseProtocol:
+    def _protocol(self, tls: ssl.SSLContext | None, turns: ConnectionTurns) -> asyncio.BaseProtocol:
         plain = StrangerStream(self._connections, self._serve, REQUEST_BYTES_MAX)
         if tls is None:
             return plain
         return TlsServerProtocol(
-            plain, tls, REQUEST_TIMEOUT_S, plain.on_accepted, plain.on_socket_closed
+            plain, tls, REQUEST_TIMEOUT_S, plain.on_accepted, plain.on_socket_closed, turns.run
         )
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

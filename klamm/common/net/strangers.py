@@ -140,7 +140,7 @@ class TlsServerProtocol(SSLProtocol):
         handshake_timeout_s: float,
         on_accepted: Callable[[asyncio.BaseTransport], None],
         on_closed: Callable[[BaseException | None], None],
-        take_turn: Callable[[Callable[[], None]], None] = lambda work: work(),
+        take_turn: Callable[[Callable[[], None]], None],
         is_stranger: Callable[[], bool] = lambda: True,
     ) -> None:
         """

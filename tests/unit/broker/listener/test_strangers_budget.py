@@ -17,9 +17,9 @@ import pytest
 
 from broker.api import sasl
 from broker.api.context import Handler
-from broker.listener import frames, listeners, turns
+from broker.listener import frames, listeners
 from broker.listener.authentication import FAILED_TOKEN
-from klamm.common.net import strangers
+from klamm.common.net import health, strangers, turns
 from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.api_versions import ApiVersionsRequest
 from klamm.common.protocol.messages.sasl_authenticate import SaslAuthenticateRequest
@@ -28,7 +28,7 @@ from tests.deadline import DEADLINE_MS, DEADLINE_S, wait_until
 from tests.unit.broker.listener.blocking import ask, frame
 from tests.unit.broker.listener.live import SASL_KEYS, connect, listening
 from tests.unit.klamm.common.security.issuer import publish
-from tests.unit.ports import AUTHORITY, keystore
+from tests.unit.ports import AUTHORITY, health_port, keystore
 
 CLIENTS = 20
 LOGIN: dict[ApiKey, Handler] = {
@@ -237,3 +237,16 @@ async def test_checking_credentials_takes_turns(monkeypatch: pytest.MonkeyPatch)
             for peer in peers:
                 await asyncio.to_thread(ask, peer, ApiKey.SASL_HANDSHAKE, 1, handshake)
             await assert_responses_take_turns(peers, login)
+
+
+async def test_tls_takes_turns_on_the_health_port(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(turns, "TURN_S_MAX", 1e-9)
+    monkeypatch.setattr(health, "REQUEST_TIMEOUT_S", 10 * DEADLINE_S)
+    async with health_port(tmp_path, has_tls=True) as port:
+        address = ("127.0.0.1", port.number)
+        with ExitStack() as stack:
+            peers = [stack.enter_context(socket.create_connection(address)) for _ in range(CLIENTS)]
+            await port.check()  # Connections are accepted in order, so now all of them are.
+            await assert_responses_take_turns(peers, client_hello())

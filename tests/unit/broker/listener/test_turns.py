@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 
 from broker.api import sasl
-from broker.listener import turns
-from broker.listener.turns import SHARE, TURN_S_MAX, ConnectionTurns
+from klamm.common.net import turns
+from klamm.common.net.turns import SHARE, TURN_S_MAX, ConnectionTurns
 from klamm.common.protocol import codec, header
 from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.delete_groups import DeleteGroupsRequest

@@ -32,7 +32,8 @@ because responses that are ready together are sent together, which is cheaper.""
 
 class ConnectionTurns:
     """The queue of connections that wait for the event loop. A broker has one for its
-    clients, and each listener has another for TLS handshakes and logins."""
+    clients, and each listener has another for TLS handshakes and logins. So does the health
+    port."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
