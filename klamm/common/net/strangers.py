@@ -25,6 +25,10 @@ TLS_BUFFER_BYTES = 32 * 1024
 """The buffer of a TLS connection, from its first byte on. asyncio's default is 256 KiB: three
 thousand clients that had sent nothing took a gigabyte."""
 
+TLS_UNSENT_BYTES_MAX = 512 * 1024
+"""Limit for encrypted bytes that wait for a full socket. Servers stop writing at half of this, but
+OpenSSL does not: it responds to every attempt to renegotiate with an alert."""
+
 TLS_SHUTDOWN_TIMEOUT_S = 2.0
 
 SCARCE_COUNT_MAX = 8
@@ -182,7 +186,9 @@ class TlsServerProtocol(SSLProtocol):
 
     def _do_read(self) -> None:
         """The base class calls this to decrypt what has arrived."""
-        if self._incoming.pending and self._is_stranger():
+        if self._socket is not None and self._outgoing.pending > TLS_UNSENT_BYTES_MAX:
+            self._socket.abort()
+        elif self._incoming.pending and self._is_stranger():
             self._step_in_turn()
         else:
             super()._do_read()  # type: ignore[misc]  # The type stubs lack these methods.
