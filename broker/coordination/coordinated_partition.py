@@ -110,8 +110,27 @@ class CoordinatedPartition(ABC, Generic[Change]):
             ApiError: With a coordinator's error code. Nothing was written, and nothing has changed.
         """
         if changes:
-            entry.end = self._log.append([self.encode(change) for change in changes])
+            entry.end = self._log.append(self._encode_batch(changes))
             self.replay(changes)
+
+    def _encode_batch(self, changes: Sequence[Change]) -> list[NewRecord]:
+        """Encode changes, but give up as soon as they cannot fit into a batch. Each key may repeat
+        an id of 32 KB, so all of them together could take gigabytes.
+
+        Raises:
+            ApiError: INVALID_COMMIT_OFFSET_SIZE, as for any batch that is too large.
+        """
+        bytes_max = self.partition.config.max_message_bytes
+        size_bytes = 0
+        records = []
+        for change in changes:
+            record = self.encode(change)
+            size_bytes += len(record.key or b"") + len(record.value or b"")
+            if size_bytes > bytes_max:
+                why = f"the records of this change exceed max.message.bytes={bytes_max}"
+                raise ApiError(ErrorCode.INVALID_COMMIT_OFFSET_SIZE, why)
+            records.append(record)
+        return records
 
     def is_committed(self, entry: Entry) -> bool:
         """Whether everything is committed that was written for `entry`."""

@@ -1,0 +1,41 @@
+"""Long ids and huge subscriptions neither overwhelm a coordinator, nor leave a group stuck."""
+
+import tracemalloc
+from pathlib import Path
+from typing import Any
+
+from klamm.common.errors import ErrorCode
+from klamm.common.protocol.api import ApiKey
+from tests.unit.broker.api.asking import ask, message
+from tests.unit.broker.api.costly_requests import TOPIC, prepare
+from tests.unit.broker.api.one_broker import OneBroker, write_topic
+from tests.unit.broker.api.worlds import TWO, partition_image
+
+LONG_ID = "x" * 32_000
+
+
+async def join_by_heartbeat(broker: OneBroker, key: ApiKey, **more: Any) -> ErrorCode:
+    fields = {"group_id": "g", "member_id": "m", "subscribed_topic_names": [TOPIC], **more}
+    if key is ApiKey.CONSUMER_GROUP_HEARTBEAT:
+        fields |= {"rebalance_timeout_ms": 60_000, "topic_partitions": []}
+    return ErrorCode((await ask(broker, key, message(key, fields))).error_code)
+
+
+async def test_a_decision_that_is_too_large_is_not_encoded_as_a_whole(tmp_path: Path) -> None:
+    """A share group has a record for each partition, and each repeats the group id."""
+    key = ApiKey.SHARE_GROUP_HEARTBEAT
+    partitions = (partition_image(number, leader=TWO, replicas=(TWO,)) for number in range(1_000))
+    async with OneBroker(tmp_path).serving() as broker:
+        await prepare(broker)
+        broker.register(TWO, ("PLAINTEXT", 1))
+        write_topic(broker, "wide", *partitions)
+        tracemalloc.start()
+        try:
+            code = await join_by_heartbeat(
+                broker, key, group_id=LONG_ID, subscribed_topic_names=["wide"]
+            )
+            _, peak_bytes = tracemalloc.get_traced_memory()
+        finally:
+            tracemalloc.stop()
+    assert code is ErrorCode.INVALID_COMMIT_OFFSET_SIZE
+    assert peak_bytes < 10_000_000
