@@ -442,7 +442,7 @@ class ConsumerGroup(Group[MemberValue]):
 
     def on_time(self, now: Now) -> CoordinatorResult[None]:
         late = [member_id for member_id in self.members if self._deadline_ms(member_id) <= now.ms]
-        return CoordinatorResult(self._remove(late) if late else (), None)
+        return CoordinatorResult(self._remove(self._first_to_remove(late)) if late else (), None)
 
     def on_written(self, code: ErrorCode, now: Now) -> Answers:
         if code is not ErrorCode.NONE:  # The write failed, so undo the in-memory changes.

@@ -29,6 +29,10 @@ from klamm.common.metadata.image import TopicsImage
 FIRST_EPOCH = 1
 """That of a new consumer or share group, as in Kafka. So its first member gets epoch 2."""
 
+REMOVED_CHARACTERS_MAX = 16_000
+"""A batch that removes late members ends when their member ids and group ids reach this length.
+That keeps it far below the default of `message.max.bytes`: a larger one would fail forever."""
+
 NEVER_MS = 1 << 62
 
 Member = TypeVar("Member")
@@ -152,6 +156,18 @@ class Group(ABC, Generic[Member]):
     @abstractmethod
     def on_time(self, now: Now) -> CoordinatorResult[None]:
         """Remove members that were silent for too long, or do not take part in a rebalance."""
+
+    def _first_to_remove(self, late_ids: Iterable[str]) -> list[str]:
+        """Return as many of the late members as one batch can remove. The others remain due, so
+        `on_time` is called again."""
+        member_ids = []
+        characters = 0
+        for member_id in late_ids:
+            member_ids.append(member_id)
+            characters += len(self.group_id) + len(member_id)
+            if characters >= REMOVED_CHARACTERS_MAX:
+                break
+        return member_ids
 
     # Offsets.
 

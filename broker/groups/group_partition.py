@@ -245,11 +245,15 @@ class GroupPartition(CoordinatedPartition[Change]):
         """
         turns = Turns()
         for entry in list(self.groups.values()):
-            await turns.wait()
-            if entry.timer is not None:
-                entry.timer.cancel()
-            self._on_time(entry)
-            await self.wait_until_committed(entry, None)
+            has_shrunk = True
+            while has_shrunk:  # Many late members are removed in several batches.
+                await turns.wait()
+                if entry.timer is not None:
+                    entry.timer.cancel()
+                count = len(entry.group.members)
+                self._on_time(entry)
+                has_shrunk = 0 < len(entry.group.members) < count
+                await self.wait_until_committed(entry, None)
 
     # Reading offsets.
 

@@ -320,7 +320,7 @@ class ShareGroup(Group[ShareMemberValue]):
 
     def on_time(self, now: Now) -> CoordinatorResult[None]:
         late = [name for name in self.members if self._sessions.get(name, NEVER_MS) <= now.ms]
-        return CoordinatorResult(self._remove(late) if late else (), None)
+        return CoordinatorResult(self._remove(self._first_to_remove(late)) if late else (), None)
 
     # Requests for other kinds of groups.
 

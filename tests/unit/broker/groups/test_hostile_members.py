@@ -4,6 +4,8 @@ import tracemalloc
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from klamm.common.errors import ErrorCode
 from klamm.common.protocol.api import ApiKey
 from tests.unit.broker.api.asking import ask, message
@@ -39,3 +41,20 @@ async def test_a_decision_that_is_too_large_is_not_encoded_as_a_whole(tmp_path: 
             tracemalloc.stop()
     assert code is ErrorCode.INVALID_COMMIT_OFFSET_SIZE
     assert peak_bytes < 10_000_000
+
+
+@pytest.mark.parametrize("key", [ApiKey.CONSUMER_GROUP_HEARTBEAT, ApiKey.SHARE_GROUP_HEARTBEAT])
+async def test_members_expire_even_if_their_tombstones_need_several_batches(
+    tmp_path: Path, key: ApiKey
+) -> None:
+    delete = message(ApiKey.DELETE_GROUPS, {"groups_names": ["g"]})
+    async with OneBroker(tmp_path).serving() as broker:
+        await prepare(broker)
+        for number in range(40):
+            code = await join_by_heartbeat(broker, key, member_id=f"{number}{LONG_ID}")
+            assert code is ErrorCode.NONE
+        broker.clock.clients = broker.clock.clients.plus(broker.clock.wall_ms(), 600_000)
+        await broker.groups.do_what_is_due()
+        (result,) = (await ask(broker, ApiKey.DELETE_GROUPS, delete)).results
+        # An empty consumer group without offsets has expired, too.
+        assert result.error_code in (ErrorCode.NONE, ErrorCode.GROUP_ID_NOT_FOUND)
