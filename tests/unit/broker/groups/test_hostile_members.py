@@ -8,10 +8,13 @@ import pytest
 
 from klamm.common.errors import ErrorCode
 from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.consumer_protocol import Subscription, encode_subscription
+from klamm.common.protocol.messages.join_group import JoinGroupRequestProtocol
 from tests.unit.broker.api.asking import ask, message
 from tests.unit.broker.api.costly_requests import TOPIC, prepare
 from tests.unit.broker.api.one_broker import OneBroker, write_topic
 from tests.unit.broker.api.worlds import TWO, partition_image
+from tests.unit.broker.groups.coordinator import join
 
 LONG_ID = "x" * 32_000
 
@@ -58,3 +61,20 @@ async def test_members_expire_even_if_their_tombstones_need_several_batches(
         (result,) = (await ask(broker, ApiKey.DELETE_GROUPS, delete)).results
         # An empty consumer group without offsets has expired, too.
         assert result.error_code in (ErrorCode.NONE, ErrorCode.GROUP_ID_NOT_FOUND)
+
+
+def subscribing(count: int, prefix: str = "") -> list[JoinGroupRequestProtocol]:
+    topics = [f"{prefix}{number:x}" for number in range(count)]
+    metadata = encode_subscription(Subscription(topics=topics))
+    return [JoinGroupRequestProtocol(name="range", metadata=metadata)]
+
+
+async def test_a_classic_member_of_a_consumer_group_has_a_limited_subscription(
+    tmp_path: Path,
+) -> None:
+    async with OneBroker(tmp_path).serving() as broker:
+        await prepare(broker)
+        assert await join_by_heartbeat(broker, ApiKey.CONSUMER_GROUP_HEARTBEAT) is ErrorCode.NONE
+        responses = [await join(broker, protocols=subscribing(count)) for count in (20_001, 20_000)]
+    codes = [response.error_code for response in responses]
+    assert codes == [ErrorCode.INVALID_REQUEST, ErrorCode.NONE]
