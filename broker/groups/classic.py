@@ -40,6 +40,13 @@ This way, a client that never receives the first response does not leave an orph
 SKIP_ASSIGNMENT_VERSION = 9
 """The first JoinGroup version that can tell a returning leader to skip assignment (KIP-814)."""
 
+ELEMENTS_READ_MAX = 200_000
+"""How many topics and partitions the coordinator reads from a group's subscriptions in one step.
+
+Each member may send a megabyte, so parsing them all could take many seconds. A group with so many
+elements is about as large as the default of `message.max.bytes` allows, or larger.
+"""
+
 
 @dataclass(slots=True, kw_only=True, eq=False)
 class Member:
@@ -380,11 +387,13 @@ class ClassicGroup(Group[Member]):
 
     def subscribed_among(self, topics: set[str]) -> set[str]:
         """Return those of `topics` that any member subscribes to, or all of them if a member has a
-        subscription that cannot be parsed."""
+        subscription that cannot be parsed, or the subscriptions exceed ELEMENTS_READ_MAX."""
         subscribed: set[str] = set()
+        count = 0
         for metadata in {member.metadata(self.protocol) for member in self.members.values()}:
             names = subscribed_topics(metadata)
-            if names is None:
+            count += len(names or ())
+            if names is None or count > ELEMENTS_READ_MAX:
                 return topics
             subscribed |= topics.intersection(names)
         return subscribed

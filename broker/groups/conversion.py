@@ -8,7 +8,7 @@ Classic members see this as an ordinary rebalance.
 
 from broker.groups import consumer_records
 from broker.groups.assignors import Partition
-from broker.groups.classic import ClassicGroup, Member
+from broker.groups.classic import ELEMENTS_READ_MAX, ClassicGroup, Member
 from broker.groups.consumer import ConsumerGroup, by_name, classic_assignment
 from broker.groups.consumer_records import (
     AssignmentValue,
@@ -34,15 +34,24 @@ def to_consumer(group: ClassicGroup, now: Now) -> list[GroupRecord]:
     Raises:
         ApiError: GROUP_ID_NOT_FOUND: it is not a group of consumers, but for instance of Kafka
             Connect; or its assignor gives members data that would be lost, as that of Kafka
-            Streams does.
+            Streams does; or its subscriptions exceed ELEMENTS_READ_MAX.
     """
     epoch = group.generation if group.members else max(group.generation, FIRST_EPOCH)
     values: list[tuple[int, str, object]] = []
     taken: set[Partition] = set()
+    elements = 0
     for member_id, member in group.members.items():
         subscribed = subscription(member.protocols[0][1]) if member.protocols else None
         if subscribed is None or group.protocol_type != PROTOCOL_TYPE:
             why = f"{group.group_id} is not a consumer group"
+            raise ApiError(ErrorCode.GROUP_ID_NOT_FOUND, why)
+        elements += len(subscribed.topics)
+        elements += sum(1 + len(topic.partitions) for topic in subscribed.owned_partitions)
+        if elements > ELEMENTS_READ_MAX:
+            why = (
+                f"cannot upgrade classic group {group.group_id}: its subscriptions may name at "
+                f"most {ELEMENTS_READ_MAX} topics and partitions, got {elements} or more"
+            )
             raise ApiError(ErrorCode.GROUP_ID_NOT_FOUND, why)
         if has_user_data(member.assignment):
             why = (

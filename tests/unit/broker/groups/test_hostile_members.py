@@ -1,5 +1,6 @@
 """Long ids and huge subscriptions neither overwhelm a coordinator, nor leave a group stuck."""
 
+import asyncio
 import tracemalloc
 from pathlib import Path
 from typing import Any
@@ -14,7 +15,7 @@ from tests.unit.broker.api.asking import ask, message
 from tests.unit.broker.api.costly_requests import TOPIC, prepare
 from tests.unit.broker.api.one_broker import OneBroker, write_topic
 from tests.unit.broker.api.worlds import TWO, partition_image
-from tests.unit.broker.groups.coordinator import join
+from tests.unit.broker.groups.coordinator import commit, join
 
 LONG_ID = "x" * 32_000
 
@@ -78,3 +79,19 @@ async def test_a_classic_member_of_a_consumer_group_has_a_limited_subscription(
         responses = [await join(broker, protocols=subscribing(count)) for count in (20_001, 20_000)]
     codes = [response.error_code for response in responses]
     assert codes == [ErrorCode.INVALID_REQUEST, ErrorCode.NONE]
+
+
+async def test_huge_subscriptions_of_a_classic_group_are_not_all_read(tmp_path: Path) -> None:
+    """No offset is deleted, and the group is not converted, as if they could not be parsed."""
+    topics = [{"name": TOPIC, "partitions": [{"partition_index": 1}]}]
+    delete = message(ApiKey.OFFSET_DELETE, {"group_id": "g", "topics": topics})
+    async with OneBroker(tmp_path, group_initial_rebalance_delay_ms="1").serving() as broker:
+        await prepare(broker)
+        assert await commit(broker, topic=TOPIC) is ErrorCode.NONE
+        await asyncio.gather(
+            *(join(broker, 3, protocols=subscribing(60_000, prefix)) for prefix in "wxyz")
+        )
+        (row,) = (await ask(broker, ApiKey.OFFSET_DELETE, delete)).topics[0].partitions
+        assert row.error_code == ErrorCode.GROUP_SUBSCRIBED_TO_TOPIC
+        code = await join_by_heartbeat(broker, ApiKey.CONSUMER_GROUP_HEARTBEAT)
+        assert code is ErrorCode.GROUP_ID_NOT_FOUND
