@@ -88,6 +88,12 @@ If the group's members and partitions add up to n, it gets a new assignment at m
 `n / SIZE_PER_MS` milliseconds.
 """
 
+DIFFERENT_NAMES_MAX = 40_000
+"""Limit for the different topics that all members name together, whether they exist or not.
+
+An assignment sorts them, and ConsumerGroupDescribe authorizes them, in one step.
+"""
+
 JOINING = Current()
 NO_TOPICS = TopicsImage()
 
@@ -239,7 +245,8 @@ class ConsumerGroup(Group[MemberValue]):
 
         Raises:
             ApiError: UNKNOWN_MEMBER_ID, FENCED_INSTANCE_ID, FENCED_MEMBER_EPOCH,
-                UNRELEASED_INSTANCE_ID, GROUP_MAX_SIZE_REACHED, INVALID_REGULAR_EXPRESSION.
+                UNRELEASED_INSTANCE_ID, GROUP_MAX_SIZE_REACHED, INVALID_REGULAR_EXPRESSION,
+                INVALID_REQUEST.
         """
         member_id = request.member_id
         epoch = request.member_epoch
@@ -477,6 +484,23 @@ class ConsumerGroup(Group[MemberValue]):
                 )
                 raise ApiError(ErrorCode.INVALID_REGULAR_EXPRESSION, why)
 
+    def _check_names(self, known_id: str, member: MemberValue) -> None:
+        """Check that a member's new subscription does not take the group above its limit.
+
+        Raises:
+            ApiError: INVALID_REQUEST.
+        """
+        others = (other for member_id, other in self.members.items() if member_id != known_id)
+        names = set[str]().union(*(other.subscribed_topic_names for other in others))
+        known = self.members.get(known_id, MemberValue())
+        count = len(names.union(member.subscribed_topic_names))
+        if count > DIFFERENT_NAMES_MAX and count > len(names.union(known.subscribed_topic_names)):
+            why = (
+                f"the members of a group may name at most {DIFFERENT_NAMES_MAX} different topics "
+                f"together, got {count}"
+            )
+            raise ApiError(ErrorCode.INVALID_REQUEST, why)
+
     def _joining(
         self,
         member_id: str,
@@ -543,8 +567,14 @@ class ConsumerGroup(Group[MemberValue]):
 
         Returns:
             The records to write, and the member's new current assignment.
+
+        Raises:
+            ApiError: As `_check_names`.
         """
         known = self.members.get(known_id)
+        names = member.subscribed_topic_names
+        if names and (known is None or names != known.subscribed_topic_names):
+            self._check_names(known_id, member)
         before = self._current(known_id)
         changes: list[Change] = []
         if joins:

@@ -95,3 +95,16 @@ async def test_huge_subscriptions_of_a_classic_group_are_not_all_read(tmp_path: 
         assert row.error_code == ErrorCode.GROUP_SUBSCRIBED_TO_TOPIC
         code = await join_by_heartbeat(broker, ApiKey.CONSUMER_GROUP_HEARTBEAT)
         assert code is ErrorCode.GROUP_ID_NOT_FOUND
+
+
+async def test_a_consumer_group_limits_the_topics_that_it_names(tmp_path: Path) -> None:
+    key = ApiKey.CONSUMER_GROUP_HEARTBEAT
+    names = [f"t{number}" for number in range(40_001)]
+    subscriptions = (names[:20_000], names[20_000:40_000], names[40_000:], names[:1])
+    async with OneBroker(tmp_path).serving() as broker:
+        await prepare(broker)
+        codes = [
+            await join_by_heartbeat(broker, key, member_id=f"m{number}", subscribed_topic_names=own)
+            for number, own in enumerate(subscriptions)
+        ]
+    assert codes == [ErrorCode.NONE, ErrorCode.NONE, ErrorCode.INVALID_REQUEST, ErrorCode.NONE]
