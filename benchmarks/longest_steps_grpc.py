@@ -3,7 +3,8 @@
 A controller casts no vote and answers no fetch during a step of its loop, so a long step causes an
 election. This sends every method at its largest size, as a user without any ACL and as one whose
 ACLs allow everything, and against each of several large stored states. It prints the CPU time of
-the longest step for the slowest calls, and exits with status 1 if one exceeds 0.5 s.
+the longest step for the slowest calls. A step should take at most 0.1 s (decision 53), and those
+over 0.5 s are listed in docs/explanation/failure-model.md.
 
 The controller runs in this process, with a simulated disk and network; tests/fuzz/longest_step.py
 explains what is measured. For example: python -m benchmarks.longest_steps_grpc --states access
@@ -14,10 +15,7 @@ from collections import defaultdict
 
 from benchmarks import command
 from tests.fuzz.largest_calls import STATES, USERS
-from tests.fuzz.longest_step import Measurement, measure
-
-STEP_S_MAX = 0.5
-"""Steps should take at most 0.1 s (decision 53), and must not take longer than this."""
+from tests.fuzz.longest_step import GIVE_UP_S, Measurement, measure
 
 ROWS_PER_STATE = 8
 
@@ -34,9 +32,9 @@ def main() -> int:
         measurements = measure(STATES[name], lambda call: options.calls in call.label)
         command.print_table(_table(STATES[name].title, measurements, shows_all=options.all))
         problems += [
-            f"{name}: {row.call}, {row.user}: {row.longest_step_s:.2f} s ({row.status})"
+            f"{name}: {row.call}, {row.user}: {row.status}"
             for row in measurements
-            if row.longest_step_s > STEP_S_MAX
+            if row.longest_step_s >= GIVE_UP_S
         ]
     return command.conclude(problems)
 

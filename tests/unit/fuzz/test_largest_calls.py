@@ -9,7 +9,7 @@ from tests.fuzz.largest_calls import STATES
 from tests.fuzz.longest_step import Measurement, measure
 
 STEP_S_MAX = 1.5
-"""Three times what `benchmarks.longest_steps_grpc` allows, so that slow machines pass too."""
+"""Three times what the failure model allows, so that slow machines pass too."""
 
 QUICK_STATES = ("floods", "access", "throttles")
 
