@@ -1,8 +1,10 @@
 """What holds for all unit tests."""
 
+import asyncio
 import gc
 import warnings
 from collections.abc import Iterator
+from typing import Any
 from unittest.mock import patch
 
 import pytest
@@ -39,3 +41,17 @@ def patient_connections(monkeypatch: pytest.MonkeyPatch) -> None:
     longer = ("grpc.min_reconnect_backoff_ms", DEADLINE_MS)
     monkeypatch.setattr(channel, "CHANNEL_OPTIONS", (*channel.CHANNEL_OPTIONS, longer))
     monkeypatch.setattr(handshake, "TIMEOUT_S", DEADLINE_S)
+
+
+@pytest.fixture(autouse=True)
+def ignores_grpc_events_of_earlier_tests(monkeypatch: pytest.MonkeyPatch) -> None:
+    """gRPC has one poller for the whole process. If a call completes after its test's event loop
+    has closed, the poller raises in the loop of a later test, which had nothing to do with it."""
+    report = asyncio.BaseEventLoop.call_exception_handler
+
+    def report_own(loop: asyncio.BaseEventLoop, context: dict[str, Any]) -> None:
+        is_from_poller = "PollerCompletionQueue" in context.get("message", "")
+        if not (is_from_poller and str(context.get("exception")) == "Event loop is closed"):
+            report(loop, context)
+
+    monkeypatch.setattr(asyncio.BaseEventLoop, "call_exception_handler", report_own)

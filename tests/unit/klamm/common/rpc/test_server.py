@@ -1,7 +1,6 @@
 """What the gRPC server of a node offers in addition to its services."""
 
 import asyncio
-import logging
 from collections.abc import AsyncIterator
 from typing import Any
 
@@ -238,11 +237,6 @@ async def test_stopping_does_not_wait_for_a_caller_that_reads_nothing() -> None:
         assert isinstance(from_call(caught.value), IndefiniteError)
 
 
-def is_for_a_closed_loop(record: logging.LogRecord) -> bool:
-    error = record.exc_info[1] if record.exc_info else None
-    return "PollerCompletionQueue" in record.getMessage() and str(error) == "Event loop is closed"
-
-
 def test_a_call_that_is_cancelled_by_the_end_of_the_server_is_not_logged(
     caplog: pytest.LogCaptureFixture, capfd: pytest.CaptureFixture[str]
 ) -> None:
@@ -258,9 +252,7 @@ def test_a_call_that_is_cancelled_by_the_end_of_the_server_is_not_logged(
         await server.stop(grace_ms=0)
 
     asyncio.run(serve_and_end())
-    # gRPC has one poller for the process, which may still have events for earlier tests' loops.
-    own = [record for record in caplog.records if not is_for_a_closed_loop(record)]
-    assert own == []
+    assert caplog.records == []
     assert "Traceback" not in capfd.readouterr().err
 
 
