@@ -12,6 +12,8 @@ import time
 from contextlib import suppress
 from pathlib import Path
 
+import loky
+
 from tests.evidence.results import OUTPUTS, Outcome, Result
 from tests.evidence.rows import Need, Row
 
@@ -120,7 +122,7 @@ def describe_machine() -> str:
         models = re.findall(r"model name\s*: (.*)", Path("/proc/cpuinfo").read_text())
     is_optimized = "--enable-optimizations" in (sysconfig.get_config_var("CONFIG_ARGS") or "")
     return (
-        f"{os.cpu_count()} cores of {models[0] if models else platform.machine()}, "
+        f"{loky.cpu_count()} cores of {models[0] if models else platform.machine()}, "
         f"{platform.system()}, Python {platform.python_version()}"
         f"{' (optimized build)' if is_optimized else ''}"
     )

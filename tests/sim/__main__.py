@@ -2,11 +2,12 @@
 
 import argparse
 import asyncio
-import os
 import signal
 import sys
 from collections.abc import Sequence
 from functools import partial
+
+import loky
 
 from tests.sim.budget import Budget, run_python
 from tests.sim.searches import SEARCHES
@@ -39,7 +40,7 @@ def _parser() -> argparse.ArgumentParser:
     )
     parser.add_argument("--seconds", type=float, default=600, help="the budget (default: 600)")
     parser.add_argument(
-        "--jobs", type=int, default=os.cpu_count() or 1, help="parallel runs (default: all cores)"
+        "--jobs", type=int, default=loky.cpu_count(), help="parallel runs (default: all cores)"
     )
     parser.add_argument(
         "--timeout", type=float, default=600, help="seconds until a run has hung (default: 600)"
