@@ -15,15 +15,43 @@ concurrency:
   cancel-in-progress: true
 
 jobs:
-  oldest-python:
+  list-stages:
     runs-on: ubuntu-24.04
-    timeout-minutes: 120
+    timeout-minutes: 5
+    outputs:
+      stages: ${{ steps.list.outputs.stages }}
+    steps:
+      - uses: actions/checkout@v4
+      - id: list
+        run: echo "stages=$(.ci/run --stages)" >> "$GITHUB_OUTPUT"
+
+  stage:
+    needs: list-stages
+    strategy:
+      fail-fast: false
+      matrix:
+        stage: ${{ fromJSON(needs.list-stages.outputs.stages) }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
     steps:
       - uses: actions/checkout@v4
         with: {fetch-depth: 0}  # Tests need the baseline commit.
       - uses: actions/setup-python@v5
         with: {python-version: "3.11"}
-      - run: .ci/on-github
+      - run: .ci/on-github ${{ matrix.stage }}
+      - uses: actions/upload-artifact@v4
+        if: always()
+        with: {name: "reports-${{ matrix.stage }}", path: build/reports, if-no-files-found: ignore}
+
+  # One check for all stages, so that the repository's settings need not list them.
+  # It also runs if a stage has failed, because GitHub counts a skipped check as passed.
+  oldest-python:
+    needs: stage
+    if: always()
+    runs-on: ubuntu-24.04
+    timeout-minutes: 5
+    steps:
+      - run: test "${{ needs.stage.result }}" = success
 
   newest-python:
     runs-on: ubuntu-24.04
@@ -34,6 +62,9 @@ jobs:
       - uses: actions/setup-python@v5
         with: {python-version: "3.15"}
       - run: .ci/on-github test-all
+      - uses: actions/upload-artifact@v4
+        if: always()
+        with: {name: "reports-newest-python", path: build/reports, if-no-files-found: ignore}
 
   # The tests of file permissions cannot run as root.
   without-root:
@@ -45,6 +76,9 @@ jobs:
       - uses: actions/setup-python@v5
         with: {python-version: "3.11"}
       - run: make test PYTEST_ARGS="-m may_skip tests/unit"
+      - uses: actions/upload-artifact@v4
+        if: always()
+        with: {name: "reports-without-root", path: build/reports, if-no-files-found: ignore}
 
   # Klamm has never run on these, so they do not block a merge. See docs/reference/platforms.md.
   untested-platforms:
@@ -64,3 +98,6 @@ jobs:
       - uses: actions/setup-python@v5
         with: {python-version: "${{ matrix.python }}"}
       - run: make test-all
+      - uses: actions/upload-artifact@v4
+        if: always()
+        with: {name: "reports-${{ matrix.os }}-${{ matrix.python }}", path: build/reports, if-no-files-found: ignore}

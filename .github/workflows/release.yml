@@ -20,6 +20,9 @@ jobs:
       - name: Allow the tests' namespaces
         run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
       - run: make release
+      - uses: actions/upload-artifact@v4
+        if: always()
+        with: {name: "reports-release", path: build/reports, if-no-files-found: ignore}
       - name: The tag is the version
         if: github.ref_type == 'tag'
         run: test -f "dist/klamm-${GITHUB_REF_NAME#v}.tar.gz"

@@ -32,6 +32,9 @@ jobs:
       - run: .ci/on-github CONSTRAINTS= ${{ matrix.target }}
       - run: .venv/bin/pip freeze
         if: ${{ !cancelled() }}
+      - uses: actions/upload-artifact@v4
+        if: always()
+        with: {name: "reports-without-constraints-${{ strategy.job-index }}", path: build/reports, if-no-files-found: ignore}
 
   long-tests:
     strategy:
@@ -46,6 +49,9 @@ jobs:
       - uses: actions/setup-python@v5
         with: {python-version: "3.11"}
       - run: .ci/on-github test-long PYTEST_ARGS="${{ matrix.tests }}"
+      - uses: actions/upload-artifact@v4
+        if: always()
+        with: {name: "reports-long-tests-${{ strategy.job-index }}", path: build/reports, if-no-files-found: ignore}
 
   kafkas-own-tests:
     runs-on: ubuntu-24.04

@@ -1,5 +1,6 @@
 """What `.ci/run` runs, and when a missing tool fails it."""
 
+import json
 import os
 import re
 import shutil
@@ -8,8 +9,11 @@ import sys
 from pathlib import Path
 
 import pytest
+import yaml
 
 ROOT = Path(__file__).resolve().parents[3]
+
+STAGES = ["lint", "test", "test-slow", "test-system", "test-docker"]
 
 STUBS = {
     "id": "echo 1000",  # Not root, so nothing is installed.
@@ -61,7 +65,26 @@ def make_calls(output: str) -> list[str]:
 def test_a_failed_target_fails_the_run_but_does_not_stop_it(tmp_path: Path) -> None:
     result = run_ci(tmp_path, BROKEN="lint")
     assert result.returncode == 1
-    assert make_calls(result.stdout) == ["lint", "test", "test-slow", "test-system"]
+    assert make_calls(result.stdout) == STAGES
+    assert re.findall(r"^FAILED in \d+ s: make (.*)", result.stdout, re.MULTILINE) == ["lint"]
+
+
+def test_github_runs_each_stage_that_the_script_lists(tmp_path: Path) -> None:
+    assert json.loads(run_ci(tmp_path, "--stages").stdout) == STAGES
+    jobs = yaml.safe_load((ROOT / ".github/workflows/ci.yml").read_text())["jobs"]
+    assert "$(.ci/run --stages)" in jobs["list-stages"]["steps"][-1]["run"]
+    assert "needs.list-stages.outputs.stages" in jobs["stage"]["strategy"]["matrix"]["stage"]
+    assert {"run": ".ci/on-github ${{ matrix.stage }}"} in jobs["stage"]["steps"]
+
+
+@pytest.mark.parametrize("workflow", ["ci", "nightly", "weekly", "release"])
+def test_each_job_with_tests_uploads_its_reports_even_if_it_fails(workflow: str) -> None:
+    jobs = yaml.safe_load((ROOT / ".github/workflows" / f"{workflow}.yml").read_text())["jobs"]
+    for name, job in jobs.items():
+        commands = "\n".join(step.get("run", "") for step in job["steps"])
+        if re.search(r"(make|on-github) (test|release|.*matrix\.)", commands):
+            uploads = [step for step in job["steps"] if step.get("if") == "always()"]
+            assert [step["with"]["path"] for step in uploads] == ["build/reports"], name
 
 
 def test_arguments_replace_the_default_targets(tmp_path: Path) -> None:
@@ -102,7 +125,7 @@ def test_a_skip_fails_only_if_tools_are_required(
     assert summary in result.stdout
 
 
-@pytest.mark.parametrize("workflow", ["ci", "weekly"])
+@pytest.mark.parametrize("workflow", ["ci", "nightly", "weekly"])
 def test_workflows_leave_installing_tools_to_the_script(workflow: str) -> None:
     text = (ROOT / ".github" / "workflows" / f"{workflow}.yml").read_text()
     assert "run: .ci/on-github" in text

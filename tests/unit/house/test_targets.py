@@ -1,26 +1,28 @@
 """The Makefile's targets divide the tests among them, and CI runs each test once."""
 
+import json
 import os
 import re
 import shlex
 import subprocess
 import sys
 from functools import cache
-from itertools import product
+from itertools import pairwise, product
 from pathlib import Path
 
 import pytest
 
 ROOT = Path(__file__).resolve().parents[3]
-MARKS = ("slow", "process", "smoke", "kills", "long", "system", "docker")
-COMBINATIONS = [
+MARKS = ("slow", "process", "smoke", "kills", "long", "system", "docker", "other_images")
+_ANY = [
     dict(zip(MARKS, values, strict=True)) for values in product((False, True), repeat=len(MARKS))
 ]
+COMBINATIONS = [marks for marks in _ANY if marks["docker"] or not marks["other_images"]]
 
 
 @cache
 def arguments(target: str) -> list[str]:
-    """The arguments with which a target runs pytest, without those of the current `make`."""
+    """The words of a target's command, without the arguments of the current `make`."""
     command = ["make", "--dry-run", "--old-file", ".venv/.dev", target]
     printed = subprocess.check_output(
         command, cwd=ROOT, env={"PATH": os.environ["PATH"]}, text=True
@@ -30,14 +32,8 @@ def arguments(target: str) -> list[str]:
 
 def selects(target: str, marks: dict[str, bool]) -> bool:
     """Whether a target runs a test with these marks. pytest's expressions are valid Python."""
-    words = arguments(target)
-    return bool(eval(words[words.index("-m") + 1], {}, marks))
-
-
-def targets_in(path: str) -> list[str]:
-    """The test targets that a script runs."""
-    text = (ROOT / path).read_text()
-    return re.findall(r"^ *make (test\S*) ", text, re.MULTILINE)
+    expressions = [value for option, value in pairwise(arguments(target)) if option == "-m"]
+    return bool(eval(expressions[-1], {}, marks))
 
 
 def test_the_quick_and_the_slow_tests_together_are_all() -> None:
@@ -56,11 +52,14 @@ def test_only_marks_select_the_tests(target: str) -> None:
 
 
 def test_ci_runs_the_readmes_command_and_then_each_other_test_once() -> None:
-    targets = targets_in(".ci/run")
+    stages = json.loads(subprocess.check_output([ROOT / ".ci/run", "--stages"]))
+    targets = [stage for stage in stages if stage.startswith("test")]
     assert f"`make {targets[0]}`" in (ROOT / "README.md").read_text()
+    for workflow, target in (("nightly", "test-other-images"), ("weekly", "test-long")):
+        assert f".ci/on-github {target}" in (ROOT / f".github/workflows/{workflow}.yml").read_text()
+        targets.append(target)
     for marks in COMBINATIONS:
-        assert sum(selects(target, marks) for target in (*targets, "test-long")) == 1, marks
-    assert "- run: .ci/on-github\n" in (ROOT / ".github/workflows/ci.yml").read_text()
+        assert sum(selects(target, marks) for target in targets) == 1, marks
 
 
 def test_each_subject_of_the_process_tests_has_a_smoke_test() -> None:
