@@ -19,13 +19,7 @@ from confluent_kafka import (
 )
 
 from tests.deadline import until
-from tests.docker.compose_cluster import (
-    ON_THE_HOST,
-    consume,
-    is_whole,
-    leaders,
-    producing,
-)
+from tests.docker.compose_cluster import ON_THE_HOST, is_whole, leaders, producing
 from tests.docker.engine import compose_command, docker, health
 from tests.process.verifying import verifying
 
@@ -163,13 +157,8 @@ def test_a_lost_leader_loses_no_record(cluster: None, failure: str, kind: str) -
     topic = f"{failure}-{kind}"
     klamm("topics", "create", topic, "-p", "1", "--bootstrap-server", IN_THE_NETWORK)
     until(lambda: is_whole(topic), "three replicas in sync")
-    with producing(topic) as acknowledged:
-
-        def wait_for_more_records() -> None:
-            count = len(acknowledged) + 50
-            until(lambda: len(acknowledged) >= count, "more records to be acknowledged")
-
-        wait_for_more_records()
+    with producing(topic) as workload:
+        workload.wait_acknowledged(50)
         before: dict[str, int] = {}
         until(lambda: before.update(leaders(topic, 1)) or before, "the leaders")
         lost = before[kind]
@@ -178,13 +167,12 @@ def test_a_lost_leader_loses_no_record(cluster: None, failure: str, kind: str) -
         docker(*fail)
         try:
             until(lambda: leaders(topic, survivor).get(kind, -1) not in (lost, -1), "a new leader")
-            wait_for_more_records()
+            workload.wait_acknowledged(50)
         finally:
             docker(*repair)
         until(lambda: is_whole(topic), f"{kind}-{lost} to be back")
         docker("exec", CONSOLE, "getent", "hosts", f"{kind}-{lost}")
-        wait_for_more_records()
-    assert consume(topic) == acknowledged
+        workload.wait_acknowledged(50)
 
 
 def test_docker_stop_causes_a_clean_shutdown(cluster: None) -> None:

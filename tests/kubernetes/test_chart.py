@@ -22,6 +22,7 @@ from tests.deadline import PROCESSES_S, until
 from tests.process import doc_pages
 from tests.process.doc_pages import check_page
 from tests.process.full_disk_scenario import CLIENT_SOURCE, DISK_MIB, fill_and_free
+from tests.process.workload import Report
 
 CHART = str(doc_pages.ROOT / "deploy" / "helm" / "klamm")
 WAIT_S_MAX = 2.0
@@ -38,6 +39,8 @@ PLACED = (
     "podAnnotations.team=shop,networkPolicy.enabled=true"
 )
 RECORDS = 100
+WORKLOAD_FILES = ("tests/kubernetes/workload.py", "tests/process/workload.py", "tests/deadline.py")
+"""The workload and the modules that it imports, none of which are in the image."""
 
 pytestmark = pytest.mark.timeout(1_800)
 
@@ -128,9 +131,13 @@ def kill(name: str) -> None:
 
 @contextmanager
 def producing() -> Iterator[Callable[[], Any]]:
-    """Run workload.py, and give a function that gets its next report. No record may be lost."""
-    source = Path(__file__).with_name("workload.py").read_text()
-    command = ["kubectl", "exec", "-i", CLIENT, "--", "python", "-c", source, "klamm:9092"]
+    """Run workload.py, and give a function that gets its next report. At the end, check that every
+    record was acknowledged, and is in the log exactly once and in order."""
+    # The pod's root file system is read-only.
+    in_pod = ("kubectl", "exec", "-i", CLIENT, "--", "env", "--chdir=/dev/shm")
+    archive = subprocess.check_output(["tar", "-c", *WORKLOAD_FILES], cwd=doc_pages.ROOT)
+    subprocess.run([*in_pod, "tar", "-x"], input=archive, timeout=PROCESSES_S, check=True)
+    command = [*in_pod, "python", "-m", "tests.kubernetes.workload", "klamm:9092"]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as workload:
 
         def report() -> Any:
@@ -141,9 +148,9 @@ def producing() -> Iterator[Callable[[], Any]]:
 
         report()  # Connecting is no part of a disruption.
         yield report
-        end = json.loads(workload.communicate(timeout=PROCESSES_S)[0])
-    print(end)
-    assert end["lost"] == 0
+        end = Report(**json.loads(workload.communicate(timeout=PROCESSES_S)[0]))
+    print(f"{end.acknowledged} records were acknowledged")
+    assert end == Report(acknowledged=end.acknowledged, read=end.acknowledged)
 
 
 @pytest.mark.parametrize("layout", LAYOUTS)
