@@ -11,13 +11,14 @@ import re
 import secrets
 import subprocess
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from tests.container_logs import following_logs
 from tests.deadline import PROCESSES_S, until
 from tests.process import doc_pages
 from tests.process.doc_pages import check_page
@@ -39,6 +40,7 @@ PLACED = (
     "podAnnotations.team=shop,networkPolicy.enabled=true"
 )
 RECORDS = 100
+CONTAINER_ID = r'jsonpath={.metadata.name} {.status.containerStatuses[0].containerID}{"\n"}'
 WORKLOAD_FILES = ("tests/kubernetes/workload.py", "tests/process/workload.py", "tests/deadline.py")
 """The workload and the modules that it imports, none of which are in the image."""
 
@@ -60,19 +62,27 @@ upgrade = partial(helm, "upgrade", "klamm", CHART, "--reuse-values", "--set")
 
 @pytest.fixture(autouse=True)
 def namespace(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
-    """A new namespace, which is the default in a copy of the kubeconfig."""
+    """A new namespace, which is the default in a copy of the kubeconfig. The logs of its pods are
+    kept in `tmp_path`."""
+
+    def describe_pods() -> None:
+        """A pod that never started has no log, but its events say why."""
+        (tmp_path / "pods.log").write_text(kubectl("describe", "pods"))
+
     name = f"klamm-test-{secrets.token_hex(3)}"
     config = tmp_path / "kubeconfig"
-    config.write_text(kubectl("config", "view", "--minify", "--flatten"))
-    monkeypatch.setenv("KUBECONFIG", str(config))
-    kubectl("create", "namespace", name)
-    try:
+    with ExitStack() as cleanup:
+        config.write_text(kubectl("config", "view", "--minify", "--flatten"))
+        cleanup.callback(config.unlink)
+        monkeypatch.setenv("KUBECONFIG", str(config))
+        kubectl("create", "namespace", name)
+        cleanup.callback(kubectl, "delete", "namespace", name)
         kubectl("label", "namespace", name, "pod-security.kubernetes.io/enforce=restricted")
         kubectl("config", "set-context", "--current", "--namespace", name)
-        yield
-    finally:
-        kubectl("delete", "namespace", name)
-        config.unlink()
+        cleanup.callback(describe_pods)
+        watch = ("kubectl", "get", "pods", "--watch", "-o", CONTAINER_ID)
+        with following_logs(watch, ("kubectl", "logs", "--follow"), tmp_path):
+            yield
 
 
 def image() -> str:
@@ -146,9 +156,12 @@ def producing() -> Iterator[Callable[[], Any]]:
             os.write(workload.stdin.fileno(), b"\n")
             return json.loads(workload.stdout.readline())
 
-        report()  # Connecting is no part of a disruption.
-        yield report
-        end = Report(**json.loads(workload.communicate(timeout=PROCESSES_S)[0]))
+        try:
+            report()  # Connecting is no part of a disruption.
+            yield report
+            end = Report(**json.loads(workload.communicate(timeout=PROCESSES_S)[0]))
+        finally:
+            workload.kill()  # After a failure, it might wait for a broken cluster.
     print(f"{end.acknowledged} records were acknowledged")
     assert end == Report(acknowledged=end.acknowledged, read=end.acknowledged)
 
