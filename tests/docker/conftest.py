@@ -1,34 +1,58 @@
 """Fixtures of the tests with containers. They skip a test if Docker or Compose is missing."""
 
 from collections.abc import Callable, Iterator
+from contextlib import ExitStack
+from pathlib import Path
 
 import pytest
 
-from tests.docker.engine import ROOT, Project, compose_command, docker, has_engine
+from tests.docker import compose_cluster
+from tests.docker.engine import (
+    PROJECT,
+    ROOT,
+    Project,
+    compose_command,
+    docker,
+    has_engine,
+    keeping_logs,
+)
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture(scope="session")
 def image() -> None:
     if not has_engine():
         pytest.skip("no Docker engine can be had here")
     docker("build", "--network", "host", "-q", "-f", "deploy/Dockerfile", "-t", "klamm", str(ROOT))
 
 
-@pytest.fixture
-def up() -> Iterator[Callable[[str], Project]]:
-    compose = compose_command()
-    if compose is None:
+@pytest.fixture(scope="session")
+def compose(image: None) -> list[str]:
+    """The command that runs Compose. A cluster that was started earlier is removed, because the
+    tests need its names and ports."""
+    command = compose_command()
+    if command is None:
         pytest.skip("no compose can be had here")
-    projects: list[Project] = []
+    compose_cluster.project(command).remove()
+    return command
 
-    def start(name: str) -> Project:
-        projects.append(Project(compose, name))
-        projects[0].run("up", "-d", "--force-recreate", "--renew-anon-volumes")
-        return projects[0]
 
-    yield start
-    for project in projects:
-        try:
-            print(project.run("logs", "--no-color", "--tail=100"))  # Shown if the test has failed.
-        finally:
-            project.run("down", "-v", "-t", "0")
+@pytest.fixture
+def container_logs(image: None, tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
+    """Keep the logs of a test's containers. Not in `tmp_path`, which some tests mount in one."""
+    with keeping_logs(tmp_path_factory.mktemp("containers")):
+        yield
+
+
+@pytest.fixture
+def up(compose: list[str], container_logs: None) -> Iterator[Callable[[str], Project]]:
+    """A function that starts a file of the directory `switched`, given its name."""
+    with ExitStack() as cleanup:
+
+        def start(name: str) -> Project:
+            file = Path(__file__).with_name("switched") / f"{name}.yml"
+            project = Project([*compose, "-p", PROJECT, "-f", str(file)])
+            cleanup.callback(project.remove)
+            project.run("up", "-d", "--force-recreate", "--renew-anon-volumes")
+            return project
+
+        yield start

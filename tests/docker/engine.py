@@ -1,12 +1,19 @@
-"""Runs `docker` and Compose, and the projects in the directory `switched`."""
+"""Runs `docker` and Compose."""
 
 import shutil
 import subprocess
+import time
+from collections.abc import Iterator
+from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
+
+from tests.container_logs import following_logs
+from tests.deadline import until
 
 ROOT = Path(__file__).resolve().parents[2]
 
 PROJECT = "klammswitched"
+"""The name under which Compose runs the files in the directory `switched`."""
 
 OLD_COMPOSE = """\
 docker() {
@@ -50,10 +57,41 @@ def health(node: str) -> str:
     return docker("inspect", "-f", "{{.State.Health.Status}}", node).strip()
 
 
+def wait_until_healthy(*names: str) -> None:
+    def are_healthy() -> bool:
+        statuses = docker("inspect", "-f", "{{.State.Health.Status}}", *names).split()
+        return set(statuses) == {"healthy"}
+
+    until(are_healthy, f"{', '.join(names)} to be healthy")
+
+
+def keeping_logs(directory: Path) -> AbstractContextManager[None]:
+    """Write the log of each container of Klamm's image that starts meanwhile to a file."""
+    watch = (
+        "docker",
+        "events",
+        f"--since={time.time():.6f}",  # A container may start before this command has connected.
+        "--filter=event=start",
+        "--filter=image=klamm",
+        "--format={{.Actor.Attributes.name}} {{.TimeNano}}",
+    )
+    return following_logs(watch, ("docker", "logs", "--follow"), directory)
+
+
+@contextmanager
+def reserving(name: str) -> Iterator[None]:
+    """Remove any container with this name, and its anonymous volumes, both before and after."""
+    docker("rm", "--force", "--volumes", name)
+    try:
+        yield
+    finally:
+        docker("rm", "--force", "--volumes", name)
+
+
 class Project:
-    def __init__(self, compose: list[str], name: str) -> None:
-        file = Path(__file__).with_name("switched") / f"{name}.yml"
-        self._command = [*compose, "-p", PROJECT, "-f", str(file)]
+    def __init__(self, command: list[str]) -> None:
+        """`command` runs Compose, with the options that select the project."""
+        self._command = command
 
     def run(self, *arguments: str) -> str:
         """Run a command of Compose, and return its standard output."""
@@ -62,6 +100,10 @@ class Project:
         )
         assert done.returncode == 0, done.stdout + done.stderr
         return done.stdout
+
+    def remove(self) -> None:
+        """Remove the containers, volumes and network, without waiting for a clean shutdown."""
+        self.run("down", "--volumes", "--timeout", "0")
 
 
 def container(service: str) -> str:

@@ -11,10 +11,9 @@ from functools import partial
 from itertools import pairwise
 
 import pytest
-from confluent_kafka.admin import AdminClient, NewTopic
 
-from tests.deadline import PROCESSES_S, until
-from tests.docker.compose_cluster import ON_THE_HOST, is_whole, leaders, producing
+from tests.deadline import until
+from tests.docker.compose_cluster import create_topic, leaders, producing
 from tests.docker.engine import PROJECT, Project, container, docker
 from tests.node_logs import open_pings
 
@@ -26,7 +25,7 @@ FAILURES = {
     "disconnect": ("network", "disconnect", f"{PROJECT}_default"),
 }
 
-pytestmark = [pytest.mark.docker, pytest.mark.usefixtures("image")]
+pytestmark = pytest.mark.docker
 
 
 def longest_stop_s(acknowledged: Sized, is_over: Callable[[], bool]) -> float:
@@ -49,13 +48,8 @@ def test_the_container_of_the_active_controller_is_replaced(
     failure: str,
 ) -> None:
     up("both-roles")
-    admin = AdminClient({"bootstrap.servers": ON_THE_HOST, "log_level": 0})
-    until(lambda: len(admin.list_topics(timeout=PROCESSES_S).brokers) == 3, "three brokers")
     for node in NODES:
-        replicas = [*NODES[node - 1 :], *NODES[: node - 1]]
-        topic = NewTopic(f"led-by-{node}", 1, replica_assignment=[replicas])
-        admin.create_topics([topic])[topic.topic].result(PROCESSES_S)
-        until(partial(is_whole, topic.topic), "three replicas in sync")
+        create_topic(f"led-by-{node}", [*NODES[node - 1 :], *NODES[: node - 1]])
     for node in NODES:  # Its broker has three connections with pings, and its controller two.
         until(partial(has_pings, container(f"kafka-{node}")), "pings")
     lost = leaders("led-by-1", 1)["controller"]
@@ -69,7 +63,7 @@ def test_the_container_of_the_active_controller_is_replaced(
         failing.result()
         print(f"{failure}: acks=all was stopped for {stop_s:.2f} s")
         assert leaders(f"led-by-{lost}", other)["broker"] != lost
-        docker("rm", "--force", name)
+        docker("rm", "--force", "--volumes", name)
 
 
 def has_pings(name: str) -> bool:

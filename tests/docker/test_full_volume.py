@@ -10,27 +10,27 @@ from pathlib import Path
 import pytest
 
 from tests.deadline import until
-from tests.docker.engine import docker
+from tests.docker.engine import docker, reserving
 from tests.process.full_disk_scenario import CLIENT_SOURCE, DISK_MIB, fill_and_free
 from tests.process.small_disks import mount, unmount
 
 NAME = "klamm-full"
 STARTED = "Kafka Server started"
 
-pytestmark = [pytest.mark.docker, pytest.mark.usefixtures("image")]
+pytestmark = pytest.mark.docker
 
 
 @pytest.fixture
-def container(tmp_path: Path) -> Iterator[None]:
+def container(container_logs: None, tmp_path: Path) -> Iterator[None]:
     """With a file system of the host, because one of Docker's `--tmpfs` ends with the process."""
     if why := mount(tmp_path, f"{DISK_MIB}m"):
         pytest.skip(why)
     try:
-        docker("run", "-d", "--name", NAME, "-v", f"{tmp_path}:/var/lib/klamm", "klamm")
-        until(lambda: STARTED in docker("logs", NAME), "the node to serve")
-        yield
+        with reserving(NAME):
+            docker("run", "-d", "--name", NAME, "-v", f"{tmp_path}:/var/lib/klamm", "klamm")
+            until(lambda: STARTED in docker("logs", NAME), "the node to serve")
+            yield
     finally:
-        docker("rm", "-f", "-v", NAME)
         unmount(tmp_path)
 
 

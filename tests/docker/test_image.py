@@ -4,7 +4,6 @@ Testcontainers.
 Skipped if there is no Docker engine.
 """
 
-import subprocess
 import tomllib
 from collections.abc import Iterator
 from pathlib import Path
@@ -19,7 +18,7 @@ from cryptography.hazmat.primitives.serialization import pkcs12
 
 from klamm.local_cluster.processes.certificate_authority import Authority
 from tests.deadline import DEADLINE_S, until
-from tests.docker.engine import ROOT, docker, health
+from tests.docker.engine import ROOT, docker, reserving, wait_until_healthy
 
 NAME = "klamm-one"
 KAFKA = 9092
@@ -71,10 +70,9 @@ pytestmark = pytest.mark.docker
 
 
 @pytest.fixture(autouse=True)
-def removed(image: None) -> Iterator[None]:
-    subprocess.run(["docker", "rm", "-f", "-v", NAME], capture_output=True, check=False)
-    yield
-    docker("rm", "-f", "-v", NAME)
+def removed(container_logs: None) -> Iterator[None]:
+    with reserving(NAME):
+        yield
 
 
 def test_one_container_is_a_cluster() -> None:
@@ -167,7 +165,7 @@ def test_kafkas_own_way_to_start_a_node() -> None:
     exec kafka-server-start.sh {file} --override num.partitions=3
     """
     docker("run", "-d", "--name", NAME, "klamm", "sh", "-c", script)
-    until(lambda: health(NAME) == "healthy", "it to be healthy")
+    wait_until_healthy(NAME)
 
 
 @pytest.mark.parametrize(
@@ -213,7 +211,7 @@ def test_a_container_for_kafkas_commands_alone_is_healthy() -> None:
     docker(
         "run", "-d", "--name", NAME, "--health-interval=0.2s", "klamm", "tail", "-f", "/dev/null"
     )
-    until(lambda: health(NAME) == "healthy", "it to be healthy")
+    wait_until_healthy(NAME)
 
 
 def test_one_container_with_several_nodes() -> None:

@@ -19,7 +19,7 @@ CLIENT: dict[str, str | int | float | bool] = {
     "reconnect.backoff.max.ms": 200,
 }
 
-pytestmark = [pytest.mark.docker, pytest.mark.usefixtures("image")]
+pytestmark = pytest.mark.docker
 
 
 def round_trip(value: str, count: int = 1, **security: str) -> list[bytes | None]:
@@ -60,7 +60,7 @@ def test_zookeeper_keeps_the_cluster_in_its_volume(up: Callable[[str], Project])
         in last_words("kafka")
     )
 
-    project.run("down")
+    project.run("rm", "--stop", "--force", "-v")  # The named volumes remain.
     docker("run", "--rm", volume, "klamm", "mv", "/data/lost", "/data/klamm-controller")
     project.run("up", "-d")
     assert round_trip("two", 2) == [b"one", b"two"]
