@@ -91,6 +91,7 @@ def test_one_container_is_a_cluster() -> None:
     assert docker("inspect", "-f", "{{.State.ExitCode}}", NAME).strip() == "0"
 
 
+@pytest.mark.other_images
 @pytest.mark.parametrize(
     ("path", "script", "variables", "ready"),
     [
@@ -124,6 +125,7 @@ JAAS = """KafkaServer {
 """
 
 
+@pytest.mark.other_images
 def test_variables_of_apaches_scripts(tmp_path: Path) -> None:
     """Files with TLS stores, passwords and users, and the controllers of a dynamic quorum."""
     issued = Authority.new("test").issue("CN=broker", ["broker"])
@@ -157,6 +159,7 @@ def test_variables_of_apaches_scripts(tmp_path: Path) -> None:
     until(lambda: "Kafka Server started" in docker("logs", NAME), "it to serve")
 
 
+@pytest.mark.other_images
 def test_kafkas_own_way_to_start_a_node() -> None:
     """With an id of its own for the cluster."""
     file = "/opt/kafka/config/server.properties"
@@ -168,6 +171,7 @@ def test_kafkas_own_way_to_start_a_node() -> None:
     wait_until_healthy(NAME)
 
 
+@pytest.mark.other_images
 @pytest.mark.parametrize(
     ("option", "said"),
     [("--standalone", "became leader"), ("--no-initial-controllers", 'voters=""')],
@@ -194,6 +198,7 @@ def test_a_container_that_is_stopped_during_its_start_ends_in_order(processes: i
     assert docker("inspect", "-f", "{{.State.ExitCode}}", NAME).strip() == "0"
 
 
+@pytest.mark.other_images
 def test_kafkas_commands_are_where_other_images_have_them() -> None:
     scripts = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["scripts"]
     paths = [

@@ -19,7 +19,7 @@ CLIENT: dict[str, str | int | float | bool] = {
     "reconnect.backoff.max.ms": 200,
 }
 
-pytestmark = pytest.mark.docker
+pytestmark = [pytest.mark.docker, pytest.mark.other_images]
 
 
 def round_trip(value: str, count: int = 1, **security: str) -> list[bytes | None]:
