@@ -30,12 +30,12 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 @pytest.fixture(autouse=True)
 def no_traceback(request: pytest.FixtureRequest) -> Iterator[None]:
-    """Fail the test if a node has logged a traceback, even if its clients saw no error."""
+    """Fail the test if a node has logged a new traceback, even if its clients saw no error."""
     has_cluster = "cluster" in request.fixturenames
     it: Running | None = request.getfixturevalue("cluster") if has_cluster else None
     yield
-    told = [] if it is None else it.tracebacks()
-    assert not told, "\n".join(told)
+    tracebacks = [] if it is None else it.new_tracebacks()
+    assert not tracebacks, "\n".join(tracebacks)
 
 
 @pytest.fixture

@@ -84,4 +84,4 @@ def test_a_broker_with_a_full_disk_refuses_records_until_there_is_space(cluster:
         )
         assert "partition offline" not in cluster.log(VICTIM)
         cluster.stop(VICTIM)
-    assert cluster.tracebacks() == []
+    assert cluster.new_tracebacks() == []
