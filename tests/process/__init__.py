@@ -13,6 +13,7 @@ kafka_cli    Kafka's commands, compared with what Apache Kafka's own print
 What they share:
 
 running.py             starts a local cluster, and kills, stops and pauses its nodes
+shared_cluster.py      keeps tests from taking down the nodes of a cluster that they share
 launcher.py            formats and starts single nodes with commands, as an operator does
 secured.py             a node with TLS, SASL and ACLs
 other_version.py       runs a node as if it had another version

@@ -1,4 +1,4 @@
-"""Fixtures of the tests with real processes: a shared cluster, and a check of its logs."""
+"""Fixtures of the tests with real processes: clusters, and a check of their nodes."""
 
 from collections.abc import Iterator
 from contextlib import closing
@@ -8,34 +8,43 @@ import pytest
 
 from tests.process.launcher import Nodes
 from tests.process.running import Running, running
+from tests.process.shared_cluster import checking_nodes, shared
 
 
 @pytest.fixture(scope="package")  # An idle cluster needs a tenth of a core.
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Running]:
-    """A running cluster of three controllers and three brokers. Tests that kill nodes use their
-    own."""
+    """A shared cluster of three controllers and three brokers. It refuses to take nodes down."""
     soon = {"log.cleaner.backoff.ms": "200"}
-    with running(tmp_path_factory.mktemp("cluster") / "dir", soon) as it:
-        yield it
+    with running(tmp_path_factory.mktemp("cluster") / "dir", soon) as started, shared(started):
+        yield started
+
+
+@pytest.fixture
+def own_cluster(tmp_path: Path) -> Iterator[Running]:
+    """Three controllers and three brokers, for one test that kills, stops or pauses nodes."""
+    with running(tmp_path / "cluster") as started:
+        yield started
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Let one worker run all tests of a cluster, with `--dist loadgroup`."""
     for item in items:
         if isinstance(item, pytest.Function) and item.get_closest_marker("process"):
-            shared = "cluster" in item.fixturenames and not hasattr(item.module, "cluster")
-            group = "cluster" if shared else item.module.__name__
+            is_shared = "cluster" in item.fixturenames and not hasattr(item.module, "cluster")
+            group = "cluster" if is_shared else item.module.__name__
             item.add_marker(pytest.mark.xdist_group(group))
 
 
 @pytest.fixture(autouse=True)
-def no_traceback(request: pytest.FixtureRequest) -> Iterator[None]:
-    """Fail the test if a node has logged a new traceback, even if its clients saw no error."""
-    has_cluster = "cluster" in request.fixturenames
-    it: Running | None = request.getfixturevalue("cluster") if has_cluster else None
-    yield
-    tracebacks = [] if it is None else it.new_tracebacks()
-    assert not tracebacks, "\n".join(tracebacks)
+def checks_the_nodes(request: pytest.FixtureRequest) -> Iterator[None]:
+    """Fail the test if a node of the shared `cluster` has ended or logged a traceback, even if the
+    test's clients saw no error. A test's own cluster is checked when it stops."""
+    if "cluster" not in request.fixturenames:
+        yield
+        return
+    cluster: Running = request.getfixturevalue("cluster")
+    with checking_nodes(cluster):
+        yield
 
 
 @pytest.fixture

@@ -85,9 +85,9 @@ async def test_aiokafka_subscribes(cluster: Running) -> None:
 
 @pytest.mark.parametrize("protocol", ["classic", "consumer"])
 def test_no_committed_offset_goes_back_when_coordinators_die(
-    cluster: Running, protocol: str
+    own_cluster: Running, protocol: str
 ) -> None:
-    kill_coordinators(cluster, protocol)
+    kill_coordinators(own_cluster, protocol)
 
 
 def test_the_lag_is_exported_for_partitions_of_all_brokers(cluster: Running) -> None:

@@ -33,17 +33,17 @@ def counts(cluster: Running, topic: str) -> dict[str, int]:
     return {(message.key() or b"").decode(): int(message.value() or b"") for message in read}
 
 
-def test_kafka_streams_counts_each_word_once(cluster: Running, tmp_path: Path) -> None:
+def test_kafka_streams_counts_each_word_once(own_cluster: Running, tmp_path: Path) -> None:
     source = "lines"
     target = "counts"
     for topic in (source, target):
-        cluster.fresh_topic(topic, PARTITIONS, min_insync_replicas="2")
+        own_cluster.fresh_topic(topic, PARTITIONS, min_insync_replicas="2")
     # Without idempotence, the retry after a kill could store a line twice.
     producer = Producer(
-        {"bootstrap.servers": cluster.bootstrap_servers, "enable.idempotence": True}
+        {"bootstrap.servers": own_cluster.bootstrap_servers, "enable.idempotence": True}
     )
     command = ["java", "-cp", f"{JARS}/*", "tests/java/WordCount.java"]
-    command += [cluster.bootstrap_servers, source, target, str(tmp_path / "state")]
+    command += [own_cluster.bootstrap_servers, source, target, str(tmp_path / "state")]
     expected: Counter[str] = Counter()
 
     def send_more() -> None:
@@ -55,7 +55,7 @@ def test_kafka_streams_counts_each_word_once(cluster: Running, tmp_path: Path) -
     def wait_for_counts() -> None:
         deadline_s = time.monotonic() + PROCESSES_S
         assert producer.flush(PROCESSES_S) == 0
-        while (found := counts(cluster, target)) != expected:
+        while (found := counts(own_cluster, target)) != expected:
             assert not {word for word, count in found.items() if count > expected[word]}
             assert time.monotonic() < deadline_s, f"{found} instead of {expected}"
 
@@ -65,16 +65,16 @@ def test_kafka_streams_counts_each_word_once(cluster: Running, tmp_path: Path) -
             send_more()
             wait_for_counts()
             for partition in range(2):
-                leader = f"broker-{cluster.topics(target)[0].partitions[partition].leader_id}"
-                names = leader, cluster.active_controller()
+                leader = f"broker-{own_cluster.topics(target)[0].partitions[partition].leader_id}"
+                names = leader, own_cluster.active_controller()
                 send_more()
                 for name in names:
-                    cluster.kill(name)
+                    own_cluster.kill(name)
                 send_more()
                 wait_for_counts()
                 for name in names:
-                    cluster.start_node(name)
-                cluster.wait_in_sync()
+                    own_cluster.start_node(name)
+                own_cluster.wait_in_sync()
         finally:
             application.kill()
             application.wait()

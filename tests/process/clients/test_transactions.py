@@ -42,14 +42,14 @@ def results(cluster: Running, topic: str) -> list[int]:
     return [int(message.value() or b"") for message in read]
 
 
-def test_each_record_is_processed_exactly_once(cluster: Running, tmp_path: Path) -> None:
+def test_each_record_is_processed_exactly_once(own_cluster: Running, tmp_path: Path) -> None:
     source = "exactly-in"
     target = "exactly-out"
     for topic in (source, target):
-        cluster.fresh_topic(topic, PARTITIONS, min_insync_replicas="2")
+        own_cluster.fresh_topic(topic, PARTITIONS, min_insync_replicas="2")
     # With an idempotent producer. Otherwise, the input may have duplicates when a broker is killed.
-    producer = Producer({**cluster.client_settings, "enable.idempotence": True})
-    settings = json.dumps(cluster.client_settings)
+    producer = Producer({**own_cluster.client_settings, "enable.idempotence": True})
+    settings = json.dumps(own_cluster.client_settings)
     command = [sys.executable, "-c", EXACTLY_ONCE, settings, source, target, "classic", "10"]
     log = (tmp_path / "application.log").open("w")
     application = subprocess.Popen(command, stderr=log)
@@ -64,32 +64,32 @@ def test_each_record_is_processed_exactly_once(cluster: Running, tmp_path: Path)
     def wait_for_results() -> None:
         deadline_s = time.monotonic() + PROCESSES_S
         assert producer.flush(PROCESSES_S) == 0
-        while len(found := results(cluster, target)) < sent:
+        while len(found := results(own_cluster, target)) < sent:
             assert time.monotonic() < deadline_s, f"{len(found)} of {sent} results"
         assert not sorted({2 * number for number in range(sent)} ^ set(found))
         assert len(found) == sent
 
     killed: tuple[Callable[[], str], ...] = (
-        lambda: coordinator(cluster, TRANSACTIONS_TOPIC, source),
-        lambda: coordinator(cluster, OFFSETS_TOPIC, source),
-        lambda: f"broker-{cluster.topics(target)[0].partitions[0].leader_id}",
+        lambda: coordinator(own_cluster, TRANSACTIONS_TOPIC, source),
+        lambda: coordinator(own_cluster, OFFSETS_TOPIC, source),
+        lambda: f"broker-{own_cluster.topics(target)[0].partitions[0].leader_id}",
     )
     try:
         send_more()
         wait_for_results()
         for victim in killed:
-            names = victim(), cluster.active_controller()
+            names = victim(), own_cluster.active_controller()
             send_more()
             for name in names:
-                cluster.kill(name)
+                own_cluster.kill(name)
             send_more()
             application.kill()
             application.wait()
             application = subprocess.Popen(command, stderr=log)
             wait_for_results()
             for name in names:
-                cluster.start_node(name)
-            cluster.wait_in_sync()
+                own_cluster.start_node(name)
+            own_cluster.wait_in_sync()
     finally:
         application.kill()
         application.wait()

@@ -1,7 +1,6 @@
 """Damaged and full disks of controllers."""
 
 import re
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -16,12 +15,6 @@ from tests.process.small_disks import fill, small_disk
 pytestmark = [pytest.mark.process, pytest.mark.kills]
 
 LOG = Path("__cluster_metadata-0") / "00000000000000000000.log"
-
-
-@pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Running]:
-    with running(tmp_path_factory.mktemp("disks") / "dir") as it:
-        yield it
 
 
 def data_of(cluster: Running, name: str) -> Path:
@@ -39,71 +32,78 @@ def wait_for_log(cluster: Running, name: str, other: str) -> None:
 
 
 @pytest.mark.smoke
-def test_damaged_records_are_fetched_again(cluster: Running) -> None:
+def test_damaged_records_are_fetched_again(own_cluster: Running) -> None:
     """The damage is found at the start, logged and repaired. Damaged records are never sent."""
-    cluster.fresh_topic("before", 3)
-    active = cluster.active_controller()
-    victim, other = (controller for controller in cluster.controllers if controller != active)
-    wait_for_log(cluster, victim, other)
-    cluster.stop(victim)
-    path = data_of(cluster, victim) / LOG
+    own_cluster.fresh_topic("before", 3)
+    active = own_cluster.active_controller()
+    victim, other = (controller for controller in own_cluster.controllers if controller != active)
+    wait_for_log(own_cluster, victim, other)
+    own_cluster.stop(victim)
+    path = data_of(own_cluster, victim) / LOG
     whole = path.read_bytes()
     at = len(whole) // 2
     path.write_bytes(whole[:at] + bytes([whole[at] ^ 16]) + whole[at + 1 :])
-    cluster.fresh_topic("meanwhile", 3)
-    cluster.start_node(victim)
-    wait_for_log(cluster, victim, other)
+    own_cluster.fresh_topic("meanwhile", 3)
+    own_cluster.start_node(victim)
+    wait_for_log(own_cluster, victim, other)
     assert path.read_bytes().startswith(whole)
-    told = cluster.log(victim)
+    told = own_cluster.log(victim)
     assert "the metadata log was damaged" in told
     assert "will not vote until the log is complete" in told
-    cluster.fresh_topic("after", 3)
+    own_cluster.fresh_topic("after", 3)
 
     async def has_its_vote_back() -> bool:
-        return "log is complete again" in cluster.log(victim)
+        return "log is complete again" in own_cluster.log(victim)
 
-    cluster.wait_for(has_its_vote_back, f"{victim} to be whole", PROCESSES_S)
+    own_cluster.wait_for(has_its_vote_back, f"{victim} to be whole", PROCESSES_S)
     # The repaired controller votes again: without it there is no majority.
-    cluster.kill(other)
-    cluster.fresh_topic("needed", 3)
-    assert {topic.name for topic in cluster.topics()} >= {"before", "meanwhile", "after", "needed"}
-    cluster.start_node(other)
-    wait_for_log(cluster, other, victim)
+    own_cluster.kill(other)
+    own_cluster.fresh_topic("needed", 3)
+    assert {topic.name for topic in own_cluster.topics()} >= {
+        "before",
+        "meanwhile",
+        "after",
+        "needed",
+    }
+    own_cluster.start_node(other)
+    wait_for_log(own_cluster, other, victim)
 
 
-def test_an_active_controller_with_a_full_disk_resigns(cluster: Running) -> None:
+def test_an_active_controller_with_a_full_disk_resigns(own_cluster: Running) -> None:
     """Another controller accepts writes, and it recovers without a restart."""
-    cluster.fresh_topic("roomy", 3)
-    victim = cluster.controllers[0]
-    cluster.stop(victim)
-    data = data_of(cluster, victim)
+    own_cluster.fresh_topic("roomy", 3)
+    victim = own_cluster.controllers[0]
+    own_cluster.stop(victim)
+    data = data_of(own_cluster, victim)
     with small_disk(data):
-        cluster.start_node(victim)
+        own_cluster.start_node(victim)
         for _ in range(10):
-            active = cluster.active_controller()
+            active = own_cluster.active_controller()
             if active == victim:
                 break
             other = next(
                 controller
-                for controller in cluster.controllers
+                for controller in own_cluster.controllers
                 if controller not in (active, victim)
             )
-            wait_for_log(cluster, victim, other)
-            cluster.stop(active)
-            cluster.wait_active_controller(active)
-            cluster.start_node(active)
-        lives = cluster.log(victim).count("quorum opened")
+            wait_for_log(own_cluster, victim, other)
+            own_cluster.stop(active)
+            own_cluster.wait_active_controller(active)
+            own_cluster.start_node(active)
+        lives = own_cluster.log(victim).count("quorum opened")
         fill(data / "ballast")
         for number in range(6):
-            create_when_possible(cluster, f"full-{number}")
-        assert "the disk is full" in cluster.log(victim) or active != victim
-        cluster.fresh_topic("full", 3)
+            create_when_possible(own_cluster, f"full-{number}")
+        assert "the disk is full" in own_cluster.log(victim) or active != victim
+        own_cluster.fresh_topic("full", 3)
         (data / "ballast").unlink()
-        other = next(controller for controller in cluster.controllers if controller != victim)
-        wait_for_log(cluster, victim, other)
-        assert cluster.log(victim).count("quorum opened") == lives, "the controller was restarted"
-        cluster.fresh_topic("roomy-again", 3)
-        cluster.stop(victim)
+        other = next(controller for controller in own_cluster.controllers if controller != victim)
+        wait_for_log(own_cluster, victim, other)
+        assert own_cluster.log(victim).count("quorum opened") == lives, (
+            "the controller was restarted"
+        )
+        own_cluster.fresh_topic("roomy-again", 3)
+        own_cluster.stop(victim)
 
 
 def test_a_standby_with_a_full_disk_is_shown_as_behind_and_stops_no_broker(tmp_path: Path) -> None:

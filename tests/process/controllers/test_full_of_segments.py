@@ -23,9 +23,9 @@ ROOM_BYTES = 2 * 1024 * 1024
 """Twice the size of a fetch."""
 
 
-@pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Running]:
-    with running(tmp_path_factory.mktemp("segments") / "dir", KEYS) as it:
+@pytest.fixture
+def own_cluster(tmp_path: Path) -> Iterator[Running]:
+    with running(tmp_path / "dir", KEYS) as it:
         create_topics(it)
         yield it
 
@@ -34,39 +34,41 @@ def data_of(cluster: Running, name: str) -> Path:
     return cluster.directory / name / "data"
 
 
-def test_old_segments_are_deleted_on_a_full_disk(cluster: Running) -> None:
+def test_old_segments_are_deleted_on_a_full_disk(own_cluster: Running) -> None:
     """Snapshots include their records, so the log can begin later."""
-    active = cluster.active_controller()
-    victim, other = (controller for controller in cluster.controllers if controller != active)
-    cluster.stop(victim)
-    with small_disk(data_of(cluster, victim)):
-        cluster.start_node(victim)
-        lives = cluster.log(victim).count("quorum opened")
-        fill(data_of(cluster, victim) / "ballast", but_bytes=ROOM_BYTES)
-        writer = cluster.do(open_writer(cluster))
+    active = own_cluster.active_controller()
+    victim, other = (controller for controller in own_cluster.controllers if controller != active)
+    own_cluster.stop(victim)
+    with small_disk(data_of(own_cluster, victim)):
+        own_cluster.start_node(victim)
+        lives = own_cluster.log(victim).count("quorum opened")
+        fill(data_of(own_cluster, victim) / "ballast", but_bytes=ROOM_BYTES)
+        writer = own_cluster.do(open_writer(own_cluster))
 
         async def full() -> bool:
             await writer.write(5)
-            return FULL in cluster.log(victim)
+            return FULL in own_cluster.log(victim)
 
-        cluster.wait_for(full, f"the disk of {victim} to be full", PROCESSES_S)
+        own_cluster.wait_for(full, f"the disk of {victim} to be full", PROCESSES_S)
 
         async def later() -> bool:
             await writer.write(1)
-            return begins_at(cluster, victim) > 0
+            return begins_at(own_cluster, victim) > 0
 
-        cluster.wait_for(later, f"the log of {victim} to begin later", PROCESSES_S)
+        own_cluster.wait_for(later, f"the log of {victim} to begin later", PROCESSES_S)
         # From now on, each commit needs this controller, and the records that it lacked.
-        cluster.kill(other)
+        own_cluster.kill(other)
 
         async def written() -> bool:
             await writer.write(1)
             return True
 
         for _ in range(20):
-            cluster.wait_for(written, f"a write with {victim}", PROCESSES_S)
-        cluster.do(writer.close())
-        assert values(cluster) == {writer.value}
-        assert cluster.log(victim).count("quorum opened") == lives, "the controller was restarted"
-        cluster.start_node(other)
-        cluster.stop(victim)
+            own_cluster.wait_for(written, f"a write with {victim}", PROCESSES_S)
+        own_cluster.do(writer.close())
+        assert values(own_cluster) == {writer.value}
+        assert own_cluster.log(victim).count("quorum opened") == lives, (
+            "the controller was restarted"
+        )
+        own_cluster.start_node(other)
+        own_cluster.stop(victim)

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from pathlib import Path
 
 import pytest
 
@@ -9,7 +10,8 @@ from klamm.common.controller_client.client import ControllerClient
 from klamm.common.errors import IndefiniteError, KlammError
 from klamm.local_cluster.processes.layout import controller_name
 from klamm.v1 import admin_pb2, metadata_pb2
-from tests.process.running import Running
+from tests.deadline import PROCESSES_S
+from tests.process.running import Running, running
 
 pytestmark = [pytest.mark.process, pytest.mark.kills]
 
@@ -63,8 +65,7 @@ class Load:
 
 
 async def check(client: ControllerClient, load: Load) -> None:
-    """Check that exactly the acknowledged topics exist, and delete them, because other tests use
-    the cluster."""
+    """Check that exactly the acknowledged topics exist."""
     there: set[str] = set()
     token = ""
     while True:
@@ -75,10 +76,6 @@ async def check(client: ControllerClient, load: Load) -> None:
             break
     assert not (load.acknowledged - there)
     assert not (there - load.acknowledged - load.unknown.keys())
-    references = [admin_pb2.TopicReference(name=name) for name in sorted(there)]
-    for first in range(0, len(references), 500):
-        some = references[first : first + 500]
-        await client.delete_topics(admin_pb2.DeleteTopicsRequest(topics=some))
 
 
 async def transfer(cluster: Running, load: Load, other: ControllerClient) -> None:
@@ -101,11 +98,11 @@ async def stop(cluster: Running, load: Load, other: ControllerClient) -> None:
 @pytest.mark.smoke
 @pytest.mark.parametrize(("hand_over", "times"), [(transfer, TRANSFERS), (stop, 2)])
 def test_no_write_fails_or_is_repeated_when_the_leader_hands_over(
-    cluster: Running, hand_over: Callable[..., Awaitable[None]], times: int
+    own_cluster: Running, hand_over: Callable[..., Awaitable[None]], times: int
 ) -> None:
     async def under_load() -> Load:
-        client = cluster.controller_client()
-        other = cluster.controller_client()
+        client = own_cluster.controller_client()
+        other = own_cluster.controller_client()
         load = Load(client)
         try:
             async with asyncio.TaskGroup() as tasks:
@@ -113,7 +110,7 @@ def test_no_write_fails_or_is_repeated_when_the_leader_hands_over(
                     tasks.create_task(load.write())
                 for _ in range(times):
                     await load.wait_acknowledged(BETWEEN)
-                    await hand_over(cluster, load, other)
+                    await hand_over(own_cluster, load, other)
                 await load.wait_acknowledged(BETWEEN)
                 load.ending = True
             await check(client, load)
@@ -122,21 +119,19 @@ def test_no_write_fails_or_is_repeated_when_the_leader_hands_over(
             await other.close()
         return load
 
-    load = cluster.do(under_load())
+    load = own_cluster.do(under_load())
     # A leader resigns when everything is committed, so all calls get a response.
     assert (load.refused, load.unknown) == ([], {})
 
 
-SESSION_S = 9.0
-"""The session timeout of brokers."""
-
-
-def test_a_broker_that_dies_with_the_active_controller_is_fenced(cluster: Running) -> None:
-    """No controller noticed the end of its session, so the next leader waits for a timeout."""
-    active = cluster.active_controller()
-    cluster.kill(active)
-    cluster.kill("broker-1")
-    cluster.wait_fenced(1, SESSION_S / 2)
-    for name in (active, "broker-1"):
-        cluster.start_node(name)
-    cluster.wait_in_sync()
+def test_a_broker_that_dies_with_the_active_controller_is_fenced(tmp_path: Path) -> None:
+    """The next active controller has had no session with the broker. It must fence the broker
+    without waiting for the session timeout, which is longer here than the test may take."""
+    with running(tmp_path / "dir", {"broker.session.timeout.ms": "3600000"}) as cluster:
+        active = cluster.active_controller()
+        cluster.kill(active)
+        cluster.kill("broker-1")
+        cluster.wait_fenced(1, PROCESSES_S)
+        for name in (active, "broker-1"):
+            cluster.start_node(name)
+        cluster.wait_in_sync()

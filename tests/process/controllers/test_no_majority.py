@@ -17,6 +17,7 @@ from klamm.v1 import admin_pb2, admin_pb2_grpc, metadata_pb2, metadata_pb2_grpc,
 from tests.deadline import PROCESSES_S, until
 from tests.process.commands import klamm
 from tests.process.running import Running, running
+from tests.process.shared_cluster import shared
 
 pytestmark = pytest.mark.process
 
@@ -30,7 +31,8 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Running]:
             if name != SURVIVOR:
                 it.kill(name)
         until(lambda: "no majority" in it.not_ready(SURVIVOR), "the leader to be lost")
-        yield it
+        with shared(it):
+            yield it
 
 
 def check_advice(cluster: Running, message: str) -> None:

@@ -2,6 +2,7 @@
 
 import shutil
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 from grpc_health.v1 import health_pb2
@@ -15,9 +16,9 @@ pytestmark = pytest.mark.process
 NODE = "controller-2"
 
 
-@pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Running]:
-    with running(tmp_path_factory.mktemp("no-vote") / "dir", brokers=1, secure=False) as it:
+@pytest.fixture
+def own_cluster(tmp_path: Path) -> Iterator[Running]:
+    with running(tmp_path / "dir", brokers=1, secure=False) as it:
         yield it
 
 
@@ -37,17 +38,17 @@ def follow_advice(cluster: Running, advice: str) -> None:
     until(lambda: not cluster.not_ready(NODE) and is_serving(cluster), "it to be healthy")
 
 
-def test_a_new_disk_is_not_healthy_until_it_replaces_the_old_one(cluster: Running) -> None:
-    cluster.stop(NODE)
-    shutil.rmtree(cluster.directory / NODE / "data")
+def test_a_new_disk_is_not_healthy_until_it_replaces_the_old_one(own_cluster: Running) -> None:
+    own_cluster.stop(NODE)
+    shutil.rmtree(own_cluster.directory / NODE / "data")
     said: list[str] = []
-    cluster.do(cluster.cluster.start_node(NODE, PROCESSES_S, said.append))
+    own_cluster.do(own_cluster.cluster.start_node(NODE, PROCESSES_S, said.append))
     assert "is not a voter: its disk is new" in said[-1]
-    follow_advice(cluster, "quorum replace --id 102")
+    follow_advice(own_cluster, "quorum replace --id 102")
 
 
-def test_a_removed_controller_is_not_healthy_until_it_is_added_again(cluster: Running) -> None:
-    controllers = ",".join(cluster.cluster.controller_addresses)
+def test_a_removed_controller_is_not_healthy_until_it_is_added_again(own_cluster: Running) -> None:
+    controllers = ",".join(own_cluster.cluster.controller_addresses)
     assert klamm("quorum", "remove", "--id", "102", "--controller", controllers)[0] == 0
-    until(lambda: "it was removed" in cluster.not_ready(NODE), "it to learn of its removal")
-    follow_advice(cluster, "quorum add --id 102 --readmit")
+    until(lambda: "it was removed" in own_cluster.not_ready(NODE), "it to learn of its removal")
+    follow_advice(own_cluster, "quorum add --id 102 --readmit")

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -32,9 +33,9 @@ INSTALLED = "snapshot installed"
 LOADED = "a snapshot was loaded"
 
 
-@pytest.fixture(scope="module")
-def small(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Running]:
-    with running(tmp_path_factory.mktemp("snapshots") / "dir", SMALL) as it:
+@pytest.fixture
+def small(tmp_path: Path) -> Iterator[Running]:
+    with running(tmp_path / "dir", SMALL) as it:
         create_topics(it)
         yield it
 

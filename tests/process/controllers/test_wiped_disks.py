@@ -34,9 +34,9 @@ def unformat(cluster: LocalCluster) -> None:
         shutil.rmtree(cluster.layout.directory / controller.name / "data")
 
 
-@pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Running]:
-    with running(tmp_path_factory.mktemp("wiped") / "dir", prepare=unformat) as it:
+@pytest.fixture
+def own_cluster(tmp_path: Path) -> Iterator[Running]:
+    with running(tmp_path / "dir", prepare=unformat) as it:
         yield it
 
 
@@ -52,31 +52,33 @@ def recover(directory: Path) -> str:
     return told
 
 
-def test_two_of_three_disks_are_wiped_and_nothing_acknowledged_is_lost(cluster: Running) -> None:
+def test_two_of_three_disks_are_wiped_and_nothing_acknowledged_is_lost(
+    own_cluster: Running,
+) -> None:
     for name in TOPICS:
-        cluster.fresh_topic(name, 1)
-    kept = cluster.active_controller()
-    wiped = [controller for controller in cluster.controllers if controller != kept]
-    for name in cluster.controllers:
-        cluster.kill(name)
+        own_cluster.fresh_topic(name, 1)
+    kept = own_cluster.active_controller()
+    wiped = [controller for controller in own_cluster.controllers if controller != kept]
+    for name in own_cluster.controllers:
+        own_cluster.kill(name)
     for name in wiped:
-        shutil.rmtree(cluster.directory / name / "data")
-        start(cluster, name)
+        shutil.rmtree(own_cluster.directory / name / "data")
+        start(own_cluster, name)
 
     # They are a majority, and reach each other. They must not begin a new history.
-    until(lambda: all(NEW in cluster.not_ready(name) for name in wiped), "them to have no vote")
-    start(cluster, kept)
-    until(lambda: SAYS in cluster.log(kept), "the advice of the one that has a log")
-    for name in cluster.controllers:
-        assert NOBODY_LEADS in cluster.not_ready(name)
-    assert all(NEW in cluster.not_ready(name) for name in wiped)
+    until(lambda: all(NEW in own_cluster.not_ready(name) for name in wiped), "them to have no vote")
+    start(own_cluster, kept)
+    until(lambda: SAYS in own_cluster.log(kept), "the advice of the one that has a log")
+    for name in own_cluster.controllers:
+        assert NOBODY_LEADS in own_cluster.not_ready(name)
+    assert all(NEW in own_cluster.not_ready(name) for name in wiped)
 
-    for name in cluster.controllers:
-        cluster.stop(name)
-    recover(cluster.directory / kept / "data")
-    cluster.start_node(kept)
-    assert {topic.name for topic in cluster.topics()} == set(TOPICS)
-    cluster.fresh_topic("after", 1)
+    for name in own_cluster.controllers:
+        own_cluster.stop(name)
+    recover(own_cluster.directory / kept / "data")
+    own_cluster.start_node(kept)
+    assert {topic.name for topic in own_cluster.topics()} == set(TOPICS)
+    own_cluster.fresh_topic("after", 1)
 
 
 def test_three_disks_that_were_wiped_one_by_one_get_advice_that_works(tmp_path: Path) -> None:

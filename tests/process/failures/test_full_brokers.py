@@ -4,14 +4,13 @@ Once, its partitions were offline until its next start.
 """
 
 import time
-from collections.abc import Iterator
 from pathlib import Path
 
 import confluent_kafka
 import pytest
 
 from tests.deadline import PROCESSES_S
-from tests.process.running import Running, running
+from tests.process.running import Running
 from tests.process.small_disks import fill, small_disk
 
 pytestmark = [pytest.mark.process, pytest.mark.kills]
@@ -22,12 +21,6 @@ TOPIC = "orders"
 PARTITIONS = 6
 VALUE = b"v" * 100_000
 REFUSED = "disk full: rejecting writes"
-
-
-@pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Running]:
-    with running(tmp_path_factory.mktemp("full") / "dir") as it:
-        yield it
 
 
 def produced(cluster: Running, partition: int, timeout_s: float) -> str:
@@ -57,31 +50,32 @@ def records(cluster: Running, partition: int) -> int:
         consumer.close()
 
 
-def test_a_broker_with_a_full_disk_refuses_records_until_there_is_space(cluster: Running) -> None:
-    cluster.stop(VICTIM)
-    data = Path(cluster.directory / VICTIM / "data")
+def test_a_broker_with_a_full_disk_refuses_records_until_there_is_space(
+    own_cluster: Running,
+) -> None:
+    own_cluster.stop(VICTIM)
+    data = Path(own_cluster.directory / VICTIM / "data")
     with small_disk(data):
-        cluster.start_node(VICTIM)
-        cluster.fresh_topic(TOPIC, PARTITIONS, 1)
-        (topic,) = cluster.topics(TOPIC)
+        own_cluster.start_node(VICTIM)
+        own_cluster.fresh_topic(TOPIC, PARTITIONS, 1)
+        (topic,) = own_cluster.topics(TOPIC)
         led = next(
             partition.partition
             for partition in topic.partitions
             if partition.leader_id == VICTIM_ID
         )
-        assert produced(cluster, led, PROCESSES_S) == ""
-        lives = cluster.log(VICTIM).count("Kafka Server started")
+        assert produced(own_cluster, led, PROCESSES_S) == ""
+        lives = own_cluster.log(VICTIM).count("Kafka Server started")
         fill(data / "ballast")
         deadline = time.monotonic() + PROCESSES_S
-        while REFUSED not in cluster.log(VICTIM):
+        while REFUSED not in own_cluster.log(VICTIM):
             assert time.monotonic() < deadline, "the broker did not report that its disk is full"
-            assert produced(cluster, led, 3.0) != ""
+            assert produced(own_cluster, led, 3.0) != ""
         (data / "ballast").unlink()
-        assert produced(cluster, led, PROCESSES_S) == ""
-        assert records(cluster, led) == 2
-        assert cluster.log(VICTIM).count("Kafka Server started") == lives, (
+        assert produced(own_cluster, led, PROCESSES_S) == ""
+        assert records(own_cluster, led) == 2
+        assert own_cluster.log(VICTIM).count("Kafka Server started") == lives, (
             "the broker was restarted"
         )
-        assert "partition offline" not in cluster.log(VICTIM)
-        cluster.stop(VICTIM)
-    assert cluster.new_tracebacks() == []
+        assert "partition offline" not in own_cluster.log(VICTIM)
+        own_cluster.stop(VICTIM)

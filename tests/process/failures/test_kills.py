@@ -28,14 +28,14 @@ pytestmark = [pytest.mark.process, pytest.mark.kills]
 SESSION_TIMEOUT_MS = 2_000
 
 
-@pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Running]:
-    """A cluster of its own, because these tests kill its nodes."""
+@pytest.fixture
+def own_cluster(tmp_path: Path) -> Iterator[Running]:
+    """With short sessions, so that paused brokers are fenced sooner."""
     overrides = {
         "broker.session.timeout.ms": str(SESSION_TIMEOUT_MS),
         "broker.heartbeat.interval.ms": "300",
     }
-    with running(tmp_path_factory.mktemp("kills") / "dir", overrides) as it:
+    with running(tmp_path / "dir", overrides) as it:
         yield it
 
 
@@ -49,88 +49,91 @@ def kill_each(cluster: Running, load: Workload, *names: str) -> None:
         cluster.wait_in_sync()
 
 
-def test_no_record_is_lost_when_each_node_is_killed(cluster: Running) -> None:
-    with workload(cluster, "killed") as load:
-        kill_each(cluster, load, *cluster.controllers, *cluster.brokers)
+def test_no_record_is_lost_when_each_node_is_killed(own_cluster: Running) -> None:
+    with workload(own_cluster, "killed") as load:
+        kill_each(own_cluster, load, *own_cluster.controllers, *own_cluster.brokers)
     assert_clean(load.report())
 
 
-def test_a_leader_killed_under_a_producer_without_idempotence(cluster: Running) -> None:
+def test_a_leader_killed_under_a_producer_without_idempotence(own_cluster: Running) -> None:
     """Its retries may duplicate a record, but nothing else may."""
-    with workload(cluster, "plain", enable_idempotence="false") as load:
-        kill_each(cluster, load, cluster.leader("plain"))
+    with workload(own_cluster, "plain", enable_idempotence="false") as load:
+        kill_each(own_cluster, load, own_cluster.leader("plain"))
     report = load.report()
     assert not (report.lost + report.moved)
     assert report.failed == []
 
 
 @pytest.mark.smoke
-def test_the_active_controller_and_a_leader_killed_at_once(cluster: Running) -> None:
-    kill_controller_and_leader(cluster)
+def test_the_active_controller_and_a_leader_killed_at_once(own_cluster: Running) -> None:
+    kill_controller_and_leader(own_cluster)
 
 
-def test_a_broker_paused_for_longer_than_its_session(cluster: Running) -> None:
-    with workload(cluster, "paused") as load:
+def test_a_broker_paused_for_longer_than_its_session(own_cluster: Running) -> None:
+    with workload(own_cluster, "paused") as load:
         load.wait_acknowledged(GO_ON)
-        leader = cluster.topics("paused")[0].partitions[0].leader_id
-        cluster.pause(f"broker-{leader}")
+        leader = own_cluster.topics("paused")[0].partitions[0].leader_id
+        own_cluster.pause(f"broker-{leader}")
         try:
-            cluster.wait_fenced(leader, deadline_s=PROCESSES_S)
+            own_cluster.wait_fenced(leader, deadline_s=PROCESSES_S)
         finally:
-            cluster.resume(f"broker-{leader}")
-        cluster.wait_in_sync()
+            own_cluster.resume(f"broker-{leader}")
+        own_cluster.wait_in_sync()
         load.wait_acknowledged(GO_ON)
     assert_clean(load.report())
 
 
-def test_the_active_controller_paused_until_another_leads(cluster: Running) -> None:
-    with workload(cluster, "paused-controller") as load:
+def test_the_active_controller_paused_until_another_leads(own_cluster: Running) -> None:
+    with workload(own_cluster, "paused-controller") as load:
         load.wait_acknowledged(GO_ON)
-        former = cluster.active_controller()
-        cluster.pause(former)
+        former = own_cluster.active_controller()
+        own_cluster.pause(former)
         try:
-            cluster.wait_active_controller(other_than=former)
+            own_cluster.wait_active_controller(other_than=former)
             load.wait_acknowledged(GO_ON)
         finally:
-            cluster.resume(former)
-        cluster.wait_in_sync()
+            own_cluster.resume(former)
+        own_cluster.wait_in_sync()
         load.wait_acknowledged(GO_ON)
     assert_clean(load.report())
 
 
-def test_stopping_brokers_transfer_their_partitions_first(cluster: Running) -> None:
-    with workload(cluster, "stopped") as load:
-        for name in cluster.brokers:
+def test_stopping_brokers_transfer_their_partitions_first(own_cluster: Running) -> None:
+    with workload(own_cluster, "stopped") as load:
+        for name in own_cluster.brokers:
             load.wait_acknowledged(GO_ON)
-            cluster.stop(name)
+            own_cluster.stop(name)
             load.wait_acknowledged(GO_ON)
-            cluster.start_node(name)
-            cluster.wait_in_sync()
+            own_cluster.start_node(name)
+            own_cluster.wait_in_sync()
     assert_clean(load.report())
 
 
 def test_a_stopping_broker_tells_connected_clients_that_it_no_longer_leads(
-    cluster: Running,
+    own_cluster: Running,
 ) -> None:
     """It once closed their connections at once, and librdkafka's transactions hung."""
-    cluster.fresh_topic("told", 1)
-    cluster.wait_in_sync()
-    name = cluster.leader("told", 0)
-    log = cluster.directory / "logs" / f"{name}.log"
+    own_cluster.fresh_topic("told", 1)
+    own_cluster.wait_in_sync()
+    name = own_cluster.leader("told", 0)
+    log = own_cluster.directory / "logs" / f"{name}.log"
     begin = len(log.read_text())
 
     async def has_moved() -> bool:
         return "leadership moved" in log.read_text()[begin:]
 
-    with RawBroker(cluster.address(name), cluster.tls) as client, ThreadPoolExecutor() as threads:
+    with (
+        RawBroker(own_cluster.address(name), own_cluster.tls) as client,
+        ThreadPoolExecutor() as threads,
+    ):
         client.produce("told", batch_of(b"before"))
-        stopped = threads.submit(cluster.stop, name)
-        cluster.wait_for(has_moved, "the controlled shutdown", PROCESSES_S)
+        stopped = threads.submit(own_cluster.stop, name)
+        own_cluster.wait_for(has_moved, "the controlled shutdown", PROCESSES_S)
         assert client.produce("told", batch_of(b"after")) == ErrorCode.NOT_LEADER_OR_FOLLOWER
         stopped.result()
         assert client.is_closed()
-    cluster.start_node(name)
-    cluster.wait_in_sync()
+    own_cluster.start_node(name)
+    own_cluster.wait_in_sync()
 
 
 def test_a_stopping_broker_does_not_wait_without_clients_or_without_other_brokers(
@@ -149,30 +152,30 @@ def test_a_stopping_broker_does_not_wait_without_clients_or_without_other_broker
             assert "closing client connections" not in log
 
 
-def test_the_whole_cluster_is_stopped_and_started_again(cluster: Running) -> None:
-    with workload(cluster, "kept") as load:
+def test_the_whole_cluster_is_stopped_and_started_again(own_cluster: Running) -> None:
+    with workload(own_cluster, "kept") as load:
         load.wait_acknowledged(GO_ON)
-    before = {topic.name: topic for topic in cluster.topics()}
-    cluster.do(cluster.cluster.stop())
-    cluster.do(cluster.cluster.start())
-    cluster.wait_in_sync()
-    after = {topic.name: topic for topic in cluster.topics()}
+    before = {topic.name: topic for topic in own_cluster.topics()}
+    own_cluster.do(own_cluster.cluster.stop())
+    own_cluster.do(own_cluster.cluster.start())
+    own_cluster.wait_in_sync()
+    after = {topic.name: topic for topic in own_cluster.topics()}
     assert {name: topic.topic_id for name, topic in after.items()} == {
         name: topic.topic_id for name, topic in before.items()
     }
     assert_clean(load.report())
-    with Workload(cluster.client_settings, "kept", PARTITIONS) as more:
+    with Workload(own_cluster.client_settings, "kept", PARTITIONS) as more:
         more.wait_acknowledged(GO_ON)
 
 
 @pytest.mark.smoke
-def test_all_nodes_are_killed_at_once(cluster: Running) -> None:
+def test_all_nodes_are_killed_at_once(own_cluster: Running) -> None:
     """Like a power cut after which the disks have everything: all acknowledged records remain."""
-    with workload(cluster, "cut") as load:
+    with workload(own_cluster, "cut") as load:
         load.wait_acknowledged(GO_ON)
-    for name in (*cluster.controllers, *cluster.brokers):
-        cluster.kill(name)
-    cluster.do(cluster.cluster.start())
-    cluster.wait_in_sync()
-    read = read_back(cluster.client_settings, "cut", PARTITIONS)
+    for name in (*own_cluster.controllers, *own_cluster.brokers):
+        own_cluster.kill(name)
+    own_cluster.do(own_cluster.cluster.start())
+    own_cluster.wait_in_sync()
+    read = read_back(own_cluster.client_settings, "cut", PARTITIONS)
     assert_clean(check(load.acknowledged, read))

@@ -49,7 +49,7 @@ CUTS = (
 )
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def kafka() -> Iterator[Cluster]:
     config = {"auto.create.topics.enable": "false"}
     with Cluster(controllers=3, brokers=3, config=config) as started:

@@ -6,7 +6,6 @@ disk, and reads everything again.
 
 import shutil
 import time
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -16,7 +15,7 @@ from broker.replica.disk.checkpoint_files import HIGH_WATERMARKS
 from klamm.v1 import metadata_pb2
 from tests.deadline import PROCESSES_S
 from tests.process.commands import kafka_command, klamm
-from tests.process.running import Running, running
+from tests.process.running import Running
 from tests.process.workload import read_back
 
 pytestmark = [pytest.mark.process, pytest.mark.kills]
@@ -24,12 +23,6 @@ pytestmark = [pytest.mark.process, pytest.mark.kills]
 RECORDS = 1_000
 BATCH = 100
 """Small batches, so that a log has about ten."""
-
-
-@pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Running]:
-    with running(tmp_path_factory.mktemp("lost") / "dir") as it:
-        yield it
 
 
 def produce(cluster: Running, topic: str, count: int = RECORDS) -> None:
@@ -68,91 +61,91 @@ def data(cluster: Running, broker: int) -> Path:
     return cluster.directory / f"broker-{broker}" / "data"
 
 
-def test_the_last_replica_in_sync_gets_a_new_disk(cluster: Running) -> None:
+def test_the_last_replica_in_sync_gets_a_new_disk(own_cluster: Running) -> None:
     """The others were stopped before it. The second of them has all records."""
-    created(cluster, "new-disk")
-    leader = partition(cluster, "new-disk").leader_id
+    created(own_cluster, "new-disk")
+    leader = partition(own_cluster, "new-disk").leader_id
     others = [node_id for node_id in (1, 2, 3) if node_id != leader]
     for other in others:
-        cluster.stop(f"broker-{other}")
-    assert list(partition(cluster, "new-disk").isr) == [leader]
-    cluster.kill(f"broker-{leader}")
-    shutil.rmtree(data(cluster, leader))
+        own_cluster.stop(f"broker-{other}")
+    assert list(partition(own_cluster, "new-disk").isr) == [leader]
+    own_cluster.kill(f"broker-{leader}")
+    shutil.rmtree(data(own_cluster, leader))
     for other in (*others, leader):
-        cluster.start_node(f"broker-{other}")
-    all_is_there(cluster, "new-disk")
+        own_cluster.start_node(f"broker-{other}")
+    all_is_there(own_cluster, "new-disk")
 
 
 def test_the_last_replica_in_sync_gets_an_older_copy_of_its_disk(
-    cluster: Running, tmp_path: Path
+    own_cluster: Running, tmp_path: Path
 ) -> None:
     """The copy was made while it ran, and has everything that was on record then."""
-    cluster.fresh_topic("older", 1, min_insync_replicas="2")
-    leader = partition(cluster, "older").leader_id
-    shutil.copytree(data(cluster, leader), tmp_path / "copy")
-    produce(cluster, "older")
+    own_cluster.fresh_topic("older", 1, min_insync_replicas="2")
+    leader = partition(own_cluster, "older").leader_id
+    shutil.copytree(data(own_cluster, leader), tmp_path / "copy")
+    produce(own_cluster, "older")
     others = [node_id for node_id in (1, 2, 3) if node_id != leader]
     for other in (*others, leader):
-        cluster.kill(f"broker-{other}")
-    shutil.rmtree(data(cluster, leader))
-    shutil.copytree(tmp_path / "copy", data(cluster, leader))
-    cluster.start_node(f"broker-{leader}")
-    assert partition(cluster, "older").leader_id == -1
+        own_cluster.kill(f"broker-{other}")
+    shutil.rmtree(data(own_cluster, leader))
+    shutil.copytree(tmp_path / "copy", data(own_cluster, leader))
+    own_cluster.start_node(f"broker-{leader}")
+    assert partition(own_cluster, "older").leader_id == -1
     for other in others:
-        cluster.start_node(f"broker-{other}")
-    all_is_there(cluster, "older")
+        own_cluster.start_node(f"broker-{other}")
+    all_is_there(own_cluster, "older")
 
 
-def test_a_disk_is_emptied_while_all_are_stopped(cluster: Running) -> None:
-    created(cluster, "emptied")
+def test_a_disk_is_emptied_while_all_are_stopped(own_cluster: Running) -> None:
+    created(own_cluster, "emptied")
     for node_id in (1, 2, 3):
-        cluster.stop(f"broker-{node_id}")
-    for path in data(cluster, 1).iterdir():
+        own_cluster.stop(f"broker-{node_id}")
+    for path in data(own_cluster, 1).iterdir():
         shutil.rmtree(path) if path.is_dir() else path.unlink()
     for node_id in (1, 2, 3):
-        cluster.start_node(f"broker-{node_id}")
-    all_is_there(cluster, "emptied")
+        own_cluster.start_node(f"broker-{node_id}")
+    all_is_there(own_cluster, "emptied")
 
 
 @pytest.mark.parametrize(
     "where", [0.5, *(pytest.param(at, marks=pytest.mark.long) for at in (0.1, 0.98))]
 )
-def test_all_brokers_are_killed_and_a_log_is_damaged(cluster: Running, where: float) -> None:
+def test_all_brokers_are_killed_and_a_log_is_damaged(own_cluster: Running, where: float) -> None:
     topic = f"flipped-{round(where * 100)}"
-    created(cluster, topic)
-    leader = partition(cluster, topic).leader_id
+    created(own_cluster, topic)
+    leader = partition(own_cluster, topic).leader_id
     for node_id in (1, 2, 3):
-        cluster.kill(f"broker-{node_id}")
-    (path,) = (data(cluster, leader) / f"{topic}-0").glob("*.log")
+        own_cluster.kill(f"broker-{node_id}")
+    (path,) = (data(own_cluster, leader) / f"{topic}-0").glob("*.log")
     flip(path, where)
     for number in (leader, *(node_id for node_id in (1, 2, 3) if node_id != leader)):
-        cluster.start_node(f"broker-{number}")
-    all_is_there(cluster, topic)
+        own_cluster.start_node(f"broker-{number}")
+    all_is_there(own_cluster, topic)
 
 
 def test_all_logs_are_damaged_and_everything_around_the_leaders_damage_is_served(
-    cluster: Running,
+    own_cluster: Running,
 ) -> None:
     """Also after another restart, and by another leader. Producers can go on."""
-    created(cluster, "flipped-thrice")
+    created(own_cluster, "flipped-thrice")
     for node_id in (1, 2, 3):
-        cluster.kill(f"broker-{node_id}")
-        (path,) = (data(cluster, node_id) / "flipped-thrice-0").glob("*.log")
+        own_cluster.kill(f"broker-{node_id}")
+        (path,) = (data(own_cluster, node_id) / "flipped-thrice-0").glob("*.log")
         flip(path, node_id / 5)
     for node_id in (1, 2, 3):
-        cluster.start_node(f"broker-{node_id}")
-    cluster.wait_in_sync()
-    left = around_damage(cluster, "flipped-thrice")
+        own_cluster.start_node(f"broker-{node_id}")
+    own_cluster.wait_in_sync()
+    left = around_damage(own_cluster, "flipped-thrice")
     assert RECORDS - BATCH <= len(left) <= RECORDS
-    cluster.kill(f"broker-{partition(cluster, 'flipped-thrice').leader_id}")
-    cluster.leader("flipped-thrice")
-    assert around_damage(cluster, "flipped-thrice") == left
+    own_cluster.kill(f"broker-{partition(own_cluster, 'flipped-thrice').leader_id}")
+    own_cluster.leader("flipped-thrice")
+    assert around_damage(own_cluster, "flipped-thrice") == left
     for node_id in (1, 2, 3):
-        cluster.kill(f"broker-{node_id}")
-        cluster.start_node(f"broker-{node_id}")
-    cluster.wait_in_sync()
-    assert around_damage(cluster, "flipped-thrice") == left
-    produce(cluster, "flipped-thrice", 1)
+        own_cluster.kill(f"broker-{node_id}")
+        own_cluster.start_node(f"broker-{node_id}")
+    own_cluster.wait_in_sync()
+    assert around_damage(own_cluster, "flipped-thrice") == left
+    produce(own_cluster, "flipped-thrice", 1)
 
 
 def around_damage(cluster: Running, topic: str) -> list[int]:
@@ -192,92 +185,94 @@ def flip(path: Path, where: float) -> None:
         file.write(bytes([content[at] ^ 0x10]))
 
 
-def test_a_log_is_damaged_while_its_broker_is_stopped(cluster: Running) -> None:
+def test_a_log_is_damaged_while_its_broker_is_stopped(own_cluster: Running) -> None:
     """A start checks only the ends of logs, so the first read finds the damage."""
-    created(cluster, "at-rest")
-    leader = partition(cluster, "at-rest").leader_id
+    created(own_cluster, "at-rest")
+    leader = partition(own_cluster, "at-rest").leader_id
     others = [node_id for node_id in (1, 2, 3) if node_id != leader]
-    cluster.stop(f"broker-{leader}")
-    (path,) = (data(cluster, leader) / "at-rest-0").glob("*.log")
+    own_cluster.stop(f"broker-{leader}")
+    (path,) = (data(own_cluster, leader) / "at-rest-0").glob("*.log")
     flip(path, 0.5)
-    cluster.start_node(f"broker-{leader}")
-    cluster.wait_in_sync()
+    own_cluster.start_node(f"broker-{leader}")
+    own_cluster.wait_in_sync()
     for other in others:
-        cluster.stop(f"broker-{other}")
-    assert partition(cluster, "at-rest").leader_id == leader
+        own_cluster.stop(f"broker-{other}")
+    assert partition(own_cluster, "at-rest").leader_id == leader
     for other in others:
-        cluster.start_node(f"broker-{other}")
-    all_is_there(cluster, "at-rest")
+        own_cluster.start_node(f"broker-{other}")
+    all_is_there(own_cluster, "at-rest")
 
 
 @pytest.mark.parametrize("who", ["leader", "follower"])
-def test_a_log_is_damaged_under_a_running_broker(cluster: Running, who: str) -> None:
+def test_a_log_is_damaged_under_a_running_broker(own_cluster: Running, who: str) -> None:
     """Stored records are read repeatedly."""
     topic = f"running-{who}"
-    created(cluster, topic)
-    leader = partition(cluster, topic).leader_id
+    created(own_cluster, topic)
+    leader = partition(own_cluster, topic).leader_id
     broker = leader if who == "leader" else leader % 3 + 1
-    (path,) = (data(cluster, broker) / f"{topic}-0").glob("*.log")
+    (path,) = (data(own_cluster, broker) / f"{topic}-0").glob("*.log")
     sound = path.read_bytes()
     flip(path, 0.5)
 
     async def whole_again() -> bool:
         return path.exists() and path.read_bytes().startswith(sound)
 
-    cluster.wait_for(whole_again, "the damage to be mended", PROCESSES_S)
-    all_is_there(cluster, topic)
+    own_cluster.wait_for(whole_again, "the damage to be mended", PROCESSES_S)
+    all_is_there(own_cluster, topic)
 
 
-def test_the_end_of_a_log_is_missing(cluster: Running) -> None:
+def test_the_end_of_a_log_is_missing(own_cluster: Running) -> None:
     """The log ends between two batches, so the leader cannot notice the loss. But its followers
     know what was committed."""
-    created(cluster, "cut")
-    leader = partition(cluster, "cut").leader_id
-    checkpoints = [data(cluster, node_id) / HIGH_WATERMARKS for node_id in (1, 2, 3)]
+    created(own_cluster, "cut")
+    leader = partition(own_cluster, "cut").leader_id
+    checkpoints = [data(own_cluster, node_id) / HIGH_WATERMARKS for node_id in (1, 2, 3)]
 
     async def on_record() -> bool:
         return all(f"cut 0 {RECORDS}\n" in checkpoint.read_text() for checkpoint in checkpoints)
 
-    cluster.wait_for(on_record, "the checkpoints of all brokers", PROCESSES_S)
+    own_cluster.wait_for(on_record, "the checkpoints of all brokers", PROCESSES_S)
     for node_id in (1, 2, 3):
-        cluster.kill(f"broker-{node_id}")
-    (path,) = (data(cluster, leader) / "cut-0").glob("*.log")
+        own_cluster.kill(f"broker-{node_id}")
+    (path,) = (data(own_cluster, leader) / "cut-0").glob("*.log")
     content = path.read_bytes()
     path.write_bytes(content[: len(content) // 2])
-    (data(cluster, leader) / HIGH_WATERMARKS).write_text("0\n0\n")
+    (data(own_cluster, leader) / HIGH_WATERMARKS).write_text("0\n0\n")
     for number in (leader, *(node_id for node_id in (1, 2, 3) if node_id != leader)):
-        cluster.start_node(f"broker-{number}")
-    cluster.wait_in_sync()
-    all_is_there(cluster, "cut")
+        own_cluster.start_node(f"broker-{number}")
+    own_cluster.wait_in_sync()
+    all_is_there(own_cluster, "cut")
 
 
 @pytest.mark.smoke
-def test_an_operator_elects_a_leader_if_no_replica_has_all_records(cluster: Running) -> None:
-    cluster.fresh_topic("decided", 1, min_insync_replicas="1")
-    produce(cluster, "decided", RECORDS // 2)
-    leader = partition(cluster, "decided").leader_id
+def test_an_operator_elects_a_leader_if_no_replica_has_all_records(own_cluster: Running) -> None:
+    own_cluster.fresh_topic("decided", 1, min_insync_replicas="1")
+    produce(own_cluster, "decided", RECORDS // 2)
+    leader = partition(own_cluster, "decided").leader_id
     others = [node_id for node_id in (1, 2, 3) if node_id != leader]
     for other in others:
-        cluster.stop(f"broker-{other}")
-    produce(cluster, "decided", RECORDS // 2)
-    cluster.kill(f"broker-{leader}")
-    shutil.rmtree(data(cluster, leader))
+        own_cluster.stop(f"broker-{other}")
+    produce(own_cluster, "decided", RECORDS // 2)
+    own_cluster.kill(f"broker-{leader}")
+    shutil.rmtree(data(own_cluster, leader))
     for other in (*others, leader):
-        cluster.start_node(f"broker-{other}")
+        own_cluster.start_node(f"broker-{other}")
 
-    found = partition(cluster, "decided")
+    found = partition(own_cluster, "decided")
     assert (found.leader_id, list(found.isr)) == (-1, [])
     assert f"broker {leader} lost some" in found.offline_reason
-    _, _, notes = klamm("why", "decided", "--dir", str(cluster.directory))
+    _, _, notes = klamm("why", "decided", "--dir", str(own_cluster.directory))
     assert f"broker {leader} lost some" in notes
-    assert any("partitions have no leader" in cluster.log(node) for node in cluster.controllers)
-    status, _, told = klamm("topics", "describe", "decided", "--dir", str(cluster.directory))
+    assert any(
+        "partitions have no leader" in own_cluster.log(node) for node in own_cluster.controllers
+    )
+    status, _, told = klamm("topics", "describe", "decided", "--dir", str(own_cluster.directory))
     assert status == 0
     unclean = ("--election-type", "unclean", "--topic", "decided", "--partition", "0")
     assert f"kafka-leader-election --bootstrap-server … {' '.join(unclean)}" in told
-    said = kafka_command("kafka-leader-election", *cluster.command_options(), *unclean)
-    assert partition(cluster, "decided").leader_id in others, said
-    shown = cluster.metrics(cluster.active_controller())
+    said = kafka_command("kafka-leader-election", *own_cluster.command_options(), *unclean)
+    assert partition(own_cluster, "decided").leader_id in others, said
+    shown = own_cluster.metrics(own_cluster.active_controller())
     assert "kafka_controller_controllerstats_uncleanleaderelections_total 1.0" in shown
-    cluster.wait_in_sync()
-    assert len(read_back(cluster.client_settings, "decided", 1)) == RECORDS // 2
+    own_cluster.wait_in_sync()
+    assert len(read_back(own_cluster.client_settings, "decided", 1)) == RECORDS // 2

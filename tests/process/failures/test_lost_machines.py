@@ -20,8 +20,8 @@ pytestmark = pytest.mark.process
 NEVER_MS = "3600000"
 
 
-@pytest.fixture(scope="module")
-def shared() -> Iterator[Cluster]:
+@pytest.fixture
+def kafka() -> Iterator[Cluster]:
     """Its timeouts never pass, so only pings can notice a lost node."""
     timeouts = ("broker.session.timeout.ms", "controller.quorum.fetch.timeout.ms")
     with Cluster(controllers=3, brokers=3, config=dict.fromkeys(timeouts, NEVER_MS)) as started:
@@ -30,73 +30,73 @@ def shared() -> Iterator[Cluster]:
         assert not [node for node in started.nodes if "Traceback" in started.log(node)]
 
 
-def wait_for_pings(shared: Cluster) -> None:
+def wait_for_pings(kafka: Cluster) -> None:
     """Wait until each node has a connection with pings to each other controller."""
 
     def is_pinged(node: str, count: int) -> bool:
-        log = shared.log(node)
+        log = kafka.log(node)
         return open_pings(log) == count
 
-    counts = {node: 3 if node in shared.brokers else 2 for node in shared.nodes}
-    shared.until(lambda: shared.in_sync() and all(map(is_pinged, counts, counts.values())))
+    counts = {node: 3 if node in kafka.brokers else 2 for node in kafka.nodes}
+    kafka.until(lambda: kafka.in_sync() and all(map(is_pinged, counts, counts.values())))
 
 
 @pytest.mark.smoke
 @pytest.mark.parametrize("lose", [Cluster.paused, Cluster.cut], ids=["frozen", "cut off"])
 @pytest.mark.parametrize(
     "leader",
-    [Cluster.active_controller, lambda shared: shared.leader("orders")],
+    [Cluster.active_controller, lambda kafka: kafka.leader("orders")],
     ids=["controller", "broker"],
 )
 def test_a_lost_leader_is_replaced(
-    shared: Cluster,
+    kafka: Cluster,
     lose: Callable[..., AbstractContextManager[object]],
     leader: Callable[[Cluster], str],
 ) -> None:
-    wait_for_pings(shared)
-    lost = leader(shared)
-    with lose(shared, lost):
-        shared.until(lambda: leader(shared) != lost)
+    wait_for_pings(kafka)
+    lost = leader(kafka)
+    with lose(kafka, lost):
+        kafka.until(lambda: leader(kafka) != lost)
 
 
-def test_a_broker_that_is_lost_with_the_active_controller_is_replaced(shared: Cluster) -> None:
-    wait_for_pings(shared)
-    broker = shared.leader("orders")
-    with shared.paused(shared.active_controller()), shared.paused(broker):
-        shared.until(lambda: shared.leader("orders") != broker)
+def test_a_broker_that_is_lost_with_the_active_controller_is_replaced(kafka: Cluster) -> None:
+    wait_for_pings(kafka)
+    broker = kafka.leader("orders")
+    with kafka.paused(kafka.active_controller()), kafka.paused(broker):
+        kafka.until(lambda: kafka.leader("orders") != broker)
 
 
 def test_a_leader_without_controllers_loses_no_record_that_it_has_acknowledged_alone(
-    shared: Cluster,
+    kafka: Cluster,
 ) -> None:
-    shared.create_topic("alone")
-    wait_for_pings(shared)
-    lost = shared.leader("alone")
+    kafka.create_topic("alone")
+    wait_for_pings(kafka)
+    lost = kafka.leader("alone")
     config = {"acks": "1", "enable.idempotence": "false"}
-    with Workload(shared.client_settings, "alone", 1, config) as load:
+    with Workload(kafka.client_settings, "alone", 1, config) as load:
         load.wait_acknowledged(50)
-        with shared.cut(lost, *shared.controllers):
-            shared.until(lambda: shared.leader("alone") != lost)
+        with kafka.cut(lost, *kafka.controllers):
+            kafka.until(lambda: kafka.leader("alone") != lost)
             load.wait_acknowledged(200)
-    shared.until(shared.in_sync)
-    report = check(load.acknowledged, read_back(shared.client_settings, "alone", 1))
+    kafka.until(kafka.in_sync)
+    report = check(load.acknowledged, read_back(kafka.client_settings, "alone", 1))
     assert (report.lost, report.moved) == ([], [])
 
 
-def test_a_broker_whose_event_loop_is_blocked_is_not_fenced(shared: Cluster) -> None:
+def test_a_broker_whose_event_loop_is_blocked_is_not_fenced(kafka: Cluster) -> None:
     """Another broker, which is frozen later, shows that there was enough time to fence it."""
-    wait_for_pings(shared)
-    layout = shared.layout
+    wait_for_pings(kafka)
+    layout = kafka.layout
     arguments = layout.cluster_id, *(controller.address for controller in layout.controllers)
     command = [sys.executable, "-m", "tests.process.failures.busy_broker", *arguments]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as busy:
         assert busy.stdout is not None
         assert busy.stdout.readline() == b"busy\n"
-        frozen = shared.leader("orders")
-        with shared.paused(frozen):
-            shared.until(lambda: shared.leader("orders") != frozen)
-        assert f"broker {BROKER_ID}: state active -> fenced" not in shared.timeline()
-    shared.until(lambda: f"broker {BROKER_ID}: state active -> fenced" in shared.timeline())
+        frozen = kafka.leader("orders")
+        with kafka.paused(frozen):
+            kafka.until(lambda: kafka.leader("orders") != frozen)
+        assert f"broker {BROKER_ID}: state active -> fenced" not in kafka.timeline()
+    kafka.until(lambda: f"broker {BROKER_ID}: state active -> fenced" in kafka.timeline())
 
 
 def test_nodes_that_were_paused_together_blame_nobody() -> None:

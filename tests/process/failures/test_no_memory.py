@@ -6,7 +6,6 @@ RLIMIT_AS, the process runs on, and any line of its code can fail.
 
 import resource
 import sys
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -15,7 +14,7 @@ from klamm.common.errors import ErrorCode, KlammError
 from klamm.local_cluster.status import active_controller
 from klamm.v1 import admin_pb2
 from tests.deadline import PROCESSES_S
-from tests.process.running import Running, running
+from tests.process.running import Running
 
 if sys.platform != "linux":
     pytest.skip("needs prlimit", allow_module_level=True)
@@ -27,12 +26,6 @@ MORE_BYTES = 512 * 1024
 
 PARTITIONS = 200
 CALL_MS = 5_000
-
-
-@pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Running]:
-    with running(tmp_path_factory.mktemp("memory") / "dir") as it:
-        yield it
 
 
 class Creator:
@@ -73,21 +66,21 @@ def limit_memory(pid: int) -> None:
     resource.prlimit(pid, resource.RLIMIT_AS, (most, resource.RLIM_INFINITY))
 
 
-def test_an_active_controller_without_memory_ends(cluster: Running) -> None:
-    load = cluster.do(open_creator(cluster))
-    cluster.wait_for(load.create, "a topic", PROCESSES_S)
-    victim = cluster.active_controller()
-    pid = cluster.cluster.node(victim).pid
+def test_an_active_controller_without_memory_ends(own_cluster: Running) -> None:
+    load = own_cluster.do(open_creator(own_cluster))
+    own_cluster.wait_for(load.create, "a topic", PROCESSES_S)
+    victim = own_cluster.active_controller()
+    pid = own_cluster.cluster.node(victim).pid
     assert pid is not None
-    told = len(cluster.log(victim))
+    told = len(own_cluster.log(victim))
     limit_memory(pid)
 
     async def ended() -> bool:
         await load.create()
-        return not cluster.cluster.node(victim).running
+        return not own_cluster.cluster.node(victim).running
 
-    cluster.wait_for(ended, f"{victim} to end", PROCESSES_S)
-    last_words = cluster.log(victim)[told:]
+    own_cluster.wait_for(ended, f"{victim} to end", PROCESSES_S)
+    last_words = own_cluster.log(victim)[told:]
     reasons = (
         "out of memory",
         "Segmentation fault",
@@ -97,21 +90,21 @@ def test_an_active_controller_without_memory_ends(cluster: Running) -> None:
     )
     assert any(reason in last_words for reason in reasons), last_words
     # The log may have a traceback, because any line of code can run out of memory.
-    path = cluster.cluster.node(victim).log_file
+    path = own_cluster.cluster.node(victim).log_file
     path.rename(path.with_suffix(".ended"))
 
     async def another_leads() -> bool:
-        return await load.create() and await active_controller(cluster.harness) != victim
+        return await load.create() and await active_controller(own_cluster.harness) != victim
 
-    cluster.wait_for(another_leads, "the others to go on", PROCESSES_S)
-    cluster.start_node(victim)
+    own_cluster.wait_for(another_leads, "the others to go on", PROCESSES_S)
+    own_cluster.start_node(victim)
     # From now on, each commit needs the node that ran out of memory, and the data on its disk.
-    other = next(controller for controller in cluster.controllers if controller != victim)
-    cluster.kill(other)
-    cluster.wait_for(load.create, f"a topic with {victim}", PROCESSES_S)
-    cluster.do(load.close())
-    names = {topic.name for topic in cluster.topics()}
+    other = next(controller for controller in own_cluster.controllers if controller != victim)
+    own_cluster.kill(other)
+    own_cluster.wait_for(load.create, f"a topic with {victim}", PROCESSES_S)
+    own_cluster.do(load.close())
+    names = {topic.name for topic in own_cluster.topics()}
     assert names >= set(load.acknowledged)
-    cluster.start_node(other)
-    for broker in cluster.brokers:
-        cluster.kill(broker)  # Closing so many partitions cleanly takes a while.
+    own_cluster.start_node(other)
+    for broker in own_cluster.brokers:
+        own_cluster.kill(broker)  # Closing so many partitions cleanly takes a while.

@@ -23,6 +23,7 @@ from klamm.v1 import admin_pb2
 from tests.deadline import PROCESSES_S, until
 from tests.process.raw_broker import RawBroker
 from tests.process.running import Running, running
+from tests.process.shared_cluster import shared
 
 if sys.platform != "linux":
     pytest.skip("needs prlimit", allow_module_level=True)
@@ -42,8 +43,9 @@ def with_few_files(node: NodeLayout, properties: Path) -> Sequence[str]:
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Running]:
-    with running(tmp_path_factory.mktemp("files") / "dir", command=with_few_files) as it:
-        yield it
+    directory = tmp_path_factory.mktemp("files") / "dir"
+    with running(directory, command=with_few_files) as started, shared(started):
+        yield started
 
 
 @contextmanager

@@ -28,6 +28,7 @@ from tests.deadline import PROCESSES_S, until
 from tests.process.raw_broker import PRODUCE_VERSION, RawBroker, produce_request
 from tests.process.running import Running
 from tests.process.share_scenario import take
+from tests.process.shared_cluster import shared
 
 pytestmark = pytest.mark.process
 
@@ -36,7 +37,8 @@ GOLDEN_BYTES_MAX = 128 * 1024
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Running]:
-    with running_on_golden_disks(tmp_path_factory.mktemp("baseline") / "dir") as started:
+    directory = tmp_path_factory.mktemp("baseline") / "dir"
+    with running_on_golden_disks(directory) as started, shared(started):
         yield started
 
 

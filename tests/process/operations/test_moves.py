@@ -20,6 +20,7 @@ from klamm.cli.app import run
 from tests.deadline import PROCESSES_S
 from tests.process.commands import kafka_command, klamm, run_kafka_command
 from tests.process.running import Running, running
+from tests.process.shared_cluster import shared
 from tests.process.workload import Placed, Settings, Workload, check, placed
 
 pytestmark = [pytest.mark.process, pytest.mark.kills]
@@ -32,8 +33,14 @@ GO_ON = 4 * PARTITIONS
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Running]:
     """A cluster with one more broker than there are replicas."""
-    with running(tmp_path_factory.mktemp("moves") / "dir", brokers=4) as it:
-        yield it
+    with running(tmp_path_factory.mktemp("moves") / "dir", brokers=4) as started, shared(started):
+        yield started
+
+
+@pytest.fixture
+def own_cluster(tmp_path: Path) -> Iterator[Running]:
+    with running(tmp_path / "dir", brokers=4) as started:
+        yield started
 
 
 class Reader:
@@ -78,22 +85,24 @@ def copies(broker: Path) -> list[Path]:
 
 
 @pytest.mark.smoke
-def test_partitions_leave_a_broker_although_their_new_broker_is_killed(cluster: Running) -> None:
-    cluster.fresh_topic(TOPIC, PARTITIONS, min_insync_replicas="2")
-    reassign(cluster, TOPIC, "--to", "1,2,3")
-    reader = Reader(cluster.client_settings)
-    with Workload(cluster.client_settings, TOPIC, PARTITIONS) as load:
+def test_partitions_leave_a_broker_although_their_new_broker_is_killed(
+    own_cluster: Running,
+) -> None:
+    own_cluster.fresh_topic(TOPIC, PARTITIONS, min_insync_replicas="2")
+    reassign(own_cluster, TOPIC, "--to", "1,2,3")
+    reader = Reader(own_cluster.client_settings)
+    with Workload(own_cluster.client_settings, TOPIC, PARTITIONS) as load:
         load.wait_acknowledged(GO_ON)
-        cluster.pause("broker-4")  # The new broker must get no records before it is killed.
-        reassign(cluster, TOPIC, "--away-from", "1", "--no-wait")
-        cluster.kill("broker-4")
+        own_cluster.pause("broker-4")  # The new broker must get no records before it is killed.
+        reassign(own_cluster, TOPIC, "--away-from", "1", "--no-wait")
+        own_cluster.kill("broker-4")
         load.wait_acknowledged(GO_ON)
-        assert held_by(cluster) == {1, 2, 3, 4}, (
+        assert held_by(own_cluster) == {1, 2, 3, 4}, (
             "the old replicas must stay until the new ones are in sync"
         )
-        cluster.start_node("broker-4")
-        reassign(cluster, TOPIC, "--away-from", "1")
-        assert held_by(cluster) == {2, 3, 4}
+        own_cluster.start_node("broker-4")
+        reassign(own_cluster, TOPIC, "--away-from", "1")
+        assert held_by(own_cluster) == {2, 3, 4}
         load.wait_acknowledged(GO_ON)
     report = load.report()
     assert report.clean, report
@@ -102,9 +111,9 @@ def test_partitions_leave_a_broker_although_their_new_broker_is_killed(cluster: 
     assert seen.clean, seen
 
     async def deleted() -> bool:
-        return not copies(cluster.directory / "broker-1")
+        return not copies(own_cluster.directory / "broker-1")
 
-    cluster.wait_for(deleted, "broker 1 to delete its copies", PROCESSES_S)
+    own_cluster.wait_for(deleted, "broker 1 to delete its copies", PROCESSES_S)
 
 
 def fill(cluster: Running, topic: str) -> None:

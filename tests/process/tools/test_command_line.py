@@ -9,7 +9,7 @@ import sys
 import time
 import urllib.request
 from collections.abc import Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -30,6 +30,7 @@ from tests.process.running import ask_page, free_address, free_port
 pytestmark = pytest.mark.process
 
 CONTROLLERS = {101: "controller-1", 102: "controller-2", 103: "controller-3"}
+NODE_FAULTS = ("kill", "stop", "pause", "restart")
 
 
 @dataclass(frozen=True)
@@ -37,6 +38,8 @@ class Terminal:
     """Runs commands for one cluster."""
 
     directory: Path
+    refused: tuple[str, ...] = ()
+    """The commands that tests may not run, because they share the cluster."""
 
     def type(
         self,
@@ -46,6 +49,7 @@ class Terminal:
         here: bool = True,
         timeout_s: float = PROCESSES_S,
     ) -> "subprocess.CompletedProcess[str]":
+        self._check_allowed(arguments[0])
         where = ("--dir", str(self.directory)) if here else ()
         done = subprocess.run(
             [sys.executable, "-m", "klamm.cli", *arguments, *where],
@@ -62,6 +66,7 @@ class Terminal:
 
     def json(self, *arguments: str, here: bool = True) -> Any:
         """The result of a command. It runs in this process, which is much quicker."""
+        self._check_allowed(arguments[0])
         where = ("--dir", str(self.directory)) if here else ()
         with patch.dict(os.environ, KLAMM_STATE_DIR=str(self.directory / "state")):
             status, told, complaint = klamm(*arguments, *where, "-o", "json")
@@ -73,10 +78,12 @@ class Terminal:
         told: dict[str, Any] = json.loads((self.directory / "cluster.json").read_text())
         return told
 
+    def _check_allowed(self, command: str) -> None:
+        assert command not in self.refused, f"`klamm {command}` needs the fixture `own_terminal`"
 
-@pytest.fixture(scope="module")
-def terminal(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Terminal]:
-    terminal = Terminal(tmp_path_factory.mktemp("cluster") / "dir")
+
+@contextmanager
+def cluster_up(terminal: Terminal) -> Iterator[Terminal]:
     said = terminal.type("up", "--detach", "--base-port", "0").stdout
     try:
         assert "Kafka Server started" not in said
@@ -84,6 +91,20 @@ def terminal(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Terminal]:
     finally:
         terminal.type("down")
     assert {broker["pid"] for broker in terminal.file["brokers"]} == {None}
+
+
+@pytest.fixture(scope="module")
+def terminal(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Terminal]:
+    directory = tmp_path_factory.mktemp("cluster") / "dir"
+    with cluster_up(Terminal(directory, refused=NODE_FAULTS)) as started:
+        yield started
+
+
+@pytest.fixture
+def own_terminal(tmp_path: Path) -> Iterator[Terminal]:
+    """For a test that takes nodes down."""
+    with cluster_up(Terminal(tmp_path / "dir")) as started:
+        yield started
 
 
 def test_cluster_json_names_processes_and_addresses(terminal: Terminal) -> None:
@@ -198,15 +219,17 @@ def test_events_are_followed_through_a_broker(terminal: Terminal) -> None:
 
 
 @pytest.mark.smoke
-def test_a_failover_is_explained(terminal: Terminal) -> None:
-    terminal.json("topics", "create", "explained", "-p", "1", "-r", "3", "-c", "retention.ms=60000")
-    (topic,) = terminal.json("topics", "describe", "explained")
+def test_a_failover_is_explained(own_terminal: Terminal) -> None:
+    own_terminal.json(
+        "topics", "create", "explained", "-p", "1", "-r", "3", "-c", "retention.ms=60000"
+    )
+    (topic,) = own_terminal.json("topics", "describe", "explained")
     leader = topic["partitions"][0]["leader_id"]
     began_ms = time.time() * 1_000
-    terminal.type("kill", f"broker-{leader}")
+    own_terminal.type("kill", f"broker-{leader}")
 
     def reasons() -> dict[str, Any]:
-        facts = terminal.json("why", "explained", "0")
+        facts = own_terminal.json("why", "explained", "0")
         return {fact["field"]: fact["decision"] for fact in facts}
 
     while (why := reasons())["leader"]["request"] == "CreateTopics":
@@ -214,16 +237,15 @@ def test_a_failover_is_explained(terminal: Terminal) -> None:
     assert why["leader"]["what"] == f"broker {leader} disconnected"
     assert why["replicas"]["what"] == "a client created explained"
     assert "retention.ms" in why
-    told = terminal.type("events", "--since", "1m").stdout
+    told = own_terminal.type("events", "--since", "1m").stdout
     steps = [f"broker-{leader} was killed", f"broker {leader} disconnected"]
     assert told.index(steps[0]) < told.index(steps[1])
     assert f"explained-0: leader {leader} -> " in told
     offset = why["leader"]["offset"]
-    before = terminal.json("metadata", "dump", "--image", "--at", str(offset))
+    before = own_terminal.json("metadata", "dump", "--image", "--at", str(offset))
     (topic,) = (topic for topic in before["topics"] if topic["name"] == "explained")
     assert topic["partitions"][0]["leader_id"] == leader, "it is the state before the decision"
     assert why["leader"]["at_ms"] >= began_ms
-    terminal.type("start", f"broker-{leader}")
 
 
 def test_a_cluster_is_found_by_any_address(terminal: Terminal) -> None:
@@ -241,49 +263,51 @@ def test_a_cluster_is_found_by_any_address(terminal: Terminal) -> None:
 
 
 @pytest.mark.parametrize("node", ["controller-1", "broker-1"])
-def test_a_node_is_killed_and_started_again(terminal: Terminal, node: str) -> None:
+def test_a_node_is_killed_and_started_again(own_terminal: Terminal, node: str) -> None:
     kind, _, node_id = node.partition("-")
     row = int(node_id) - 1
-    before = terminal.file[f"{kind}s"][row]["pid"]
-    terminal.type("kill", node)
-    assert terminal.file[f"{kind}s"][row]["pid"] is None
+    before = own_terminal.file[f"{kind}s"][row]["pid"]
+    own_terminal.type("kill", node)
+    assert own_terminal.file[f"{kind}s"][row]["pid"] is None
     with pytest.raises(ProcessLookupError):
         os.kill(before, 0)
     # With two replicas, one could be on the dead broker, and acks=all would wait.
-    terminal.json("topics", "create", f"without-{node}", "-r", "3")
-    terminal.type("produce", f"without-{node}", stdin="on it goes\n")
-    terminal.type("start", node)
-    os.kill(terminal.file[f"{kind}s"][row]["pid"], 0)
+    own_terminal.json("topics", "create", f"without-{node}", "-r", "3")
+    own_terminal.type("produce", f"without-{node}", stdin="on it goes\n")
+    own_terminal.type("start", node)
+    os.kill(own_terminal.file[f"{kind}s"][row]["pid"], 0)
 
 
-def test_a_node_is_paused_stopped_and_started(terminal: Terminal) -> None:
-    assert terminal.type("pause", "controller-103").stdout == "controller-3 paused\n"  # By node.id.
-    terminal.type("pause", "broker-3")
-    resumed = terminal.type("resume", "controller-3", "broker-3", "controller-103").stdout
+def test_a_node_is_paused_stopped_and_started(own_terminal: Terminal) -> None:
+    assert (
+        own_terminal.type("pause", "controller-103").stdout == "controller-3 paused\n"
+    )  # By node.id.
+    own_terminal.type("pause", "broker-3")
+    resumed = own_terminal.type("resume", "controller-3", "broker-3", "controller-103").stdout
     assert resumed == "controller-3 resumed\nbroker-3 resumed\n"
-    terminal.type("stop", "broker-3")
-    assert terminal.file["brokers"][2]["pid"] is None
-    assert terminal.type("kill", "broker-3").stdout == "broker-3 is already down\n"
-    assert "broker-3 is down: start it" in terminal.type("resume", "broker-3", status=1).stderr
-    terminal.type("start", "broker-3")
-    assert "Unknown node broker-9" in terminal.type("kill", "broker-3", "broker-9", status=1).stderr
-    assert terminal.type("start", "broker-3").stdout == "broker-3 is already running\n"
+    own_terminal.type("stop", "broker-3")
+    assert own_terminal.file["brokers"][2]["pid"] is None
+    assert own_terminal.type("kill", "broker-3").stdout == "broker-3 is already down\n"
+    assert "broker-3 is down: start it" in own_terminal.type("resume", "broker-3", status=1).stderr
+    own_terminal.type("start", "broker-3")
+    assert (
+        "Unknown node broker-9"
+        in own_terminal.type("kill", "broker-3", "broker-9", status=1).stderr
+    )
+    assert own_terminal.type("start", "broker-3").stdout == "broker-3 is already running\n"
 
 
-def test_a_partition_without_a_leader_does_not_pass_for_empty(terminal: Terminal) -> None:
-    terminal.json("topics", "create", "lonely", "-p", "1", "-r", "1")
-    (topic,) = terminal.json("topics", "describe", "lonely")
+def test_a_partition_without_a_leader_does_not_pass_for_empty(own_terminal: Terminal) -> None:
+    own_terminal.json("topics", "create", "lonely", "-p", "1", "-r", "1")
+    (topic,) = own_terminal.json("topics", "describe", "lonely")
     leader = f"broker-{topic['partitions'][0]['leader_id']}"
-    config = producer_consumer.client_config(terminal.file["bootstrap_servers"])
-    terminal.type("kill", leader)
-    try:
-        messages = producer_consumer.consume(
-            config, "lonely", None, from_beginning=True, timeout_s=3, idle_s=0.1
-        )
-        with pytest.raises(UnreachableError, match="lonely-0 could not be read to the end"):
-            next(messages)
-    finally:
-        terminal.type("start", leader)
+    config = producer_consumer.client_config(own_terminal.file["bootstrap_servers"])
+    own_terminal.type("kill", leader)
+    messages = producer_consumer.consume(
+        config, "lonely", None, from_beginning=True, timeout_s=3, idle_s=0.1
+    )
+    with pytest.raises(UnreachableError, match="lonely-0 could not be read to the end"):
+        next(messages)
 
 
 def test_the_leadership_is_transferred(terminal: Terminal) -> None:
@@ -323,11 +347,11 @@ def without_numbers(text: str) -> str:
     return re.sub(r"\d+(,\d{3})*", "N", text)
 
 
-def test_a_node_is_restarted_and_its_log_shows_that(terminal: Terminal) -> None:
-    starts = terminal.type("logs", "broker-3").stdout.count("Kafka Server started")
-    assert terminal.type("restart", "broker-3").stdout == "broker-3 restarted\n"
-    assert terminal.type("logs", "broker-3").stdout.count("Kafka Server started") == starts + 1
-    assert len(terminal.type("logs", "controller-101", "--tail", "2").stdout.splitlines()) == 2
+def test_a_node_is_restarted_and_its_log_shows_that(own_terminal: Terminal) -> None:
+    starts = own_terminal.type("logs", "broker-3").stdout.count("Kafka Server started")
+    assert own_terminal.type("restart", "broker-3").stdout == "broker-3 restarted\n"
+    assert own_terminal.type("logs", "broker-3").stdout.count("Kafka Server started") == starts + 1
+    assert len(own_terminal.type("logs", "controller-101", "--tail", "2").stdout.splitlines()) == 2
 
 
 def test_a_followed_log_goes_on_after_its_rotation(terminal: Terminal, tmp_path: Path) -> None:

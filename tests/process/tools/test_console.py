@@ -9,6 +9,7 @@ import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
+from typing import NamedTuple
 
 import httpx
 import pytest
@@ -24,11 +25,14 @@ from selenium.webdriver.support.select import Select
 
 from klamm.local_cluster.processes import cluster_file
 from tests import deadline
-from tests.deadline import PROCESSES_S
 from tests.process.browser import BROWSER, DRIVER, browser_at
 from tests.process.commands import klamm
 
-pytestmark = [pytest.mark.process, pytest.mark.system]
+pytestmark = [
+    pytest.mark.process,
+    pytest.mark.system,
+    pytest.mark.skipif(BROWSER is None or DRIVER is None, reason="needs chromium and chromedriver"),
+]
 
 
 @pytest.fixture(scope="module")
@@ -38,29 +42,54 @@ def directory(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
         yield str(tmp_path_factory.mktemp("console"))
 
 
-@pytest.fixture(scope="module")
-def console(directory: str) -> Iterator[str]:
-    """The console's address, with a cluster of its own."""
+@contextmanager
+def cluster_with_console(directory: str) -> Iterator[str]:
+    """Run a cluster with three topics during the block. Yields the address of its console."""
     status, said, complaint = klamm(
         "up", "--detach", "--http", "--dir", directory, "--base-port", "0"
     )
     assert status == 0, complaint
-    for topic, count in (("orders", "12"), ("payments", "12"), ("shown", "6")):
-        status, _, complaint = klamm(
-            "topics", "create", topic, "--partitions", count, "--dir", directory
-        )
-        assert status == 0, complaint
-    address = said.split()[-1]
-    yield address
-    assert klamm("down", "--dir", directory)[0] == 0
+    try:
+        for topic, count in (("orders", "12"), ("payments", "12"), ("shown", "6")):
+            status, _, complaint = klamm(
+                "topics", "create", topic, "--partitions", count, "--dir", directory
+            )
+            assert status == 0, complaint
+        yield said.split()[-1]
+    finally:
+        assert klamm("down", "--dir", directory)[0] == 0
+
+
+@pytest.fixture(scope="module")
+def console(directory: str) -> Iterator[str]:
+    """The address of the console of a shared cluster. Tests that take nodes down use `own`."""
+    with cluster_with_console(directory) as address:
+        yield address
 
 
 @pytest.fixture
 def page(console: str, tmp_path: Path) -> Iterator[webdriver.Chrome]:
-    if BROWSER is None or DRIVER is None:
-        pytest.skip("needs chromium and chromedriver")
     with browser_at(console, tmp_path) as browser:
         yield browser
+
+
+class OwnConsole(NamedTuple):
+    """The console of a cluster that only one test uses."""
+
+    page: webdriver.Chrome
+    address: str
+    directory: str
+
+
+@pytest.fixture
+def own(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[OwnConsole]:
+    monkeypatch.setenv("KLAMM_STATE_DIR", str(tmp_path / "state"))
+    directory = str(tmp_path / "cluster")
+    with (
+        cluster_with_console(directory) as address,
+        browser_at(address, tmp_path / "browser") as page,
+    ):
+        yield OwnConsole(page, address, directory)
 
 
 def until(condition: Callable[[], object], what: str) -> None:
@@ -151,7 +180,8 @@ def other_console(*options: str) -> Iterator[str]:
             other.terminate()
 
 
-def test_failovers_are_shown(page: webdriver.Chrome) -> None:
+def test_failovers_are_shown(own: OwnConsole) -> None:
+    page = own.page
     until(lambda: replicas(page, "broker-1") == {"leader", "in sync"}, "the topic")
     active = leader(page)
     press(page, f"kill {active}")
@@ -177,19 +207,17 @@ def test_failovers_are_shown(page: webdriver.Chrome) -> None:
     assert not page.find_element(By.ID, "problem").is_displayed()
 
 
-def test_of_another_cluster_only_the_metadata_log_is_shown(
-    page: webdriver.Chrome, console: str, directory: str
-) -> None:
-    addresses = ",".join(node.address for node in cluster_file.read(Path(directory)).controllers)
+def test_of_another_cluster_only_the_metadata_log_is_shown(own: OwnConsole) -> None:
+    page = own.page
+    addresses = ",".join(
+        node.address for node in cluster_file.read(Path(own.directory)).controllers
+    )
     with other_console("--controller", addresses) as other:
-        try:
-            page.get(other)
-            httpx.post(f"{console}api/nodes/broker-2/kill", timeout=30).raise_for_status()
-            until(lambda: replicas(page, "broker-2") == {"offline"}, "the replicas to be offline")
-            assert "broker 2 disconnected" in open_event(page, "broker-2", "fencing").text
-            assert not re.search("killed|fenced after", text(page, "timeline"))
-        finally:
-            httpx.post(f"{console}api/nodes/broker-2/start", timeout=PROCESSES_S)
+        page.get(other)
+        httpx.post(f"{own.address}api/nodes/broker-2/kill", timeout=30).raise_for_status()
+        until(lambda: replicas(page, "broker-2") == {"offline"}, "the replicas to be offline")
+        assert "broker 2 disconnected" in open_event(page, "broker-2", "fencing").text
+        assert not re.search("killed|fenced after", text(page, "timeline"))
 
 
 def test_the_first_screen_reaches_the_partitions(page: webdriver.Chrome) -> None:
@@ -336,7 +364,8 @@ def test_the_page_says_why_a_partition_has_its_leader(page: webdriver.Chrome) ->
     assert type_key(Keys.ESCAPE) == "shown-4"
 
 
-def test_the_network_is_cut_and_healed(page: webdriver.Chrome, directory: str) -> None:
+def test_the_network_is_cut_and_healed(own: OwnConsole) -> None:
+    page = own.page
     former = leader(page)
     one, another = sorted({"controller-1", "controller-2", "controller-3"} - {former})
     until(lambda: f"hears {another}" in strip(page, one).splitlines(), "pings between standbys")
@@ -354,7 +383,7 @@ def test_the_network_is_cut_and_healed(page: webdriver.Chrome, directory: str) -
     shows(page, "timeline", f"{former} replaced after")
 
     # A command that is given only the isolated controller finds the other side, too.
-    address = cluster_file.read(Path(directory)).node(former).address
+    address = cluster_file.read(Path(own.directory)).node(former).address
     until(lambda: " leader " in klamm("quorum", "describe", "--controller", address)[1], "roles")
     until(lambda: " active " in klamm("status", "--controller", address)[1], "the status")
 
@@ -380,9 +409,10 @@ def test_the_network_is_cut_and_healed(page: webdriver.Chrome, directory: str) -
     shows(page, "cuts", "No node is cut off")
 
 
-def test_the_loss_of_the_majority_is_shown(page: webdriver.Chrome, directory: str) -> None:
+def test_the_loss_of_the_majority_is_shown(own: OwnConsole) -> None:
     """By a console that cannot see the processes, and by one that starts during the outage."""
-    controllers = cluster_file.read(Path(directory)).controllers
+    page = own.page
+    controllers = cluster_file.read(Path(own.directory)).controllers
     active = leader(page)
     killed, paused = (node for node in controllers if node.name != active)
     with other_console("--controller", ",".join(node.address for node in controllers)) as other:
@@ -390,30 +420,26 @@ def test_the_loss_of_the_majority_is_shown(page: webdriver.Chrome, directory: st
         shows(page, "docker-hint", "docker kill")
         assert not page.find_element(By.ID, "network").is_displayed()
         leader(page)
-        try:
-            assert klamm("kill", killed.name, "--dir", directory)[0] == 0
-            shows(page, "controllers", f"{killed.node_id} unreachable")
-            assert klamm("pause", paused.name, "--dir", directory)[0] == 0
-            shows(page, "controllers", f"{paused.node_id} unreachable")
-            shows(page, "controllers", r"leaderless (prospective|unattached|follower) \d+")
-            shows(page, "verdict", r"(?s)change\?\sNo\s.*written\?\sUnknown")
-            assert "active" not in text(page, "controllers") + text(page, "brokers")
-            assert "last known state" in text(page, "h-topics")
-            assert not page.find_elements(By.CSS_SELECTOR, ".partition:enabled")
-            shows(page, "h-history", "last known")
-            shows(page, "timeline", "(?s)created orders.*no active controller can be reached")
+        assert klamm("kill", killed.name, "--dir", own.directory)[0] == 0
+        shows(page, "controllers", f"{killed.node_id} unreachable")
+        assert klamm("pause", paused.name, "--dir", own.directory)[0] == 0
+        shows(page, "controllers", f"{paused.node_id} unreachable")
+        shows(page, "controllers", r"leaderless (prospective|unattached|follower) \d+")
+        shows(page, "verdict", r"(?s)change\?\sNo\s.*written\?\sUnknown")
+        assert "active" not in text(page, "controllers") + text(page, "brokers")
+        assert "last known state" in text(page, "h-topics")
+        assert not page.find_elements(By.CSS_SELECTOR, ".partition:enabled")
+        shows(page, "h-history", "last known")
+        shows(page, "timeline", "(?s)created orders.*no active controller can be reached")
 
-            with other_console("--dir", directory) as late:
-                page.get(late)
-                shows(page, "controllers", f"{killed.name} {killed.node_id} down")
-                shows(page, "brokers", "broker-1 unknown")
-                assert text(page, "topics") == "unavailable"
-                press(page, f"resume {paused.name}")
-                leader(page)
-                shows(page, "topics", "orders")
-            shows(page, "verdict", r"change\?\sUnknown")
-            assert not page.find_elements(By.CSS_SELECTOR, "#nodes button:enabled")
-            shows(page, "h-history", "last known")
-        finally:
-            klamm("resume", paused.name, "--dir", directory)
-            klamm("start", killed.name, "--dir", directory)
+        with other_console("--dir", own.directory) as late:
+            page.get(late)
+            shows(page, "controllers", f"{killed.name} {killed.node_id} down")
+            shows(page, "brokers", "broker-1 unknown")
+            assert text(page, "topics") == "unavailable"
+            press(page, f"resume {paused.name}")
+            leader(page)
+            shows(page, "topics", "orders")
+        shows(page, "verdict", r"change\?\sUnknown")
+        assert not page.find_elements(By.CSS_SELECTOR, "#nodes button:enabled")
+        shows(page, "h-history", "last known")

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -23,8 +24,8 @@ UNKNOWN = "may have been applied"
 CREATE_GROUP = "--group shop --topic orders --reset-offsets --to-earliest --execute"
 
 
-@pytest.fixture(scope="module")
-def three() -> Iterator[Cluster]:
+@contextmanager
+def three_brokers() -> Iterator[Cluster]:
     with Cluster(controllers=1, brokers=3) as cluster:
         cluster.create_topic("orders")
         servers = ("--bootstrap-server", cluster.bootstrap_servers)
@@ -32,10 +33,22 @@ def three() -> Iterator[Cluster]:
         yield cluster
 
 
+@pytest.fixture(scope="module")
+def three() -> Iterator[Cluster]:
+    with three_brokers() as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def own_three() -> Iterator[Cluster]:
+    with three_brokers() as cluster:
+        yield cluster
+
+
 @pytest.mark.parametrize("silence", ["paused", "cut"])
-def test_a_silent_first_bootstrap_server_stops_nothing(three: Cluster, silence: str) -> None:
-    servers = ("--bootstrap-server", three.bootstrap_servers)
-    with getattr(three, silence)("broker-1"):
+def test_a_silent_first_bootstrap_server_stops_nothing(own_three: Cluster, silence: str) -> None:
+    servers = ("--bootstrap-server", own_three.bootstrap_servers)
+    with getattr(own_three, silence)("broker-1"):
         # These two ask every broker, and begin while broker-1 is not fenced yet.
         if silence == "paused":
             kafka_command("kafka-consumer-groups", *servers, "--list")
@@ -47,9 +60,9 @@ def test_a_silent_first_bootstrap_server_stops_nothing(three: Cluster, silence: 
             "topics", "create", silence, "--replication-factor", "1", *servers, "--timeout", "30"
         )
         assert status == 0, complaint
-        assert three.coordinator("shop") != "broker-1"
-        assert "orders" in over_rest(three, "GET", "/topics").text
-    three.until(three.in_sync, "broker-1 to be back")
+        assert own_three.coordinator("shop") != "broker-1"
+        assert "orders" in over_rest(own_three, "GET", "/topics").text
+    own_three.until(own_three.in_sync, "broker-1 to be back")
 
 
 def over_rest(kafka: Cluster, method: str, path: str, body: object = None) -> httpx.Response:
