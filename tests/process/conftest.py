@@ -1,7 +1,7 @@
 """Fixtures of the tests with real processes: clusters, and a check of their nodes."""
 
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import ExitStack, closing
 from pathlib import Path
 
 import pytest
@@ -52,3 +52,11 @@ def nodes(tmp_path: Path) -> Iterator[Nodes]:
     """For a test that starts its nodes itself."""
     with closing(Nodes(tmp_path)) as made:
         yield made
+
+
+@pytest.fixture
+def cleanup() -> Iterator[ExitStack]:
+    """Closes a test's clients, even if the test fails. List it after the cluster's fixture, so that
+    they are closed while the cluster is still running."""
+    with ExitStack() as stack:
+        yield stack

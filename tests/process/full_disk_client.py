@@ -9,6 +9,7 @@ import sys
 import time
 from collections.abc import Callable
 from concurrent.futures import Future
+from contextlib import closing
 from typing import Any
 
 from confluent_kafka import OFFSET_END, Consumer, KafkaError, Producer, TopicPartition
@@ -60,10 +61,10 @@ class Client:
     def read(self) -> None:
         """Read the first record of the other topic."""
         consumer = Consumer({**self._settings, "group.id": "unused", "enable.auto.commit": False})
-        consumer.assign([TopicPartition(OTHER, 0, 0)])
-        (message,) = consumer.consume(1, TIMEOUT_S)
-        assert (message.error(), message.offset()) == (None, 0)
-        consumer.close()
+        with closing(consumer):
+            consumer.assign([TopicPartition(OTHER, 0, 0)])
+            (message,) = consumer.consume(1, TIMEOUT_S)
+            assert (message.error(), message.offset()) == (None, 0)
 
     def write(self) -> None:
         """Produce some megabytes to the other topic, with retries."""

@@ -1,5 +1,7 @@
 """Clients that go on while nodes are killed, in clusters with or without TLS and ACLs."""
 
+from contextlib import closing
+
 import confluent_kafka
 from confluent_kafka import Consumer, Producer, TopicPartition
 
@@ -123,26 +125,25 @@ def kill_coordinators(cluster: Running, protocol: str) -> None:
     """Kill the coordinator of a group twice. No committed offset may decrease."""
     topic = f"survives-{protocol}"
     produce(cluster, topic)
-    member = consumer(cluster, "survivor", topic, protocol)
-    committed: dict[int, int] = {}
-    for _ in range(2):
-        for _ in range(20):
+    with closing(consumer(cluster, "survivor", topic, protocol)) as member:
+        committed: dict[int, int] = {}
+        for _ in range(2):
+            for _ in range(20):
+                _commit_next(member, committed)
+            index = partition_of("survivor", len(cluster.topics(OFFSETS_TOPIC)[0].partitions))
+            coordinator = f"broker-{cluster.topics(OFFSETS_TOPIC)[0].partitions[index].leader_id}"
+            cluster.kill(coordinator)
             _commit_next(member, committed)
-        index = partition_of("survivor", len(cluster.topics(OFFSETS_TOPIC)[0].partitions))
-        coordinator = f"broker-{cluster.topics(OFFSETS_TOPIC)[0].partitions[index].leader_id}"
-        cluster.kill(coordinator)
-        _commit_next(member, committed)
-        parts = [TopicPartition(topic, number) for number in committed]
-        found = {
-            partition.partition: partition.offset
-            for partition in member.committed(parts, PROCESSES_S)
-        }
-        assert not (
-            {partition for partition, offset in committed.items() if found[partition] < offset}
-        )
-        cluster.start_node(coordinator)
-        cluster.wait_in_sync()
-    member.close()
+            parts = [TopicPartition(topic, number) for number in committed]
+            found = {
+                partition.partition: partition.offset
+                for partition in member.committed(parts, PROCESSES_S)
+            }
+            assert not (
+                {partition for partition, offset in committed.items() if found[partition] < offset}
+            )
+            cluster.start_node(coordinator)
+            cluster.wait_in_sync()
 
 
 def _commit_next(member: Consumer, committed: dict[int, int]) -> None:

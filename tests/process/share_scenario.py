@@ -9,6 +9,7 @@ prints it, and fails if it is not what Apache Kafka 4.4 showed. The brokers need
 import sys
 import time
 from collections.abc import Iterator
+from contextlib import closing
 from uuid import uuid4
 
 from confluent_kafka import (
@@ -77,13 +78,13 @@ def run(bootstrap_servers: str) -> Iterator[str]:
         other.subscribe([name])
         yield f"lock expired: {_answer(other, ACCEPT)}"
     reader = Consumer({**settings, "group.id": f"readers-of-{name}", "fetch.wait.max.ms": 10})
-    reader.assign([TopicPartition(f"dlq.{name}", 0, 0)])
-    for letter in reader.consume(2, PROCESSES_S):
-        headers = dict(letter.headers() or ())
-        origin = ", ".join(f"{key}={_text(value)}" for key, value in headers.items())
-        origin = origin.replace("__dlq.errors.", "").replace(name, "jobs")
-        yield f"dead letter: {_text(letter.value())}, {origin}"
-    reader.close()
+    with closing(reader):
+        reader.assign([TopicPartition(f"dlq.{name}", 0, 0)])
+        for letter in reader.consume(2, PROCESSES_S):
+            headers = dict(letter.headers() or ())
+            origin = ", ".join(f"{key}={_text(value)}" for key, value in headers.items())
+            origin = origin.replace("__dlq.errors.", "").replace(name, "jobs")
+            yield f"dead letter: {_text(letter.value())}, {origin}"
 
 
 def _create(admin: AdminClient, name: str) -> None:

@@ -9,6 +9,7 @@ import shutil
 import subprocess
 import time
 from collections.abc import Callable, Iterable
+from contextlib import closing
 from importlib import import_module
 from itertools import count
 from typing import Any
@@ -138,9 +139,8 @@ def test_confluent_kafka_deletes_records(cluster: Running) -> None:
 @pytest.mark.parametrize("config", SETTINGS, ids=str)
 def test_kafka_python(one_broker: Callable[[], str], config: dict[str, Any]) -> None:
     topic = f"kafka-python-{SETTINGS.index(config)}"
-    admin = KafkaAdminClient(bootstrap_servers=one_broker())
-    admin.create_topics([KafkaNewTopic(topic, PARTITIONS, 3)])
-    admin.close()
+    with closing(KafkaAdminClient(bootstrap_servers=one_broker())) as admin:
+        admin.create_topics([KafkaNewTopic(topic, PARTITIONS, 3)])
     kafka_python_send(one_broker(), topic, 3_000, **config)
     assert_whole(kafka_python_read(one_broker(), topic, 3_000), 3_000)
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import time
+from contextlib import closing
 
 import aiokafka
 import kafka
@@ -29,15 +30,15 @@ def by_confluent(cluster: Running) -> Found:
 
 def by_kafka_python(cluster: Running) -> Found:
     reader = kafka.KafkaConsumer(bootstrap_servers=cluster.bootstrap_servers.split(","))
-    partition = kafka.TopicPartition(TOPIC, 0)
-    reader.assign([partition])
-    reader.seek(partition, 0)
-    end = reader.end_offsets([partition])[partition]
-    found = []
-    while reader.position(partition) < end:
-        for records in reader.poll(1_000).values():
-            found += [(record.offset, record.key, record.value) for record in records]
-    reader.close()
+    with closing(reader):
+        partition = kafka.TopicPartition(TOPIC, 0)
+        reader.assign([partition])
+        reader.seek(partition, 0)
+        end = reader.end_offsets([partition])[partition]
+        found = []
+        while reader.position(partition) < end:
+            for records in reader.poll(1_000).values():
+                found += [(record.offset, record.key, record.value) for record in records]
     return found
 
 

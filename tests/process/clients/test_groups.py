@@ -1,6 +1,7 @@
 """Consumer groups of real clients, while their coordinators are killed."""
 
 import asyncio
+from contextlib import ExitStack, closing
 
 import aiokafka
 import kafka
@@ -32,10 +33,15 @@ PROTOCOLS = pytest.mark.parametrize(
 
 @pytest.mark.smoke
 @PROTOCOLS
-def test_two_consumers_share_a_topic(cluster: Running, protocols: tuple[str, ...]) -> None:
+def test_two_consumers_share_a_topic(
+    cluster: Running, cleanup: ExitStack, protocols: tuple[str, ...]
+) -> None:
     topic = f"shared-{'-'.join(protocols)}"
     produce(cluster, topic)
-    members = [consumer(cluster, topic, topic, protocol) for protocol in protocols]
+    members = [
+        cleanup.enter_context(closing(consumer(cluster, topic, topic, protocol)))
+        for protocol in protocols
+    ]
     values: list[bytes] = []
 
     def shared() -> bool:
@@ -50,8 +56,6 @@ def test_two_consumers_share_a_topic(cluster: Running, protocols: tuple[str, ...
     until(shared, "each consumer to have half, and all records to be read")
     owned = [part.partition for member in members for part in member.assignment()]
     assert sorted(owned) == list(range(GROUP_PARTITIONS))
-    for member in members:
-        member.close()
 
 
 def test_kafka_python_subscribes(cluster: Running) -> None:
@@ -63,9 +67,9 @@ def test_kafka_python_subscribes(cluster: Running) -> None:
         auto_offset_reset="earliest",
         consumer_timeout_ms=PROCESSES_S * 1_000,
     )
-    values = {next(reader).value for _ in range(GROUP_RECORDS)}
-    reader.commit()
-    reader.close()
+    with closing(reader):
+        values = {next(reader).value for _ in range(GROUP_RECORDS)}
+        reader.commit()
     assert len(values) == GROUP_RECORDS
 
 
@@ -96,12 +100,13 @@ def test_the_lag_is_exported_for_partitions_of_all_brokers(cluster: Running) -> 
     for value in range(GROUP_RECORDS):
         producer.produce("lagging", str(value).encode(), partition=value % GROUP_PARTITIONS)
     assert producer.flush(PROCESSES_S) == 0
-    member = consumer(cluster, "laggard", "lagging")
-    until(lambda: member.poll(0.1) is not None, "a record")
-    member.commit(
-        offsets=[TopicPartition("lagging", partition, 10) for partition in range(GROUP_PARTITIONS)]
-    )
-    member.close()
+    with closing(consumer(cluster, "laggard", "lagging")) as member:
+        until(lambda: member.poll(0.1) is not None, "a record")
+        member.commit(
+            offsets=[
+                TopicPartition("lagging", partition, 10) for partition in range(GROUP_PARTITIONS)
+            ]
+        )
 
     def lag() -> float:
         shown = [cluster.metrics(broker) for broker in cluster.brokers]

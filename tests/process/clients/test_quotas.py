@@ -1,6 +1,7 @@
 """Clients that exceed their quotas are throttled, and others are not."""
 
 import time
+from contextlib import closing
 from typing import Any
 
 import pytest
@@ -51,15 +52,14 @@ def send(client: Client) -> float:
 def read_until_told_to_wait(client: Client) -> int:
     """Returns the number of records that were read before the client was throttled."""
     settings = {"group.id": "quotas", "fetch.message.max.bytes": 4 * RECORD_BYTES}
-    consumer = Consumer({**client.settings, **settings})
-    consumer.assign([TopicPartition(TOPIC, 0, 0)])
-    found = 0
-    deadline_s = time.monotonic() + PROCESSES_S
-    while found < 2 * RECORDS and not client.waits_s:
-        assert time.monotonic() < deadline_s, f"{found} records"
-        message = consumer.poll(0.1)
-        found += message is not None and message.error() is None
-    consumer.close()
+    with closing(Consumer({**client.settings, **settings})) as consumer:
+        consumer.assign([TopicPartition(TOPIC, 0, 0)])
+        found = 0
+        deadline_s = time.monotonic() + PROCESSES_S
+        while found < 2 * RECORDS and not client.waits_s:
+            assert time.monotonic() < deadline_s, f"{found} records"
+            message = consumer.poll(0.1)
+            found += message is not None and message.error() is None
     return found
 
 

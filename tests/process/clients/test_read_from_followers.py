@@ -1,7 +1,7 @@
 """Consumers with `client.rack` read from the follower in that rack (KIP-392). Broker N is in rack
 N."""
 
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 
 import pytest
@@ -38,35 +38,35 @@ def test_a_consumer_goes_on_at_the_leader_without_its_follower(kafka: Cluster) -
             "auto.offset.reset": "earliest",
         }
     )
-    consumer.subscribe(["orders"])
-    values: list[str] = []
+    with closing(consumer):
+        consumer.subscribe(["orders"])
+        values: list[str] = []
 
-    def sell(count: int) -> None:
-        """Produce records, and consume them."""
-        expected = [str(number) for number in range(len(values) + count)]
-        for value in expected[len(values) :]:
-            kafka.produce("orders", value)
+        def sell(count: int) -> None:
+            """Produce records, and consume them."""
+            expected = [str(number) for number in range(len(values) + count)]
+            for value in expected[len(values) :]:
+                kafka.produce("orders", value)
 
-        def is_read() -> bool:
-            message = consumer.poll(0.1)
-            if message is not None and not message.error():
-                values.append((message.value() or b"").decode())
-            return len(values) >= len(expected)
+            def is_read() -> bool:
+                message = consumer.poll(0.1)
+                if message is not None and not message.error():
+                    values.append((message.value() or b"").decode())
+                return len(values) >= len(expected)
 
-        with suppress(TimeoutError):  # A missing record must fail the assert, not be a timeout.
-            kafka.until(is_read, "the records to arrive", timeout=PROCESSES_S)
-        assert values == expected
+            with suppress(TimeoutError):  # A missing record must fail the assert, not be a timeout.
+                kafka.until(is_read, "the records to arrive", timeout=PROCESSES_S)
+            assert values == expected
 
-    sell(10)
-    assert served.hits
-    with kafka.killed(near):
         sell(10)
-    kafka.until(lambda: kafka.in_sync("orders"), "the follower to be back")
-    sell(10)
-    with kafka.cut(near, *(node for node in kafka.nodes if node != near)):
+        assert served.hits
+        with kafka.killed(near):
+            sell(10)
+        kafka.until(lambda: kafka.in_sync("orders"), "the follower to be back")
         sell(10)
-    assert consumer.poll(0.5) is None, "a record was repeated"
-    consumer.close()
+        with kafka.cut(near, *(node for node in kafka.nodes if node != near)):
+            sell(10)
+        assert consumer.poll(0.5) is None, "a record was repeated"
 
 
 @pytest.mark.system

@@ -4,6 +4,7 @@ import asyncio
 import ssl
 import time
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -86,16 +87,15 @@ def test_confluent_kafka(node: SecuredNode, mechanism: str) -> None:
     value = f"confluent-{mechanism}"
     assert sent(Producer(node.confluent(mechanism, "alice")), value) is None
     reads = {"group.id": "shop", "auto.offset.reset": "earliest", "enable.auto.commit": False}
-    consumer = Consumer(node.confluent(mechanism, "alice", **reads))
-    consumer.subscribe([TOPIC])
-    deadline_s = time.monotonic() + PROCESSES_S
-    while time.monotonic() < deadline_s:
-        message = consumer.poll(1)
-        if message is not None and message.value() == value.encode():
-            break
-    else:
-        raise AssertionError(f"{value} is not read")
-    consumer.close()
+    with closing(Consumer(node.confluent(mechanism, "alice", **reads))) as consumer:
+        consumer.subscribe([TOPIC])
+        deadline_s = time.monotonic() + PROCESSES_S
+        while time.monotonic() < deadline_s:
+            message = consumer.poll(1)
+            if message is not None and message.value() == value.encode():
+                break
+        else:
+            raise AssertionError(f"{value} is not read")
 
 
 class TokenOfAlice(KafkaTokenProvider):
@@ -123,10 +123,9 @@ def test_kafka_python(node: SecuredNode, mechanism: str) -> None:
         settings["sasl_plain_password"] = "alice-secret"
         if mechanism == "OAUTHBEARER":
             settings["sasl_oauth_token_provider"] = TokenOfAlice(node)
-    producer = kafka.KafkaProducer(**settings)
-    value = f"kafka-python-{mechanism}".encode()
-    producer.send(TOPIC, value).get(PROCESSES_S)
-    producer.close()
+    with closing(kafka.KafkaProducer(**settings)) as producer:
+        value = f"kafka-python-{mechanism}".encode()
+        producer.send(TOPIC, value).get(PROCESSES_S)
     consumer = kafka.KafkaConsumer(
         TOPIC,
         group_id="shop",
@@ -135,8 +134,8 @@ def test_kafka_python(node: SecuredNode, mechanism: str) -> None:
         consumer_timeout_ms=int(PROCESSES_S * 1_000),
         **settings,
     )
-    assert value in (row.value for row in consumer)
-    consumer.close()
+    with closing(consumer):
+        assert value in (row.value for row in consumer)
 
 
 class AsyncTokenOfAlice(AbstractTokenProvider):

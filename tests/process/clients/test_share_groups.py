@@ -2,6 +2,7 @@
 letters."""
 
 import time
+from contextlib import ExitStack, closing
 
 import pytest
 from confluent_kafka import AcknowledgeType, ShareConsumer
@@ -31,14 +32,16 @@ def member(kafka: Cluster, client_id: str = "worker") -> ShareConsumer:
     return consumer
 
 
-def test_each_record_is_accepted_once_although_a_broker_is_killed(kafka: Cluster) -> None:
+def test_each_record_is_accepted_once_although_a_broker_is_killed(
+    kafka: Cluster, cleanup: ExitStack
+) -> None:
     kafka.create_topic(TOPIC, partitions=2)
     kafka.configure_group(
         GROUP, share_auto_offset_reset="earliest", share_record_lock_duration_ms=1_000
     )
     for number in range(COUNT):
         kafka.produce(TOPIC, str(number))
-    members = [member(kafka) for _ in range(2)]
+    members = [cleanup.enter_context(closing(member(kafka))) for _ in range(2)]
     accepted: set[bytes] = set()
     unknown: set[bytes] = set()
     """The response was lost, or an error: they may come again."""
@@ -58,8 +61,6 @@ def test_each_record_is_accepted_once_although_a_broker_is_killed(kafka: Cluster
             failed = {place.partition for place, error in outcome.items() if error is not None}
             for record in records:
                 (unknown if record.partition() in failed else accepted).add(record.value() or b"")
-    for consumer in members:
-        consumer.close()
 
 
 @pytest.mark.smoke
@@ -71,30 +72,28 @@ def test_who_has_which_record(kafka: Cluster) -> None:
     kafka.create_topic(TOPIC)
     kafka.configure_group(GROUP, share_auto_offset_reset="earliest")
     kafka.produce(TOPIC, "one", "two")
-    slow = member(kafka, "slow")
-    other = member(kafka, "other")
-    first = take(slow)
-    assert [record.value() for record in first] == [b"one", b"two"]
-    assert kafka.share_group(GROUP) == [
-        SharedRecord(
-            topic=TOPIC,
-            partition=0,
-            offset=offset,
-            state="acquired",
-            deliveries=1,
-            client_id="slow",
+    with closing(member(kafka, "slow")) as slow:
+        with closing(member(kafka, "other")) as other:
+            first = take(slow)
+            assert [record.value() for record in first] == [b"one", b"two"]
+            assert kafka.share_group(GROUP) == [
+                SharedRecord(
+                    topic=TOPIC,
+                    partition=0,
+                    offset=offset,
+                    state="acquired",
+                    deliveries=1,
+                    client_id="slow",
+                )
+                for offset in range(2)
+            ]
+            kafka.advance(seconds=30, clients=True)
+            assert [record.delivery_count() for record in take(other)] == [2, 2]
+            assert {record.client_id for record in kafka.share_group(GROUP)} == {"other"}
+        kafka.until(
+            lambda: (
+                [(record.state, record.deliveries) for record in kafka.share_group(GROUP)]
+                == [("available", 2)] * 2
+            ),
+            "both are free again",
         )
-        for offset in range(2)
-    ]
-    kafka.advance(seconds=30, clients=True)
-    assert [record.delivery_count() for record in take(other)] == [2, 2]
-    assert {record.client_id for record in kafka.share_group(GROUP)} == {"other"}
-    other.close()
-    kafka.until(
-        lambda: (
-            [(record.state, record.deliveries) for record in kafka.share_group(GROUP)]
-            == [("available", 2)] * 2
-        ),
-        "both are free again",
-    )
-    slow.close()

@@ -7,10 +7,10 @@ A consumer of committed records must find each result once.
 """
 
 import json
-import subprocess
 import sys
 import time
 from collections.abc import Callable
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -19,6 +19,7 @@ from confluent_kafka import Producer
 from broker.coordination.led_partitions import partition_of
 from broker.groups.coordinator import OFFSETS_TOPIC
 from broker.transactions.coordinator import TRANSACTIONS_TOPIC
+from tests.child_process import child_process
 from tests.deadline import PROCESSES_S
 from tests.process.kill_scenarios import EXACTLY_ONCE
 from tests.process.running import Running
@@ -51,8 +52,6 @@ def test_each_record_is_processed_exactly_once(own_cluster: Running, tmp_path: P
     producer = Producer({**own_cluster.client_settings, "enable.idempotence": True})
     settings = json.dumps(own_cluster.client_settings)
     command = [sys.executable, "-c", EXACTLY_ONCE, settings, source, target, "classic", "10"]
-    log = (tmp_path / "application.log").open("w")
-    application = subprocess.Popen(command, stderr=log)
     sent = 0
 
     def send_more() -> None:
@@ -74,7 +73,8 @@ def test_each_record_is_processed_exactly_once(own_cluster: Running, tmp_path: P
         lambda: coordinator(own_cluster, OFFSETS_TOPIC, source),
         lambda: f"broker-{own_cluster.topics(target)[0].partitions[0].leader_id}",
     )
-    try:
+    with (tmp_path / "application.log").open("w") as log, ExitStack() as applications:
+        application = applications.enter_context(child_process(command, stderr=log))
         send_more()
         wait_for_results()
         for victim in killed:
@@ -85,12 +85,8 @@ def test_each_record_is_processed_exactly_once(own_cluster: Running, tmp_path: P
             send_more()
             application.kill()
             application.wait()
-            application = subprocess.Popen(command, stderr=log)
+            application = applications.enter_context(child_process(command, stderr=log))
             wait_for_results()
             for name in names:
                 own_cluster.start_node(name)
             own_cluster.wait_in_sync()
-    finally:
-        application.kill()
-        application.wait()
-        log.close()

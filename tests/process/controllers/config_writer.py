@@ -1,5 +1,7 @@
 """Makes the metadata log long, without making the state larger."""
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from functools import partial
 
 from klamm.common.errors import ErrorCode
@@ -76,11 +78,22 @@ class ConfigWriter:
         return (await self._client.describe_quorum()).quorum.high_watermark
 
     async def close(self) -> None:
+        self.ending = True
         await self._client.close()
 
 
-async def open_writer(cluster: Running) -> ConfigWriter:
-    return ConfigWriter(cluster)  # The client belongs to the event loop in which it was created.
+@contextmanager
+def config_writer(cluster: Running) -> Iterator[ConfigWriter]:
+    """A writer for the cluster's event loop. It stops writing when the block ends."""
+
+    async def create() -> ConfigWriter:
+        return ConfigWriter(cluster)  # The client belongs to the loop in which it was created.
+
+    writer = cluster.do(create())
+    try:
+        yield writer
+    finally:
+        cluster.do(writer.close())
 
 
 def begins_at(cluster: Running, name: str) -> int:

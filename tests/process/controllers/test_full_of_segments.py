@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from tests.deadline import PROCESSES_S
-from tests.process.controllers.config_writer import begins_at, create_topics, open_writer, values
+from tests.process.controllers.config_writer import begins_at, config_writer, create_topics, values
 from tests.process.running import Running, running
 from tests.process.small_disks import fill, small_disk
 
@@ -43,29 +43,28 @@ def test_old_segments_are_deleted_on_a_full_disk(own_cluster: Running) -> None:
         own_cluster.start_node(victim)
         lives = own_cluster.log(victim).count("quorum opened")
         fill(data_of(own_cluster, victim) / "ballast", but_bytes=ROOM_BYTES)
-        writer = own_cluster.do(open_writer(own_cluster))
+        with config_writer(own_cluster) as writer:
 
-        async def full() -> bool:
-            await writer.write(5)
-            return FULL in own_cluster.log(victim)
+            async def full() -> bool:
+                await writer.write(5)
+                return FULL in own_cluster.log(victim)
 
-        own_cluster.wait_for(full, f"the disk of {victim} to be full", PROCESSES_S)
+            own_cluster.wait_for(full, f"the disk of {victim} to be full", PROCESSES_S)
 
-        async def later() -> bool:
-            await writer.write(1)
-            return begins_at(own_cluster, victim) > 0
+            async def later() -> bool:
+                await writer.write(1)
+                return begins_at(own_cluster, victim) > 0
 
-        own_cluster.wait_for(later, f"the log of {victim} to begin later", PROCESSES_S)
-        # From now on, each commit needs this controller, and the records that it lacked.
-        own_cluster.kill(other)
+            own_cluster.wait_for(later, f"the log of {victim} to begin later", PROCESSES_S)
+            # From now on, each commit needs this controller, and the records that it lacked.
+            own_cluster.kill(other)
 
-        async def written() -> bool:
-            await writer.write(1)
-            return True
+            async def written() -> bool:
+                await writer.write(1)
+                return True
 
-        for _ in range(20):
-            own_cluster.wait_for(written, f"a write with {victim}", PROCESSES_S)
-        own_cluster.do(writer.close())
+            for _ in range(20):
+                own_cluster.wait_for(written, f"a write with {victim}", PROCESSES_S)
         assert values(own_cluster) == {writer.value}
         assert own_cluster.log(victim).count("quorum opened") == lives, (
             "the controller was restarted"

@@ -16,8 +16,8 @@ from tests.deadline import PROCESSES_S
 from tests.process.controllers.config_writer import (
     KEY,
     begins_at,
+    config_writer,
     create_topics,
-    open_writer,
     values,
 )
 from tests.process.running import Running, running
@@ -73,14 +73,13 @@ def produce_and_read(cluster: Running, broker: str, topic: str) -> None:
 
 def trim(cluster: Running) -> str:
     """Write until no controller has the beginning of the log. Returns the last value."""
-    writer = cluster.do(open_writer(cluster))
+    with config_writer(cluster) as writer:
 
-    async def trimmed() -> bool:
-        await writer.write(5)
-        return all(begins_at(cluster, controller) > 0 for controller in cluster.controllers)
+        async def trimmed() -> bool:
+            await writer.write(5)
+            return all(begins_at(cluster, controller) > 0 for controller in cluster.controllers)
 
-    cluster.wait_for(trimmed, "every log to begin later", PROCESSES_S)
-    cluster.do(writer.close())
+        cluster.wait_for(trimmed, "every log to begin later", PROCESSES_S)
     return writer.value
 
 
@@ -122,28 +121,27 @@ def test_a_broker_starts_from_a_snapshot_and_serves(small: Running) -> None:
 def test_a_controller_that_was_down_catches_up_by_snapshot(small: Running) -> None:
     active = small.active_controller()
     laggard = next(controller for controller in small.controllers if controller != active)
-    writer = small.do(open_writer(small))
-    small.stop(laggard)
-    told = small.log(laggard).count(INSTALLED)
-    has = small.do(writer.log_end())
+    with config_writer(small) as writer:
+        small.stop(laggard)
+        told = small.log(laggard).count(INSTALLED)
+        has = small.do(writer.log_end())
 
-    async def trimmed() -> bool:
-        await writer.write(5)
-        return begins_at(small, active) > has
+        async def trimmed() -> bool:
+            await writer.write(5)
+            return begins_at(small, active) > has
 
-    small.wait_for(trimmed, "the active controller's log to begin later", PROCESSES_S)
-    writing = asyncio.run_coroutine_threadsafe(writer.write(100_000), small.harness.loop)
-    small.start_node(laggard)
+        small.wait_for(trimmed, "the active controller's log to begin later", PROCESSES_S)
+        writing = asyncio.run_coroutine_threadsafe(writer.write(100_000), small.harness.loop)
+        small.start_node(laggard)
 
-    async def installed() -> bool:
-        return small.log(laggard).count(INSTALLED) > told
+        async def installed() -> bool:
+            return small.log(laggard).count(INSTALLED) > told
 
-    small.wait_for(installed, f"{laggard} to install a snapshot", PROCESSES_S)
-    writer.ending = True
-    writing.result(60)
-    # The other two controllers depend on this one now, and it has all their records.
-    small.kill(active)
-    small.wait_active_controller(other_than=active)
-    small.do(writer.close())
+        small.wait_for(installed, f"{laggard} to install a snapshot", PROCESSES_S)
+        writer.ending = True
+        writing.result(60)
+        # The other two controllers depend on this one now, and it has all their records.
+        small.kill(active)
+        small.wait_active_controller(other_than=active)
     assert values(small) == {writer.value}
     small.start_node(active)

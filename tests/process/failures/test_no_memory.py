@@ -6,6 +6,7 @@ RLIMIT_AS, the process runs on, and any line of its code can fail.
 
 import resource
 import sys
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -66,8 +67,9 @@ def limit_memory(pid: int) -> None:
     resource.prlimit(pid, resource.RLIMIT_AS, (most, resource.RLIM_INFINITY))
 
 
-def test_an_active_controller_without_memory_ends(own_cluster: Running) -> None:
+def test_an_active_controller_without_memory_ends(own_cluster: Running, cleanup: ExitStack) -> None:
     load = own_cluster.do(open_creator(own_cluster))
+    cleanup.callback(lambda: own_cluster.do(load.close()))
     own_cluster.wait_for(load.create, "a topic", PROCESSES_S)
     victim = own_cluster.active_controller()
     pid = own_cluster.cluster.node(victim).pid
@@ -102,7 +104,6 @@ def test_an_active_controller_without_memory_ends(own_cluster: Running) -> None:
     other = next(controller for controller in own_cluster.controllers if controller != victim)
     own_cluster.kill(other)
     own_cluster.wait_for(load.create, f"a topic with {victim}", PROCESSES_S)
-    own_cluster.do(load.close())
     names = {topic.name for topic in own_cluster.topics()}
     assert names >= set(load.acknowledged)
     own_cluster.start_node(other)

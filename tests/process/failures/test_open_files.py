@@ -6,7 +6,7 @@ import select
 import socket
 import sys
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import pytest
@@ -52,12 +52,11 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Running]:
 def flood(address: str) -> Iterator[list[socket.socket]]:
     """Open connections that send nothing."""
     host, _, port = address.rpartition(":")
-    made = [socket.create_connection((host, int(port)), timeout=PROCESSES_S) for _ in range(FLOOD)]
-    try:
-        yield made
-    finally:
-        for connection in made:
-            connection.close()
+    with ExitStack() as connections:
+        yield [
+            connections.enter_context(socket.create_connection((host, int(port)), PROCESSES_S))
+            for _ in range(FLOOD)
+        ]
 
 
 def count_closed(connections: list[socket.socket]) -> int:
@@ -77,7 +76,7 @@ async def create(client: ControllerClient, name: str) -> bool:
 
 @pytest.mark.parametrize("kind", ["controller", "broker"])
 def test_too_many_connections_are_closed_and_the_node_serves_others(
-    cluster: Running, kind: str
+    cluster: Running, cleanup: ExitStack, kind: str
 ) -> None:
     """Older connections are served, and new ones afterwards."""
     cluster.fresh_topic(f"{kind}-before", 3)
@@ -85,12 +84,12 @@ def test_too_many_connections_are_closed_and_the_node_serves_others(
     pid = cluster.cluster.node(victim).pid
     assert pid is not None
 
-    async def connected() -> ControllerClient:
-        client = ControllerClient(cluster.cluster.controller_addresses)
-        assert await create(client, f"{kind}-connected")
-        return client
+    async def new_client() -> ControllerClient:
+        return ControllerClient(cluster.cluster.controller_addresses)
 
-    client = cluster.do(connected())
+    client = cluster.do(new_client())
+    cleanup.callback(lambda: cluster.do(client.close()))
+    assert cluster.do(create(client, f"{kind}-connected"))
     with flood(cluster.address(victim)) as connections:
 
         async def refused() -> bool:
@@ -99,7 +98,6 @@ def test_too_many_connections_are_closed_and_the_node_serves_others(
         cluster.wait_for(refused, "the flood to be sent away", PROCESSES_S)
         assert len(os.listdir(f"/proc/{pid}/fd")) < FILES
         assert cluster.do(create(client, f"{kind}-meanwhile"))
-    cluster.do(client.close())
     cluster.fresh_topic(f"{kind}-after", 3)
     cluster.wait_in_sync()
     assert cluster.cluster.node(victim).running, "the node has ended"

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from klamm.testing import Cluster
+from tests.child_process import child_process
 
 pytestmark = [pytest.mark.process, pytest.mark.klamm(controllers=1, brokers=1)]
 
@@ -35,7 +36,7 @@ def test_a_terminated_consumer_commits_what_it_has_printed(kafka: Cluster) -> No
     consume = command(
         "kafka-console-consumer", kafka, "--topic", "terminated", "--group", "g", "--from-beginning"
     )
-    with subprocess.Popen(consume, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as first:
+    with child_process(consume, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as first:
         assert first.stdout is not None
         assert first.stdout.readline() == b"one\n"
         first.send_signal(signal.SIGTERM)
@@ -55,12 +56,12 @@ def test_a_consumer_ends_with_the_reader_of_its_output(kafka: Cluster) -> None:
     consume = command(
         "kafka-console-consumer", kafka, "--topic", "pipe", "--partition", "0", "--from-beginning"
     )
-    with subprocess.Popen(consume, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as consumer:
+    with child_process(consume, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as consumer:
         assert consumer.stdout is not None
         assert consumer.stderr is not None
         consumer.stdout.close()
         log = consumer.stderr.read().decode()
-    assert consumer.returncode == 0
+        assert consumer.wait(TIMEOUT_S) == 0
     assert "Unable to write to standard out, closing consumer." in log
 
 
@@ -90,7 +91,7 @@ def test_a_share_consumer_needs_a_share_group(kafka: Cluster) -> None:
 )
 def test_a_signal_ends_a_tool_that_waits_for_a_broker(tool: str, number: int) -> None:
     start = [str(BINARIES / tool), "--bootstrap-server", "127.0.0.1:1", "--topic", "orders"]
-    with subprocess.Popen(
+    with child_process(
         start, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE
     ) as waiting:
         assert waiting.stdin is not None

@@ -2,6 +2,7 @@
 the same for these cases, except for the ids."""
 
 import re
+from contextlib import closing
 
 import pytest
 from confluent_kafka import Consumer, Producer, ShareConsumer
@@ -26,25 +27,24 @@ def test_a_group_with_a_member(
     kafka.create_topic("orders", partitions=2)
     kafka.produce("orders", "an apple", "a plum", key="fruit")
     settings = {"group.id": "shop", "group.protocol": protocol, "auto.offset.reset": "earliest"}
-    member = Consumer({**kafka.client_settings, **settings, "client.id": "till"})
-    member.subscribe(["orders"])
-    assert len(member.consume(2, PROCESSES_S)) == 2
-    member.commit(asynchronous=False)
-    lines = printed("--describe").splitlines()
-    assert [line for line in lines if " 2 2 0 ID /127.0.0.1 till" in line]
-    epochs = "2 orders:0,1 2 orders:0,1" if protocol == "consumer" else "- orders:0,1 - -"
-    assert f"shop ID /127.0.0.1 till 2 {epochs}\n" in printed(
-        "--describe", "--members", "--verbose"
-    )
-    assert re.search(r"\(1\) (range|uniform) Stable 1\n", printed("--describe", "--state"))
-    assert "is inactive, but the current state is Stable." in printed(
-        "--reset-offsets", "--all-topics", "--to-earliest", "--execute"
-    )
-    assert "The group is not empty." in printed("--delete")
-    assert "Deleting offsets of a topic is forbidden" in printed(
-        "--delete-offsets", "--topic", "orders"
-    )
-    member.close()
+    with closing(Consumer({**kafka.client_settings, **settings, "client.id": "till"})) as member:
+        member.subscribe(["orders"])
+        assert len(member.consume(2, PROCESSES_S)) == 2
+        member.commit(asynchronous=False)
+        lines = printed("--describe").splitlines()
+        assert [line for line in lines if " 2 2 0 ID /127.0.0.1 till" in line]
+        epochs = "2 orders:0,1 2 orders:0,1" if protocol == "consumer" else "- orders:0,1 - -"
+        assert f"shop ID /127.0.0.1 till 2 {epochs}\n" in printed(
+            "--describe", "--members", "--verbose"
+        )
+        assert re.search(r"\(1\) (range|uniform) Stable 1\n", printed("--describe", "--state"))
+        assert "is inactive, but the current state is Stable." in printed(
+            "--reset-offsets", "--all-topics", "--to-earliest", "--execute"
+        )
+        assert "The group is not empty." in printed("--delete")
+        assert "Deleting offsets of a topic is forbidden" in printed(
+            "--delete-offsets", "--topic", "orders"
+        )
     printed("--reset-offsets", "--all-topics", "--to-earliest", "--execute")
     assert kafka.group("shop").lag == 2
 

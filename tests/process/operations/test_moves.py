@@ -10,6 +10,7 @@ import subprocess
 import sys
 import threading
 from collections.abc import Iterator
+from contextlib import ExitStack, closing
 from pathlib import Path
 
 import pytest
@@ -17,6 +18,7 @@ from confluent_kafka import OFFSET_BEGINNING, Consumer, TopicPartition
 
 from klamm.cli import reassign as reassign_command
 from klamm.cli.app import run
+from tests.child_process import child_process
 from tests.deadline import PROCESSES_S
 from tests.process.commands import kafka_command, klamm, run_kafka_command
 from tests.process.running import Running, running
@@ -53,6 +55,7 @@ class Reader:
             [TopicPartition(TOPIC, number, OFFSET_BEGINNING) for number in range(4)]
         )
         self._upto: int | None = None
+        self._closing = threading.Event()
         self._thread = threading.Thread(target=self._run, daemon=True)
         self._thread.start()
 
@@ -63,12 +66,16 @@ class Reader:
         assert not self._thread.is_alive(), f"{len(self.read)} of {count} records were read"
         return self.read
 
+    def close(self) -> None:
+        self._closing.set()
+        self._thread.join(PROCESSES_S)
+        self._consumer.close()
+
     def _run(self) -> None:
-        while self._upto is None or len(self.read) < self._upto:
+        while not self._closing.is_set() and (self._upto is None or len(self.read) < self._upto):
             for message in self._consumer.consume(1_000, timeout=0.1):
                 if message.error() is None:
                     self.read.append(placed(message))
-        self._consumer.close()
 
 
 def reassign(cluster: Running, *words: str) -> None:
@@ -86,11 +93,11 @@ def copies(broker: Path) -> list[Path]:
 
 @pytest.mark.smoke
 def test_partitions_leave_a_broker_although_their_new_broker_is_killed(
-    own_cluster: Running,
+    own_cluster: Running, cleanup: ExitStack
 ) -> None:
     own_cluster.fresh_topic(TOPIC, PARTITIONS, min_insync_replicas="2")
     reassign(own_cluster, TOPIC, "--to", "1,2,3")
-    reader = Reader(own_cluster.client_settings)
+    reader = cleanup.enter_context(closing(Reader(own_cluster.client_settings)))
     with Workload(own_cluster.client_settings, TOPIC, PARTITIONS) as load:
         load.wait_acknowledged(GO_ON)
         own_cluster.pause("broker-4")  # The new broker must get no records before it is killed.
@@ -152,7 +159,7 @@ def test_a_throttle_outlasts_ctrl_c_and_the_next_command_removes_it(
     fill(cluster, "slow")
     line = ("reassign", "slow:0", "--to", "2", "--dir", str(cluster.directory), "--throttle")
     command = [sys.executable, "-m", "klamm.cli", *line, "1"]
-    with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as process:
+    with child_process(command, stderr=subprocess.PIPE, text=True) as process:
         cluster.until(lambda: throttled_bytes(cluster, 2, "follower"), "a batch", PROCESSES_S)
         process.send_signal(signal.SIGINT)
         _, told = process.communicate(timeout=PROCESSES_S)

@@ -5,7 +5,6 @@ The tests need the baseline commit in git.
 """
 
 import json
-import subprocess
 import sys
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
@@ -21,6 +20,7 @@ from klamm.local_cluster.processes.node_process import python_module
 from klamm.v1.metadata_pb2 import WatchPartitionsRequest
 from klamm.v1.metadata_pb2_grpc import MetadataServiceStub
 from tests.baseline import source
+from tests.child_process import child_process
 from tests.deadline import PROCESSES_S, until
 from tests.process.commands import klamm, run_kafka_command
 from tests.process.kill_scenarios import EXACTLY_ONCE
@@ -127,11 +127,8 @@ def application(cluster: Running, protocol: str) -> Iterator[None]:
     """Run the exactly-once application on the topic that is named like the protocol."""
     settings = json.dumps(cluster.client_settings)
     arguments = (settings, protocol, f"{protocol}-doubled", protocol, str(RECORDS_PER_TRANSACTION))
-    with subprocess.Popen([sys.executable, "-c", EXACTLY_ONCE, *arguments]) as process:
-        try:
-            yield
-        finally:
-            process.kill()
+    with child_process([sys.executable, "-c", EXACTLY_ONCE, *arguments]):
+        yield
 
 
 @pytest.fixture

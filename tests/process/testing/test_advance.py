@@ -1,5 +1,6 @@
 """`kafka.advance`: what is due after days is done at once, as clients see it."""
 
+from contextlib import closing
 from typing import Any
 
 import pytest
@@ -64,26 +65,24 @@ def test_a_silent_member_is_removed_and_then_its_offsets_expire(
 ) -> None:
     kafka.create_topic("orders", retention_ms=-1)
     kafka.produce("orders", "one")
-    silent = consumer(kafka, group_protocol=protocol)
-    assert read(silent) == "one"
-    silent.commit(asynchronous=False)
-    kafka.advance(days=8)
-    assert (kafka.group("shop").members, kafka.group("shop").lag) == (1, 0)
-    with kafka.fault(client_id="rdkafka", then="request held", times=None):
-        kafka.advance(days=8, clients=True)
-        with pytest.raises(ApiError, match="shop"):
-            kafka.group("shop")
-    silent.close()
+    with closing(consumer(kafka, group_protocol=protocol)) as silent:
+        assert read(silent) == "one"
+        silent.commit(asynchronous=False)
+        kafka.advance(days=8)
+        assert (kafka.group("shop").members, kafka.group("shop").lag) == (1, 0)
+        with kafka.fault(client_id="rdkafka", then="request held", times=None):
+            kafka.advance(days=8, clients=True)
+            with pytest.raises(ApiError, match="shop"):
+                kafka.group("shop")
 
 
 def test_offsets_of_an_empty_group_expire_by_and_by(kafka: Cluster) -> None:
     kafka.create_topic("orders", retention_ms=-1)
     kafka.produce("orders", "one", "two")
     for value in ("one", "two", "one"):
-        reader = consumer(kafka)
-        assert read(reader) == value
-        reader.commit(asynchronous=False)
-        reader.close()
+        with closing(consumer(kafka)) as reader:
+            assert read(reader) == value
+            reader.commit(asynchronous=False)
         kafka.advance(days=4 if value == "one" else 7)
 
 
@@ -91,15 +90,13 @@ def test_a_consumer_goes_on_after_deleted_records(kafka: Cluster) -> None:
     """`auto.offset.reset` decides where, if its offset is not in the log any more."""
     kafka.create_topic("orders", retention_ms=3_600_000)
     kafka.produce("orders", "one", "two")
-    reader = consumer(kafka)
-    assert read(reader) == "one"
-    reader.commit(asynchronous=False)
-    reader.close()
+    with closing(consumer(kafka)) as reader:
+        assert read(reader) == "one"
+        reader.commit(asynchronous=False)
     kafka.advance(hours=2)
     kafka.produce("orders", "three")
-    reader = consumer(kafka)
-    assert read(reader) == "three"
-    reader.close()
+    with closing(consumer(kafka)) as reader:
+        assert read(reader) == "three"
 
 
 @pytest.mark.parametrize("protocol", ["classic", "consumer"])
@@ -107,19 +104,18 @@ def test_a_member_that_is_alive_joins_again(kafka: Cluster, protocol: str) -> No
     kafka.create_topic("orders")
     kafka.produce("orders", "one")
     often = {"heartbeat_interval_ms": 100} if protocol == "classic" else {}
-    reader = consumer(kafka, group_protocol=protocol, **often)
-    assert read(reader) == "one"
-    reader.commit(asynchronous=False)
-    kafka.advance(minutes=1, clients=True)
-    kafka.produce("orders", "two")
-    assert read(reader) == "two"
+    with closing(consumer(kafka, group_protocol=protocol, **often)) as reader:
+        assert read(reader) == "one"
+        reader.commit(asynchronous=False)
+        kafka.advance(minutes=1, clients=True)
+        kafka.produce("orders", "two")
+        assert read(reader) == "two"
 
-    def is_member() -> bool:
-        reader.poll(0)  # librdkafka joins within this call.
-        return kafka.group("shop").members == 1
+        def is_member() -> bool:
+            reader.poll(0)  # librdkafka joins within this call.
+            return kafka.group("shop").members == 1
 
-    kafka.until(is_member, "it to join again")
-    reader.close()
+        kafka.until(is_member, "it to join again")
 
 
 def test_a_hung_transaction_is_aborted(kafka: Cluster) -> None:

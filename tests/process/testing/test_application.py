@@ -12,6 +12,7 @@ import pytest
 from klamm.common.errors import StartError
 from klamm.local_cluster.processes.application import RESTARTS_MAX, ApplicationProcess
 from klamm.testing import Cluster
+from tests.child_process import child_process
 from tests.deadline import DEADLINE_S
 
 pytestmark = pytest.mark.process
@@ -87,9 +88,11 @@ def test_a_child_may_finish_its_work_when_sigterm_has_ended_its_parent(kafka: Cl
 
 async def test_starts_at_the_same_time_make_one_process() -> None:
     shop = ApplicationProcess(["sleep", "5"], os.environ, Path(), lambda: asyncio.sleep(0))
-    await asyncio.gather(shop.start(), shop.start(), shop.start())
-    assert [what for _, what in shop.events] == ["application sleep 5 started"]
-    await shop.close()
+    try:
+        await asyncio.gather(shop.start(), shop.start(), shop.start())
+        assert [what for _, what in shop.events] == ["application sleep 5 started"]
+    finally:
+        await shop.close()
 
 
 def test_a_program_that_does_not_exist_is_named(kafka: Cluster) -> None:
@@ -114,7 +117,7 @@ def test_an_application_does_not_outlive_a_test_that_is_killed(tmp_path: Path) -
     command = [sys.executable, "-c", KILLED_TEST]
     variables = {**os.environ, "TMPDIR": str(tmp_path)}
     with (
-        subprocess.Popen(command, cwd=tmp_path, env=variables, stdin=subprocess.PIPE) as test,
+        child_process(command, cwd=tmp_path, env=variables, stdin=subprocess.PIPE) as test,
         (tmp_path / "pipe").open() as pipe,
     ):
         test.communicate(b"\n", DEADLINE_S)

@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 from confluent_kafka import Producer
 
+from tests.child_process import child_process
 from tests.deadline import PROCESSES_S, until
 from tests.process.running import Running
 
@@ -71,11 +72,10 @@ def test_what_a_killed_application_processes_again(
     assert producer.flush(PROCESSES_S) == 0
     arguments = (json.dumps(cluster.client_settings), topic, str(path), str(commits_first))
     for life in range(KILLS + 1):
-        application = subprocess.Popen([sys.executable, "-c", APPLICATION, *arguments])
         goal = (life + 1) * RECORDS // (KILLS + 1) if life < KILLS else RECORDS
-        until(partial(has_reached, application, path, goal), f"record {goal}", every_s=PAUSE_S)
-        application.kill()
-        application.wait()
+        with child_process([sys.executable, "-c", APPLICATION, *arguments]) as application:
+            until(partial(has_reached, application, path, goal), f"record {goal}", every_s=PAUSE_S)
+            application.kill()
     values = handled(path)
     again = len(values) - len(set(values))
     missing = set(range(RECORDS)) - set(values)

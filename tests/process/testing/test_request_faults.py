@@ -2,6 +2,7 @@
 
 import asyncio
 import time
+from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Any
 
@@ -110,7 +111,9 @@ async def test_a_commit_whose_response_is_lost(async_kafka: AsyncCluster) -> Non
         assert (await kafka.group("shop")).lag == 0
 
 
-def test_held_requests_go_on_in_the_order_of_their_release(kafka: Cluster) -> None:
+def test_held_requests_go_on_in_the_order_of_their_release(
+    kafka: Cluster, cleanup: ExitStack
+) -> None:
     kafka.create_topic("orders")
     names = ("alice", "bob")
     holds = {
@@ -119,7 +122,10 @@ def test_held_requests_go_on_in_the_order_of_their_release(kafka: Cluster) -> No
         )
         for name in names
     }
-    members = {name: consumer(kafka, "shop", client_id=name) for name in names}
+    members = {
+        name: cleanup.enter_context(closing(consumer(kafka, "shop", client_id=name)))
+        for name in names
+    }
     for member in members.values():
         member.subscribe(["orders"])
         member.poll(0)
@@ -135,8 +141,6 @@ def test_held_requests_go_on_in_the_order_of_their_release(kafka: Cluster) -> No
     kafka.until(lambda: owner() == ["bob"], "bob to own the partition")
     holds["alice"].release()
     kafka.until(lambda: owner() and kafka.group("shop").members == 2, "both to be members")
-    for member in members.values():
-        member.close()
 
 
 def test_counts_are_those_of_the_cluster(kafka: Cluster) -> None:
@@ -178,20 +182,19 @@ def test_transactions_survive_lost_responses(kafka: Cluster) -> None:
     kafka.produce("orders", "three apples")
     apis = ("InitProducerId", "AddPartitionsToTxn", "AddOffsetsToTxn", "TxnOffsetCommit", "EndTxn")
     faults = [kafka.fault(api, transactional_id="billing", then="response lost") for api in apis]
-    orders = consumer(kafka, "billing")
-    orders.subscribe(["orders"])
-    assert len(orders.consume(1, PROCESSES_S)) == 1
-    producer = Producer({**kafka.client_settings, "transactional.id": "billing"})
-    producer.init_transactions(PROCESSES_S)
-    producer.begin_transaction()
-    producer.produce("bills", "1 €")
-    read = orders.position(orders.assignment())
-    producer.send_offsets_to_transaction(read, orders.consumer_group_metadata(), PROCESSES_S)
-    producer.commit_transaction(PROCESSES_S)
-    assert [fault.hits for fault in faults] == [1] * len(apis)
-    assert kafka.records("bills") == ["1 €"]
-    assert kafka.group("billing").lag == 0
-    orders.close()
+    with closing(consumer(kafka, "billing")) as orders:
+        orders.subscribe(["orders"])
+        assert len(orders.consume(1, PROCESSES_S)) == 1
+        producer = Producer({**kafka.client_settings, "transactional.id": "billing"})
+        producer.init_transactions(PROCESSES_S)
+        producer.begin_transaction()
+        producer.produce("bills", "1 €")
+        read = orders.position(orders.assignment())
+        producer.send_offsets_to_transaction(read, orders.consumer_group_metadata(), PROCESSES_S)
+        producer.commit_transaction(PROCESSES_S)
+        assert [fault.hits for fault in faults] == [1] * len(apis)
+        assert kafka.records("bills") == ["1 €"]
+        assert kafka.group("billing").lag == 0
 
 
 @pytest.mark.parametrize("protocol", ["classic", "consumer"])
@@ -208,13 +211,12 @@ def test_consumers_survive_lost_requests_and_responses(
     apis = ["Metadata", "FindCoordinator", "OffsetFetch", "ListOffsets", "Fetch"]
     faults = {api: kafka.fault(api, then=then) for api in (*apis, *of_members[protocol])}
     keys = {"heartbeat_interval_ms": 100} if protocol == "classic" else {}
-    shop = consumer(kafka, "shop", group_protocol=protocol, **keys)
-    shop.subscribe(["orders"])
-    (record,) = shop.consume(1, PROCESSES_S)
-    assert record.value() == b"three apples"
-    kafka.until(lambda: shop.poll(0.05) or all(fault.hits for fault in faults.values()))
-    assert {api: fault.hits for api, fault in faults.items()} == dict.fromkeys(faults, 1)
-    shop.close()
+    with closing(consumer(kafka, "shop", group_protocol=protocol, **keys)) as shop:
+        shop.subscribe(["orders"])
+        (record,) = shop.consume(1, PROCESSES_S)
+        assert record.value() == b"three apples"
+        kafka.until(lambda: shop.poll(0.05) or all(fault.hits for fault in faults.values()))
+        assert {api: fault.hits for api, fault in faults.items()} == dict.fromkeys(faults, 1)
 
 
 def test_a_topic_whose_creation_has_no_response(kafka: Cluster) -> None:
@@ -274,11 +276,10 @@ def test_java_clients(kafka: Cluster, tmp_path: Path) -> None:
 def test_looking_at_the_cluster_uses_up_no_fault(kafka: Cluster) -> None:
     kafka.create_topic("orders")
     kafka.produce("orders", "three apples")
-    shop = consumer(kafka, "shop")
-    shop.subscribe(["orders"])
-    shop.poll(PROCESSES_S)
-    shop.commit(asynchronous=False)
-    shop.close()
+    with closing(consumer(kafka, "shop")) as shop:
+        shop.subscribe(["orders"])
+        shop.poll(PROCESSES_S)
+        shop.commit(asynchronous=False)
     fault = kafka.fault(then="request held")
     assert kafka.records("orders") == ["three apples"]
     assert kafka.group("shop").lag == 0

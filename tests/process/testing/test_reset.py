@@ -2,6 +2,7 @@
 
 import os
 from collections.abc import Iterator
+from contextlib import ExitStack, closing
 from dataclasses import replace
 from pathlib import Path
 
@@ -147,7 +148,9 @@ def test_many_resets_leave_nothing(small: Cluster, tmp_path: Path) -> None:
     assert listed == []
 
 
-def test_groups_with_members_and_open_transactions_are_removed(kafka: Cluster) -> None:
+def test_groups_with_members_and_open_transactions_are_removed(
+    kafka: Cluster, cleanup: ExitStack
+) -> None:
     kafka.create_topic("orders", partitions=3, replicas=1)
     kafka.produce("orders", "an apple", "a plum", "a pear")
     members = [
@@ -162,6 +165,7 @@ def test_groups_with_members_and_open_transactions_are_removed(kafka: Cluster) -
         for protocol in PROTOCOLS
     ]
     for member in members:
+        cleanup.callback(member.close)
         member.subscribe(["orders"])
         assert len(member.consume(3, PROCESSES_S)) == 3
         member.commit(asynchronous=False)
@@ -190,10 +194,9 @@ def test_groups_with_members_and_open_transactions_are_removed(kafka: Cluster) -
     kafka.reset()
     assert listed() == []
     for protocol, member in zip(PROTOCOLS, members, strict=True):
-        admin = Consumer({**kafka.client_settings, "group.id": f"of {protocol}"})
-        (place,) = admin.committed([TopicPartition("orders", 0)], PROCESSES_S)
-        assert place.offset == OFFSET_INVALID
-        admin.close()
+        with closing(Consumer({**kafka.client_settings, "group.id": f"of {protocol}"})) as admin:
+            (place,) = admin.committed([TopicPartition("orders", 0)], PROCESSES_S)
+            assert place.offset == OFFSET_INVALID
         member.close()
     kafka.create_topic("bills")  # The producers may create "orders" again.
     with_old_name = Producer({**kafka.client_settings, "transactional.id": "b"})

@@ -15,6 +15,7 @@ from klamm.cli.app import INTERRUPTED
 from klamm.sweep.command import Programs, run_once, running_cluster
 from klamm.sweep.runs import ApplicationRun, Run
 from klamm.sweep.search import Attempt
+from tests.child_process import child_process
 from tests.deadline import PROCESSES_S, until
 
 pytestmark = pytest.mark.process
@@ -164,7 +165,7 @@ def test_a_run_ends_when_the_application_is_gone() -> None:
 
 
 def test_an_interruption_while_the_cluster_starts_is_quiet(tmp_path: Path) -> None:
-    with subprocess.Popen(
+    with child_process(
         [*SWEEP, "--", "true"],
         env={**os.environ, "TMPDIR": str(tmp_path)},
         stdout=subprocess.PIPE,
@@ -184,7 +185,7 @@ def test_an_interruption_while_the_cluster_starts_is_quiet(tmp_path: Path) -> No
 )
 def test_an_interruption_leaves_no_process(tmp_path: Path, number: signal.Signals) -> None:
     os.mkfifo(tmp_path / "child")
-    with subprocess.Popen(
+    with child_process(
         [*SWEEP, "--brokers", "1", "--", *HANGS],
         cwd=tmp_path,
         env={**os.environ, "TMPDIR": str(tmp_path)},

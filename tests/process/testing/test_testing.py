@@ -48,10 +48,10 @@ def test_the_next_test_gets_a_healthy_cluster_without_topics(kafka: Cluster) -> 
             "auto.offset.reset": "earliest",
         }
     )
-    consumer.subscribe(["orders"])
-    (read,) = consumer.consume(1, PROCESSES_S)
-    assert (read.key(), read.value()) == (b"alice", b"a plum")
-    consumer.close()
+    with closing(consumer):
+        consumer.subscribe(["orders"])
+        (read,) = consumer.consume(1, PROCESSES_S)
+        assert (read.key(), read.value()) == (b"alice", b"a plum")
 
 
 def test_records_keep_the_order_of_their_partition(kafka: Cluster) -> None:
@@ -285,19 +285,19 @@ def test_tests_can_wait_for_groups(kafka: Cluster) -> None:
     kafka.produce("orders", "three apples", "two pears")
     keys = {"bootstrap.servers": kafka.bootstrap_servers, "group.id": "shop"}
     consumer = Consumer({**keys, "auto.offset.reset": "earliest", "enable.auto.commit": False})
-    consumer.subscribe(["orders"])
-    assert len(consumer.consume(2, PROCESSES_S)) == 2
-    assert (kafka.group("shop").members, kafka.group("shop").lag) == (1, 2)
-    consumer.commit(asynchronous=False)
-    kafka.wait_for_group("shop")
-    kafka.produce("orders", "four plums")
-    assert kafka.group("shop").lag == 1
-    everything = [TopicPartition("orders", number, OFFSET_END) for number in range(2)]
-    admin = AdminClient({**kafka.client_settings})
-    for deleted in admin.delete_records(everything).values():
-        deleted.result(PROCESSES_S)
-    assert kafka.group("shop").lag == 0
-    consumer.close()
+    with closing(consumer):
+        consumer.subscribe(["orders"])
+        assert len(consumer.consume(2, PROCESSES_S)) == 2
+        assert (kafka.group("shop").members, kafka.group("shop").lag) == (1, 2)
+        consumer.commit(asynchronous=False)
+        kafka.wait_for_group("shop")
+        kafka.produce("orders", "four plums")
+        assert kafka.group("shop").lag == 1
+        everything = [TopicPartition("orders", number, OFFSET_END) for number in range(2)]
+        admin = AdminClient({**kafka.client_settings})
+        for deleted in admin.delete_records(everything).values():
+            deleted.result(PROCESSES_S)
+        assert kafka.group("shop").lag == 0
     kafka.until(lambda: kafka.group("shop").state == "empty", "it to leave")
     with pytest.raises(TimeoutError, match="group shop: empty, 0 members, lag 0"):
         kafka.until(lambda: kafka.group("shop").members, "the shop to be back", timeout=0.1)

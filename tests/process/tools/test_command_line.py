@@ -22,6 +22,7 @@ from klamm.common.errors import UnreachableError
 from klamm.local_cluster import lifecycle
 from klamm.local_cluster.processes import state
 from klamm.local_cluster.processes.ports import bindable
+from tests.child_process import child_process
 from tests.deadline import PROCESSES_S, until
 from tests.process import doc_pages
 from tests.process.commands import klamm
@@ -209,13 +210,12 @@ def test_events_are_followed_through_a_broker(terminal: Terminal) -> None:
     """Only controllers know the changes. Brokers return the addresses of controllers."""
     command = [sys.executable, "-u", "-m", "klamm.cli", "events", "--follow"]
     command += ["--bootstrap-server", terminal.file["brokers"][0]["kafka"]]
-    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as watching:
+    with child_process(command, stdout=subprocess.PIPE, text=True) as watching:
         assert watching.stdout is not None
         assert watching.stdout.readline()
         terminal.json("topics", "create", "seen")
         while "a client created seen" not in watching.stdout.readline():
             assert watching.poll() is None
-        watching.kill()
 
 
 @pytest.mark.smoke
@@ -360,14 +360,11 @@ def test_a_followed_log_goes_on_after_its_rotation(terminal: Terminal, tmp_path:
     log.parent.mkdir()
     log.write_text("a line before the rotation\n")
     command = [sys.executable, "-m", "klamm.cli", "logs", "broker-1", "-f", "--dir", str(tmp_path)]
-    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as following:
-        try:
-            assert following.stdout is not None
-            assert following.stdout.readline() == "a line before the rotation\n"
-            log.write_text("after it\n")
-            assert following.stdout.readline() == "after it\n"
-        finally:
-            following.kill()
+    with child_process(command, stdout=subprocess.PIPE, text=True) as following:
+        assert following.stdout is not None
+        assert following.stdout.readline() == "a line before the rotation\n"
+        log.write_text("after it\n")
+        assert following.stdout.readline() == "after it\n"
 
 
 def test_a_cluster_that_cannot_be_cut_says_how_to_start_one(terminal: Terminal) -> None:

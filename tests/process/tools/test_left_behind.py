@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.child_process import child_process
 from tests.deadline import PROCESSES_S, until
 from tests.process.running import processes_with
 
@@ -105,12 +106,13 @@ def test_the_cluster_ends_with_pytest_although_a_fork_of_it_lives(
     tmp_path: Path, pids: list[int], number: signal.Signals
 ) -> None:
     (tmp_path / "test_it.py").write_text(WAITS_WITH_A_WORKER)
-    with subprocess.Popen(PYTEST, cwd=tmp_path, env=environment(tmp_path)) as process:
+    with child_process(PYTEST, cwd=tmp_path, env=environment(tmp_path)) as process:
         until((tmp_path / "worker").exists, "the worker")
         worker = int((tmp_path / "worker").read_text())
         pids += processes_with(f"TMPDIR={tmp_path}")
         assert {*node_pids(next(tmp_path.glob("klamm-*")))} < {*pids}
         process.send_signal(number)
+        process.wait(PROCESSES_S)
     until(lambda: processes_with(f"TMPDIR={tmp_path}") <= {worker}, "all other processes to end")
     assert not any(tmp_path.glob("klamm-*"))
 

@@ -4,6 +4,7 @@ import base64
 import json
 import time
 from collections.abc import Iterator
+from contextlib import closing
 from urllib.parse import quote
 
 import httpx
@@ -234,15 +235,15 @@ def test_a_group_is_seen_and_moved(rest: httpx.Client) -> None:
     consumer = Consumer(
         {"bootstrap.servers": servers, "group.id": "crew", "auto.offset.reset": "earliest"}
     )
-    consumer.subscribe(["work"])
-    assert consumer.poll(PROCESSES_S) is not None
-    consumer.commit(asynchronous=False)
-    (member,) = rest.get("/consumer-groups/crew/consumers").json()["data"]
-    assert member["assignments"] == [{"topic_name": "work", "partition_id": 0}]
-    (lag,) = rest.get("/consumer-groups/crew/lags").json()["data"]
-    assert (lag["current_offset"], lag["lag"]) == (1, 0)
-    assert "KafkaConsumer" in follow_links(rest, "/consumer-groups/crew")
-    consumer.close()
+    with closing(consumer):
+        consumer.subscribe(["work"])
+        assert consumer.poll(PROCESSES_S) is not None
+        consumer.commit(asynchronous=False)
+        (member,) = rest.get("/consumer-groups/crew/consumers").json()["data"]
+        assert member["assignments"] == [{"topic_name": "work", "partition_id": 0}]
+        (lag,) = rest.get("/consumer-groups/crew/lags").json()["data"]
+        assert (lag["current_offset"], lag["lag"]) == (1, 0)
+        assert "KafkaConsumer" in follow_links(rest, "/consumer-groups/crew")
     position = "/consumer-groups/crew/lags/work/partitions/0"
     assert rest.put(position, json={"current_offset": 0}).status_code == 204
     assert rest.get("/consumer-groups/crew/lag-summary").json()["total_lag"] == 1
@@ -255,19 +256,19 @@ def test_a_share_group_is_seen_and_deleted(rest: httpx.Client) -> None:
     broker = rest.get("/brokers").json()["data"][0]
     servers = f"{broker['host']}:{broker['port']}"
     consumer = ShareConsumer({"bootstrap.servers": servers, "group.id": "workers", "log_level": 0})
-    consumer.subscribe(["jobs"])
-    deadline_s = time.monotonic() + PROCESSES_S
-    while not rest.get("/share-groups/workers/lags").json().get("data"):
-        consumer.poll(0.1)
-        assert time.monotonic() < deadline_s, rest.get("/share-groups/workers/lags").text
-    (group,) = rest.get("/share-groups").json()["data"]
-    assert (group["share_group_id"], group["state"]) == ("workers", "STABLE")
-    assert (group["consumer_count"], group["partition_count"]) == (1, 1)
-    (member,) = rest.get("/share-groups/workers/consumers").json()["data"]
-    assert member["assignments"] == [{"topic_name": "jobs", "partition_id": 0}]
-    assert "KafkaShareGroupConsumer" in follow_links(rest, "/share-groups")
-    assert rest.delete("/share-groups/workers").status_code == 400
-    consumer.close()
+    with closing(consumer):
+        consumer.subscribe(["jobs"])
+        deadline_s = time.monotonic() + PROCESSES_S
+        while not rest.get("/share-groups/workers/lags").json().get("data"):
+            consumer.poll(0.1)
+            assert time.monotonic() < deadline_s, rest.get("/share-groups/workers/lags").text
+        (group,) = rest.get("/share-groups").json()["data"]
+        assert (group["share_group_id"], group["state"]) == ("workers", "STABLE")
+        assert (group["consumer_count"], group["partition_count"]) == (1, 1)
+        (member,) = rest.get("/share-groups/workers/consumers").json()["data"]
+        assert member["assignments"] == [{"topic_name": "jobs", "partition_id": 0}]
+        assert "KafkaShareGroupConsumer" in follow_links(rest, "/share-groups")
+        assert rest.delete("/share-groups/workers").status_code == 400
     start = "/share-groups/workers/lags/jobs/partitions/0"
     assert rest.put(start, json={"start_offset": 0}).status_code == 204
     (lag,) = rest.get("/share-groups/workers/lags").json()["data"]

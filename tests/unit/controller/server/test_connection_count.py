@@ -19,13 +19,15 @@ async def test_a_warning_near_the_limit(
     server = GrpcServer("127.0.0.1", 0)
     await server.start()
     watch = asyncio.create_task(connection_count.warn_near_limit(server.port, 10))
-    channels = [open_channel(f"127.0.0.1:{server.port}") for _ in range(8)]
-    await asyncio.gather(*(channel.channel_ready() for channel in channels))
-    await wait_until(lambda: "is leaking gRPC channels" in caplog.text)
-    fields = vars(caplog.records[-1])["fields"]
-    assert (fields["connections"], fields["busiest_host"]) == (8, "127.0.0.1")
-    await asyncio.gather(*(channel.close() for channel in channels))
-    await wait_until(lambda: "no longer close" in caplog.text)
-    assert caplog.text.count("is leaking") == 1
-    watch.cancel()
-    await server.stop()
+    try:
+        channels = [open_channel(f"127.0.0.1:{server.port}") for _ in range(8)]
+        await asyncio.gather(*(channel.channel_ready() for channel in channels))
+        await wait_until(lambda: "is leaking gRPC channels" in caplog.text)
+        fields = vars(caplog.records[-1])["fields"]
+        assert (fields["connections"], fields["busiest_host"]) == (8, "127.0.0.1")
+        await asyncio.gather(*(channel.close() for channel in channels))
+        await wait_until(lambda: "no longer close" in caplog.text)
+        assert caplog.text.count("is leaking") == 1
+    finally:
+        watch.cancel()
+        await server.stop()

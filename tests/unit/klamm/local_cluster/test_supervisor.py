@@ -161,20 +161,21 @@ async def test_down_stops_all_nodes(supervisor: Supervisor, directory: Path) -> 
 async def test_without_a_supervisor_nodes_are_stopped_by_signals(
     directory: Path, fake: NodeCommand
 ) -> None:
-    cluster = LocalCluster.open(directory, controllers=1, brokers=2, base_port=0, command=fake)
-    await cluster.start()
-    fcntl.flock(cluster._lock, fcntl.LOCK_UN)  # As the kernel does for a killed owner.
-    await asyncio.to_thread(lifecycle.change_node, directory, "kill", "broker-1")
-    await cluster.node("broker-1")._ended()
-    with pytest.raises(CommandError, match="Unknown node broker-7"):
-        lifecycle.change_node(directory, "kill", "broker-7")
-    with pytest.raises(CommandError, match="No cluster is running"):
-        lifecycle.change_node(directory, "start", "broker-1")
-    assert await asyncio.to_thread(lifecycle.stop, directory)
-    # Another process may notice the end of the nodes before this one's event loop does.
-    await asyncio.gather(*(node._ended() for node in cluster.nodes.values()))
-    assert not any(node.running for node in cluster.nodes.values())
-    await cluster.close()
+    async with LocalCluster.open(
+        directory, controllers=1, brokers=2, base_port=0, command=fake
+    ) as cluster:
+        await cluster.start()
+        fcntl.flock(cluster._lock, fcntl.LOCK_UN)  # As the kernel does for a killed owner.
+        await asyncio.to_thread(lifecycle.change_node, directory, "kill", "broker-1")
+        await cluster.node("broker-1")._ended()
+        with pytest.raises(CommandError, match="Unknown node broker-7"):
+            lifecycle.change_node(directory, "kill", "broker-7")
+        with pytest.raises(CommandError, match="No cluster is running"):
+            lifecycle.change_node(directory, "start", "broker-1")
+        assert await asyncio.to_thread(lifecycle.stop, directory)
+        # Another process may notice the end of the nodes before this one's event loop does.
+        await asyncio.gather(*(node._ended() for node in cluster.nodes.values()))
+        assert not any(node.running for node in cluster.nodes.values())
 
 
 async def test_a_stop_during_the_start(directory: Path, fake: NodeCommand) -> None:

@@ -44,12 +44,14 @@ async def test_a_failed_tls_handshake_is_reported_at_once(transport: type[Transp
     server = GrpcServer("127.0.0.1", 0, Transport(config.tls).server_credentials())
     await server.start()
     client = ControllerClient([f"127.0.0.1:{server.port}"], transport=transport())
-    with pytest.raises(HandshakeError, match="requires TLS"):
-        await client.create_topics(CreateTopicsRequest(), DEADLINE_MS)
-    with pytest.raises(HandshakeError, match="requires TLS"):
-        await client.describe_cluster(DescribeClusterRequest(), DEADLINE_MS)
-    await client.close()
-    await server.stop()
+    try:
+        with pytest.raises(HandshakeError, match="requires TLS"):
+            await client.create_topics(CreateTopicsRequest(), DEADLINE_MS)
+        with pytest.raises(HandshakeError, match="requires TLS"):
+            await client.describe_cluster(DescribeClusterRequest(), DEADLINE_MS)
+    finally:
+        await client.close()
+        await server.stop()
 
 
 class Renewed(Transport):

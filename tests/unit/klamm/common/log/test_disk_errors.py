@@ -294,12 +294,14 @@ def test_appends_and_reads_continue_during_a_slow_flush() -> None:
     durable: list[Offset] = []
     flush = threading.Thread(target=lambda: durable.append(log.flush()))
     flush.start()
-    assert files.syncing.wait(10)
-    batches += fill(log, [1] * 20)  # Over several segments.
-    assert everything(log) == batches
-    assert durable == []
-    files.let_go.set()
-    flush.join(10)
+    try:
+        assert files.syncing.wait(10)
+        batches += fill(log, [1] * 20)  # Over several segments.
+        assert everything(log) == batches
+        assert durable == []
+    finally:
+        files.let_go.set()
+        flush.join(10)
     # Later appends may be on the disk, but this is not guaranteed.
     assert durable == [2]
     assert log.flush() == 22

@@ -231,12 +231,13 @@ async def test_a_new_controller_that_does_not_start_is_removed(
 async def test_running_nodes_of_a_killed_supervisor_are_reported(
     directory: Path, fake: NodeCommand
 ) -> None:
-    cluster = LocalCluster.open(directory, controllers=1, brokers=1, base_port=0, command=fake)
-    await cluster.start()
-    fcntl.flock(cluster._lock, fcntl.LOCK_UN)  # As the kernel does for a killed owner.
-    with pytest.raises(StartError, match=r"still running: controller-1 \(pid \d+\), broker-1"):
-        LocalCluster.open(directory, command=fake)
-    await cluster.close()
+    async with LocalCluster.open(
+        directory, controllers=1, brokers=1, base_port=0, command=fake
+    ) as cluster:
+        await cluster.start()
+        fcntl.flock(cluster._lock, fcntl.LOCK_UN)  # As the kernel does for a killed owner.
+        with pytest.raises(StartError, match=r"still running: controller-1 \(pid \d+\), broker-1"):
+            LocalCluster.open(directory, command=fake)
 
 
 async def test_if_a_node_does_not_start_its_reason_is_shown_and_all_are_stopped(

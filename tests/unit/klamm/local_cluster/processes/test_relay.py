@@ -12,6 +12,7 @@ from urllib.parse import urlsplit
 import pytest
 
 from klamm.local_cluster.processes import relay
+from tests.child_process import child_process
 from tests.deadline import DEADLINE_S
 from tests.loop_in_thread import loop_in_thread
 
@@ -19,26 +20,26 @@ from tests.loop_in_thread import loop_in_thread
 @pytest.mark.slow
 def test_the_process_ends_without_output_when_the_test_is_killed() -> None:
     """Although there are open connections."""
-    process = subprocess.Popen(
+    with child_process(
         [sys.executable, "-I", "-S", relay.__file__],
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,
         text=True,
-    )
-    assert process.stdout is not None
-    port, password = process.stdout.readline().split()
-    who = base64.b64encode(f"broker-1:{password}".encode()).decode()
-    with (
-        socket.create_server(("127.0.0.1", 0)) as node,
-        socket.create_connection(("127.0.0.1", int(port)), DEADLINE_S) as caller,
-    ):
-        address = f"127.0.0.1:{node.getsockname()[1]}"
-        request = f"CONNECT {address} HTTP/1.1\r\nProxy-Authorization: Basic {who}\r\n\r\n"
-        caller.sendall(request.encode())
-        assert caller.recv(100).startswith(b"HTTP/1.1 200")
-        assert process.communicate(timeout=DEADLINE_S) == ("", "")
-    assert process.returncode == 0
+    ) as process:
+        assert process.stdout is not None
+        port, password = process.stdout.readline().split()
+        who = base64.b64encode(f"broker-1:{password}".encode()).decode()
+        with (
+            socket.create_server(("127.0.0.1", 0)) as node,
+            socket.create_connection(("127.0.0.1", int(port)), DEADLINE_S) as caller,
+        ):
+            address = f"127.0.0.1:{node.getsockname()[1]}"
+            request = f"CONNECT {address} HTTP/1.1\r\nProxy-Authorization: Basic {who}\r\n\r\n"
+            caller.sendall(request.encode())
+            assert caller.recv(100).startswith(b"HTTP/1.1 200")
+            assert process.communicate(timeout=DEADLINE_S) == ("", "")
+        assert process.returncode == 0
 
 
 @pytest.mark.slow
