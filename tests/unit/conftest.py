@@ -2,6 +2,7 @@
 
 import asyncio
 import gc
+import sys
 import warnings
 from collections.abc import Iterator
 from typing import Any
@@ -28,10 +29,25 @@ def pytest_itemcollected(item: pytest.Item) -> None:
 def keeps_leaks_within_the_file() -> Iterator[None]:
     """A leak is reported when the garbage collector finds it, which may be many tests later. So
     collect after each file, and silently before it: tests in other directories may leak."""
-    with warnings.catch_warnings(action="ignore"), patch("sys.unraisablehook", lambda _: None):
-        gc.collect()
+    _collect_silently()
     yield
     gc.collect()
+
+
+@pytest.fixture(autouse=True)
+def ignores_the_leaks_of_a_failed_test() -> None:
+    """A test that fails does not get to close its sockets and files. The warnings about them would
+    fail whichever test is running when the garbage collector finds them."""
+    if hasattr(sys, "last_value"):
+        _collect_silently()
+
+
+def _collect_silently() -> None:
+    with warnings.catch_warnings(action="ignore"), patch("sys.unraisablehook", lambda _: None):
+        # pytest keeps the last failure here for debuggers, and with it the test's variables.
+        for name in ("last_exc", "last_type", "last_value", "last_traceback"):
+            vars(sys).pop(name, None)
+        gc.collect()
 
 
 @pytest.fixture(autouse=True)
