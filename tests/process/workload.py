@@ -56,6 +56,7 @@ class Report:
     read: int
     lost: list[Placed] = field(default_factory=list)
     moved: list[Placed] = field(default_factory=list)
+    """Records that were read, but whose acknowledgement had another offset, or lacked one."""
     duplicated: list[Placed] = field(default_factory=list)
     disordered: list[Placed] = field(default_factory=list)
     failed: list[str] = field(default_factory=list)
@@ -70,10 +71,11 @@ def check(acknowledged: Sequence[Placed], read: Sequence[Placed]) -> Report:
     report = Report(len(acknowledged), len(read))
     places = set(read)
     values = {(record.partition, record.value) for record in read}
+    inferred = _inferred(acknowledged)
     for record in acknowledged:
         if (record.partition, record.value) not in values:
             report.lost.append(record)
-        elif record.offset is not None and record not in places:
+        elif record not in places and record not in inferred:
             report.moved.append(record)
     seen: set[tuple[int, int]] = set()
     greatest: dict[int, int] = {}
@@ -85,6 +87,24 @@ def check(acknowledged: Sequence[Placed], read: Sequence[Placed]) -> Report:
         seen.add((record.partition, record.value))
         greatest[record.partition] = max(record.value, greatest.get(record.partition, -1))
     return report
+
+
+def _inferred(acknowledged: Sequence[Placed]) -> set[Placed]:
+    """The acknowledgements that may lack an offset, because a later one in their partition has one.
+
+    If the retry of a stored batch fails and the next batch succeeds, librdkafka reports the first
+    as delivered, without an offset. Any other missing offset is the broker's fault.
+    """
+    last_with_offset: dict[int, int] = {}
+    for record in acknowledged:
+        if record.offset is not None:
+            last_value = last_with_offset.get(record.partition, -1)
+            last_with_offset[record.partition] = max(record.value, last_value)
+    return {
+        record
+        for record in acknowledged
+        if record.offset is None and record.value < last_with_offset.get(record.partition, -1)
+    }
 
 
 class Workload:

@@ -20,8 +20,12 @@ def log(*values: int) -> list[Placed]:
         (log(0, 1), log(0, 1, 1), {"duplicated"}),
         ([], log(0, 2, 1), {"disordered"}),
         # An acknowledgement without an offset still promises that the record is stored.
-        ([Placed(0, None, 1)], log(0, 1), set()),
-        ([Placed(0, None, 1)], log(0), {"lost"}),
+        ([Placed(0, None, 0), Placed(0, 1, 1)], log(0, 1), set()),
+        ([Placed(0, None, 0), Placed(0, 1, 1)], [Placed(0, 1, 1)], {"lost"}),
+        # Only a later acknowledgement in the same partition explains a missing offset.
+        ([Placed(0, None, 0), Placed(0, None, 1)], log(0, 1), {"moved"}),
+        ([Placed(0, 0, 0), Placed(0, None, 1)], log(0, 1), {"moved"}),
+        ([Placed(0, None, 0), Placed(1, 0, 1)], [*log(0), Placed(1, 0, 1)], {"moved"}),
         # The same value in another partition is another record.
         (log(0), [*log(0), Placed(1, 0, 0)], set()),
     ],
