@@ -79,6 +79,7 @@ PROFILES: dict[str, tuple[type[Scenario], type[FaultProfile]]] = {
     "throttles": (throttles.ThrottledMoves, FaultProfile),
     "leases": (outages.Leases, FaultProfile),
     "resignations": (resignations.Resignations, FaultProfile),
+    "patient resignations": (resignations.PatientResignations, FaultProfile),
     "sick disks": (sick_disks.SickDisks, FaultProfile),
     "cold records": (records.Records, fault_profiles.ColdRecords),
     "cold copies": (copies.Copies, fault_profiles.ColdApplications),

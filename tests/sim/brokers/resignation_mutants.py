@@ -8,6 +8,14 @@ from tests.sim.planting import Mutant
 
 PROFILE = "resignations"
 
+
+def _caught_up_within_a_quarter(
+    state: leader.LeaderState, follower: leader.Follower, now_ms: int
+) -> bool:
+    at_end = follower.end_offset == state.end_offset
+    return at_end or now_ms - follower.caught_up_ms <= state.epoch_state.lag_time_max_ms // 4
+
+
 MUTANTS = (
     Mutant(
         "unreachable leader stays",
@@ -43,6 +51,12 @@ MUTANTS = (
         "resignation to a single follower",
         "leadership moves again and again while the whole network is at fault",
         lambda: [(leader, "SUCCESSORS_MIN", 1), (maintenance, "SUCCESSORS_MIN", 1)],
+        PROFILE,
+    ),
+    Mutant(
+        "ISR shrinks before the resignation",
+        "with the default lag time, silent followers leave the ISR before the leader can resign",
+        lambda: [(leader, "_is_caught_up", _caught_up_within_a_quarter)],
         PROFILE,
     ),
 )

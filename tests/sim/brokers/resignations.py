@@ -26,7 +26,8 @@ class Resignations(Outages):
 
     def __init__(self, world: BrokersWorld) -> None:
         super().__init__(world)
-        world.settings["replica_lag_time_max_ms"] = "60000"  # Otherwise the ISR shrinks first.
+        # Use the default. With the simulator's short lag time, the ISR would shrink first.
+        del world.settings["replica_lag_time_max_ms"]
         self._acknowledged: list[bytes] = []
         self._leader = self._any_broker()
         self._followers: list[NodeId] = [other for other in BROKERS if other != self._leader.id]
@@ -98,3 +99,12 @@ class Resignations(Outages):
         lost = set(writer.acked) - await self._stored(writer.index)
         lost |= set(self._acknowledged) - await self._stored(0, QUIET)
         assert not lost, f"acknowledged records are lost: {sorted(lost)}"
+
+
+class PatientResignations(Resignations):
+    """The same faults with twice the default replica.lag.time.max.ms, so that no follower leaves an
+    ISR for lagging while a fault lasts."""
+
+    def __init__(self, world: BrokersWorld) -> None:
+        super().__init__(world)
+        world.settings["replica_lag_time_max_ms"] = "60000"
