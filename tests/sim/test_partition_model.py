@@ -28,6 +28,9 @@ COMPACTED = {
 }
 SEEDS_MAX = 150
 """Within so many, Hypothesis must find each planted bug."""
+JITTER_BUG = "jitter beyond the segment's time"
+JITTER_SEEDS_MAX = 10
+"""A seed takes about half a minute. The search once needed 140 seeds for this bug."""
 
 
 @pytest.fixture(autouse=True)
@@ -196,9 +199,7 @@ class Scenario(NamedTuple):
 
 SCENARIOS = {
     "segment stays open": Scenario(move_a_compacted_log),
-    "jitter beyond the segment's time": Scenario(
-        append_in_quick_succession, {"segment.jitter.ms": LONG_MAX}
-    ),
+    JITTER_BUG: Scenario(append_in_quick_succession, {}),
     "fillers show": Scenario(compact_two_epochs),
     "compaction beyond its keys": Scenario(delete_a_key_after_others, keys_max=1),
     "horizon overflows": Scenario(delete_a_key, COMPACTED | {"delete.retention.ms": LONG_MAX}),
@@ -231,6 +232,5 @@ def test_steps_fail_only_with_their_planted_bug(mutant: Mutant) -> None:
 @pytest.mark.timeout(3_600)
 @each_mutant
 def test_a_search_finds_the_planted_bug(mutant: Mutant) -> None:
-    assert any(
-        finds(mutant, partial(run_machine, PartitionMachine, seed)) for seed in range(SEEDS_MAX)
-    )
+    seeds = range(JITTER_SEEDS_MAX if mutant.name == JITTER_BUG else SEEDS_MAX)
+    assert any(finds(mutant, partial(run_machine, PartitionMachine, seed)) for seed in seeds)

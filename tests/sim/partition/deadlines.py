@@ -3,6 +3,7 @@ every replica, and segments are closed neither too late nor too early."""
 
 from collections.abc import Iterable
 
+from klamm.common.config.keys import LONG_MAX
 from tests.sim.partition.consumer import consume
 from tests.sim.partition.model import Entry, Kind
 from tests.sim.partition.world import TRANSACTIONAL, Stamp, World
@@ -20,6 +21,14 @@ def check_rolls(world: World, stamp: Stamp) -> None:
     is_small = "internal.segment.bytes" in settings.own or settings["segment.index.bytes"] < 1_024
     if is_small or open_ms < 86_400_000:
         return
+    _check_burst(world, stamp)
+    # The search hardly ever combines these settings with a jitter that exceeds the segment's time.
+    world.configure({"segment.jitter.ms": str(LONG_MAX)})
+    _check_burst(world, stamp)
+    world.configure({"segment.jitter.ms": settings.own.get("segment.jitter.ms", "0")})
+
+
+def _check_burst(world: World, stamp: Stamp) -> None:
     log = world.cluster.leader.partition.log
     before = len(log.readers())
     for _ in range(BURST):
