@@ -14,7 +14,8 @@ What they share:
 
 running.py             starts a local cluster, and kills, stops and pauses its nodes
 shared_cluster.py      keeps tests from taking down the nodes of a cluster that they share
-launcher.py            formats and starts single nodes with commands, as an operator does
+server.py              configures, formats, starts and stops one node of Klamm or of Apache Kafka
+launcher.py            builds a cluster node by node with commands, as an operator does
 secured.py             a node with TLS, SASL and ACLs
 other_version.py       runs a node as if it had another version
 commands.py            runs `klamm` and Kafka's commands

@@ -11,8 +11,6 @@ It is for tests of these steps. All others get a whole cluster from running.py.
 
 import json
 import shutil
-import subprocess
-import sys
 from pathlib import Path
 from typing import Any
 from uuid import uuid4
@@ -20,11 +18,11 @@ from uuid import uuid4
 from klamm.common.controller_client.client import ControllerClient
 from klamm.common.metadata.codec import features_to_proto
 from klamm.common.metadata.features import supported
-from klamm.local_cluster.processes.environment import node_environment
 from klamm.v1 import controller_pb2, metadata_pb2, records_pb2
 from tests.deadline import PROCESSES_S, until
-from tests.process.commands import kafka_command, klamm
+from tests.process.commands import klamm
 from tests.process.running import SECURE, free_address
+from tests.process.server import Server
 
 CALL_MS = 30_000
 AUTO_JOIN = "controller.quorum.auto.join.enable=true"
@@ -33,10 +31,7 @@ AUTO_JOIN = "controller.quorum.auto.join.enable=true"
 class Nodes:
     """The nodes of one cluster. They are started one by one, or all together by `up`.
 
-    root/ID/server.properties   a node's configuration
-    root/ID/data                its disk
-    root/ID.log                 its output, of all starts
-    root/local                  the directory of `klamm up`
+    Each single node is a `Server` in `root`, named after its id. `klamm up` uses `root/local`.
     """
 
     def __init__(self, root: Path) -> None:
@@ -47,8 +42,13 @@ class Nodes:
         """The controllers that commands and new nodes are told about."""
         self.bootstrap = free_address()
         """The address of the only broker that is started singly."""
-        self.processes: dict[int, subprocess.Popen[bytes]] = {}
-        self._log_starts: dict[int, int] = {}
+        self._servers: dict[int, Server] = {}
+
+    def server(self, node: int) -> Server:
+        """The files and the process of a node, even if it is not configured yet."""
+        if node not in self._servers:
+            self._servers[node] = Server(self.root, str(node))
+        return self._servers[node]
 
     # Commands
 
@@ -80,53 +80,45 @@ class Nodes:
     # Files
 
     def directory(self, node: int) -> Path:
-        return self.root / str(node)
+        return self.server(node).home
 
     def data(self, node: int) -> Path:
-        return self.directory(node) / "data"
+        return self.server(node).data
 
     def file(self, node: int) -> str:
-        return str(self.directory(node) / "server.properties")
+        return str(self.server(node).file)
 
     def log(self, node: int) -> str:
         """The node's output since its last start."""
-        return (self.root / f"{node}.log").read_bytes()[self._log_starts[node] :].decode()
+        return self.server(node).log_since_start()
 
     def wait_logged(self, node: int, text: str) -> None:
-        until(lambda: text in self.log(node), f"node {node} to log {text!r}")
+        self.server(node).wait_logged(text)
 
     def configure(self, node: int, *settings: str, roles: str = "controller") -> None:
         """Write a node's configuration, with these lines besides its roles, listeners and disk."""
         listeners = [f"PLAINTEXT://{self.bootstrap}"] if "broker" in roles else []
         if "controller" in roles:
             listeners.append(f"CONTROLLER://{self.addresses[node]}")
-        lines = (
+        self.server(node).configure(
             f"process.roles={roles}",
             f"node.id={node}",
             f"listeners={','.join(listeners)}",
             "controller.listener.names=CONTROLLER",
-            f"log.dirs={self.data(node)}",
             *settings,
         )
-        self.directory(node).mkdir(exist_ok=True)
-        Path(self.file(node)).write_text("".join(f"{line}\n" for line in lines))
 
     def format(self, node: int, how: str = "--no-initial-controllers") -> None:
         """Give a configured node an empty disk, and run `kafka-storage format HOW`."""
         if self.data(node).exists():
             shutil.rmtree(self.data(node))
-        kafka_command("kafka-storage", "format", "-t", self.cluster_id, "-c", self.file(node), how)
+        self.server(node).format(how, cluster_id=self.cluster_id)
 
     # Processes
 
     def start(self, node: int, *options: str) -> None:
         """Run `kafka-server-start` with the node's configuration. Does not wait."""
-        command = [sys.executable, "-m", "klamm.server", self.file(node), *options]
-        with (self.root / f"{node}.log").open("ab") as log:
-            self._log_starts[node] = log.tell()
-            self.processes[node] = subprocess.Popen(
-                command, stdout=log, stderr=log, env=node_environment()
-            )
+        self.server(node).start(*options)
 
     def first(self, *settings: str) -> None:
         """Begin the cluster with controller 1 as the only voter, and wait until it leads."""
@@ -167,19 +159,15 @@ class Nodes:
 
     def stop(self, node: int) -> None:
         """Send SIGTERM, and wait for a clean exit."""
-        self.processes[node].terminate()
-        assert self.processes[node].wait(PROCESSES_S) == 0, self.log(node)
-        del self.processes[node]
+        assert self.server(node).stop() == 0, self.log(node)
 
     def kill(self, node: int) -> None:
-        process = self.processes.pop(node)
-        process.kill()
-        process.wait()
+        self.server(node).kill()
 
     def close(self) -> None:
         """End all nodes, and check that none has logged a traceback."""
-        for node in list(self.processes):
-            self.kill(node)
+        for server in self._servers.values():
+            server.kill()
         if self.local.exists():
             self.ask("down")
         for log in (*self.root.glob("*.log"), *self.local.glob("logs/*.log")):

@@ -1,8 +1,6 @@
 """A node with TLS, SASL and ACLs, configured with Kafka's keys, and the settings of its clients."""
 
 import json
-import subprocess
-import sys
 import time
 from pathlib import Path
 from typing import Any
@@ -12,8 +10,9 @@ from cryptography.hazmat.primitives.asymmetric import rsa
 from jwt.algorithms import RSAAlgorithm
 
 from klamm.local_cluster.processes.certificate_authority import Authority
-from tests.deadline import PROCESSES_S
+from tests.node_logs import TracebackCheck
 from tests.process.running import free_address
+from tests.process.server import Server
 
 USERS = ("admin", "alice", "bob")
 MECHANISMS = ("PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512", "OAUTHBEARER")
@@ -26,13 +25,14 @@ ADMIN = "User:CN=admin,O=Klamm\\, Inc"
 """The subject of a certificate whose user is a super user."""
 
 
-class SecuredNode:
-    """Its certificates, keys for tokens, and process."""
+class SecuredNode(Server):
+    """A configured node, with its certificates and its keys for tokens in `directory`."""
 
     def __init__(self, directory: Path) -> None:
+        super().__init__(directory, "node")
         self.directory = directory
         self.sasl, self.sasl_tls, self.mutual, self.quorum = (free_address() for _ in range(4))
-        self.log = directory / "log"
+        self.traceback_check = TracebackCheck(directory)
         self._authority = Authority.new("tests")
         self.authority = directory / "authority.pem"
         self.authority.write_bytes(self._authority.pem.certificate)
@@ -41,8 +41,7 @@ class SecuredNode:
         self._key = rsa.generate_private_key(65_537, 2_048)
         public = {**json.loads(RSAAlgorithm.to_jwk(self._key.public_key())), "kid": "one"}
         (directory / "keys.json").write_text(json.dumps({"keys": [public]}))
-        (directory / "server.properties").write_text(self._properties())
-        self.process: subprocess.Popen[bytes] | None = None
+        self.configure(self._properties())
 
     def certify(self, name: str, subject: str) -> None:
         """Create a certificate: NAME.pem has it with its key, NAME.key and NAME.crt have them
@@ -59,16 +58,6 @@ class SecuredNode:
         expires_s = time.time() + 600
         claims = {"sub": user, "aud": "klamm", "iss": "tests", "exp": int(expires_s)}
         return jwt.encode(claims, self._key, "RS256", headers={"kid": "one"}), expires_s
-
-    def start(self) -> None:
-        command = [sys.executable, "-m", "klamm.server", f"{self.directory}/server.properties"]
-        with self.log.open("ab") as log:
-            self.process = subprocess.Popen(command, stdout=log, stderr=log)
-
-    def stop(self) -> None:
-        if self.process is not None:
-            self.process.terminate()
-            self.process.wait(PROCESSES_S)
 
     def confluent(self, mechanism: str, user: str, **more: Any) -> dict[str, Any]:
         """Settings of confluent-kafka. With the mechanism SSL, the client uses a certificate."""
@@ -110,7 +99,6 @@ sasl.oauthbearer.expected.audience=klamm
 sasl.oauthbearer.expected.issuer=tests
 authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer
 super.users={supers.replace(BACKSLASH, 2 * BACKSLASH)}
-log.dirs={there}/data
 offsets.topic.replication.factor=1
 group.initial.rebalance.delay.ms=0
 """

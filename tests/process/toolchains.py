@@ -9,9 +9,8 @@ from pathlib import Path
 import pytest
 
 from tests.deadline import PROCESSES_S
+from tests.process.server import JARS, QUICK_JVM_START
 
-JARS = Path("build/kafka-jars")
-JAVA = "java", "-XX:TieredStopAtLevel=1", "-cp", f"{JARS}/*"  # The option shortens its start.
 needs_java = pytest.mark.skipif(
     shutil.which("java") is None or not JARS.exists(), reason="needs Java and `make kafka-jars`"
 )
@@ -22,7 +21,8 @@ TIMEOUT_S = 800
 
 def kafka_tool(name: str, *options: str) -> str:
     """The output of one of Kafka's tools."""
-    command = [*JAVA, f"org.apache.kafka.tools.{name}", *options]
+    java = ("java", QUICK_JVM_START, "-cp", f"{JARS}/*")
+    command = [*java, f"org.apache.kafka.tools.{name}", *options]
     return subprocess.run(
         command, capture_output=True, text=True, timeout=PROCESSES_S, check=True
     ).stdout

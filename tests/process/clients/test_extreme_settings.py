@@ -133,30 +133,25 @@ def try_on_simulated_brokers(key: ConfigKey, value: str, directory: Path) -> Non
 
 
 def try_on_a_real_node(key: ConfigKey, value: str, directory: Path) -> None:
-    node = SecuredNode(directory)
     lines = {"transaction.state.log.replication.factor": "1", "transaction.state.log.min.isr": "1"}
     lines |= {"offsets.topic.num.partitions": "1", "transaction.state.log.num.partitions": "1"}
     lines[key.name] = value
-    if key.name == "node.id":
-        lines["controller.quorum.voters"] = f"{value}@{node.quorum}"
-    with (directory / "server.properties").open("a") as properties:
-        properties.writelines(f"{name}={text}\n" for name, text in lines.items())
-    node.start()
-    assert node.process is not None
-    process = node.process
     message = NOT_STARTING.get((key.name, value), "")
-    try:
-        until(lambda: process.poll() is not None or "unfenced" in node.log.read_text(), "the start")
+    with SecuredNode(directory) as node:
+        if key.name == "node.id":
+            lines["controller.quorum.voters"] = f"{value}@{node.quorum}"
+        node.add_properties(*(f"{name}={text}" for name, text in lines.items()))
+        node.start()
+        until(lambda: not node.is_running() or "unfenced" in node.log(), "the start")
         if (key.name, value) in REFUSING:
             _is_served(node, timeout_s=1)
         elif not message:
-            assert _is_served(node, PROCESSES_S), node.log.read_text()
-    finally:
-        node.stop()
-    log = node.log.read_text()
+            assert _is_served(node, PROCESSES_S), node.log()
+        status = node.stop()
+    log = node.log()
     assert "Traceback" not in log
     assert message in log
-    assert process.returncode == (1 if message else 0), log
+    assert status == (1 if message else 0), log
 
 
 def _is_served(node: SecuredNode, timeout_s: float) -> bool:

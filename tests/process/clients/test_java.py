@@ -16,7 +16,8 @@ from confluent_kafka import Producer
 from tests.deadline import PROCESSES_S
 from tests.process.commands import kafka_command
 from tests.process.running import Running
-from tests.process.toolchains import JARS, kafka_tool, needs_java
+from tests.process.server import JARS
+from tests.process.toolchains import kafka_tool, needs_java
 from tests.process.workload import read_to_the_end
 
 pytestmark = [pytest.mark.process, pytest.mark.system, needs_java]

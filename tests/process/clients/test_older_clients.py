@@ -14,8 +14,9 @@ import pytest
 
 from tests.deadline import DEADLINE_S, until
 from tests.process.older_clients.installation import GoClient, PythonClient
-from tests.process.older_clients.server import KAFKA, KLAMM, MECHANISMS, SCRAM, Server, serving
+from tests.process.older_clients.server import MECHANISMS, SCRAM, SaslNode, serving
 from tests.process.older_clients.steps import NO_SASL, OK
+from tests.process.server import KLAMM_COMMANDS, QUICK_JVM_START, kafka_commands
 from tests.process.toolchains import needs_java, run
 
 pytestmark = [pytest.mark.process, pytest.mark.system]
@@ -42,24 +43,31 @@ def failures_on_kafka(client: str, mechanism: str) -> dict[str, str]:
 
 
 @pytest.fixture(scope="module")
-def klamm_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
-    with serving(KLAMM, tmp_path_factory.mktemp("klamm")) as server:
-        yield server
-    assert "Traceback" not in server.log.read_text()
+def shared_klamm_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SaslNode]:
+    with serving(KLAMM_COMMANDS, tmp_path_factory.mktemp("klamm")) as node:
+        yield node
+    assert node.traceback_check.new_tracebacks() == []
+
+
+@pytest.fixture
+def klamm_node(shared_klamm_node: SaslNode) -> Iterator[SaslNode]:
+    """The shared node. The test fails if the node logs a traceback in the meantime."""
+    yield shared_klamm_node
+    assert shared_klamm_node.traceback_check.new_tracebacks() == []
 
 
 @pytest.fixture(scope="module")
-def kafka_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
-    with serving(KAFKA, tmp_path_factory.mktemp("kafka")) as server:
-        yield server
+def kafka_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SaslNode]:
+    with serving(kafka_commands(QUICK_JVM_START), tmp_path_factory.mktemp("kafka")) as node:
+        yield node
 
 
-def unexpected_results(client: str, server: Server, directory: Path) -> list[str]:
+def unexpected_results(client: str, node: SaslNode, directory: Path) -> list[str]:
     """Install a client, and run its steps with all mechanisms at once: they mostly wait."""
     program = CLIENTS[client].install(directory)
 
     def run_steps(mechanism: str) -> list[str]:
-        arguments = server.address(mechanism), mechanism, f"{client}-{mechanism}"
+        arguments = node.address(mechanism), mechanism, f"{client}-{mechanism}"
         done = run(directory, [*program, *arguments])
         print(f"{mechanism}\n{done.stdout}{done.stderr[-2_000:]}")
         assert done.returncode == 0
@@ -78,16 +86,16 @@ def unexpected_results(client: str, server: Server, directory: Path) -> list[str
 
 @pytest.mark.parametrize("client", CLIENTS)
 def test_a_client_does_all_that_it_does_on_kafka(
-    klamm_node: Server, client: str, tmp_path: Path
+    klamm_node: SaslNode, client: str, tmp_path: Path
 ) -> None:
     """Clients may hide a closed connection by trying again, so the broker is asked, too."""
     before = klamm_node.malformed_requests()
     unexpected = unexpected_results(client, klamm_node, tmp_path)
-    assert klamm_node.malformed_requests() == before, klamm_node.log.read_text()
+    assert klamm_node.malformed_requests() == before, klamm_node.log()
     assert not unexpected, "\n".join(unexpected)
 
 
-def test_a_malformed_request_is_noticed(klamm_node: Server) -> None:
+def test_a_malformed_request_is_noticed(klamm_node: SaslNode) -> None:
     before = klamm_node.malformed_requests()
     host, port = klamm_node.address(NO_SASL).split(":")
     metadata_without_body = bytes.fromhex("0000000a 0003 0001 00000001 0000")
@@ -101,7 +109,7 @@ def test_a_malformed_request_is_noticed(klamm_node: Server) -> None:
 @pytest.mark.long
 @pytest.mark.parametrize("client", CLIENTS)
 def test_exactly_the_listed_steps_fail_on_kafka(
-    kafka_node: Server, client: str, tmp_path: Path
+    kafka_node: SaslNode, client: str, tmp_path: Path
 ) -> None:
     unexpected = unexpected_results(client, kafka_node, tmp_path)
     assert not unexpected, "\n".join(unexpected)

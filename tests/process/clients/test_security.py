@@ -43,12 +43,12 @@ ALICES = ("User:alice", "User:CN=alice,O=Klamm\\, Inc")
 
 
 @pytest.fixture(scope="module")
-def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SecuredNode]:
+def shared_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SecuredNode]:
     """A node with passwords for alice, and a topic that she may write and read."""
-    it = SecuredNode(tmp_path_factory.mktemp("secured"))
-    it.start()
-    try:
-        admin = AdminClient(it.confluent("SSL", "admin"))
+    with SecuredNode(tmp_path_factory.mktemp("secured")) as node:
+        node.start()
+        node.wait_logged("RUNNING")
+        admin = AdminClient(node.confluent("SSL", "admin"))
         admin.create_topics([NewTopic(TOPIC, 1)])[TOPIC].result(PROCESSES_S)
         for name in ("SCRAM_SHA_256", "SCRAM_SHA_512"):
             info = ScramCredentialInfo(ScramMechanism[name], 4_096)
@@ -58,10 +58,16 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SecuredNode]:
         rules += [acl(name, "READ", ResourceType.GROUP, "shop") for name in ALICES]
         for one_acl in admin.create_acls(rules).values():
             one_acl.result(PROCESSES_S)
-        yield it
-    finally:
-        it.stop()
-    assert "Traceback" not in it.log.read_text()
+        yield node
+        node.stop()
+    assert node.traceback_check.new_tracebacks() == []
+
+
+@pytest.fixture
+def node(shared_node: SecuredNode) -> Iterator[SecuredNode]:
+    """The shared node. The test fails if the node logs a traceback in the meantime."""
+    yield shared_node
+    assert shared_node.traceback_check.new_tracebacks() == []
 
 
 def acl(user: str, operation: str, kind: Any = ResourceType.TOPIC, name: str = TOPIC) -> AclBinding:
@@ -308,6 +314,6 @@ def test_renewed_certificates_are_used(node: SecuredNode) -> None:
 
 def test_only_the_owner_can_read_the_data(node: SecuredNode) -> None:
     """The metadata log has credentials, and the other logs have records."""
-    found = [*(node.directory / "data").rglob("*")]
+    found = [*node.data.rglob("*")]
     assert found
     assert [str(path) for path in found if path.stat().st_mode & 0o077] == []

@@ -1,9 +1,6 @@
 """Share groups need only the permissions that docs/how-to/share-a-queue.md names."""
 
-import subprocess
-import sys
 from collections.abc import Iterator
-from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -24,6 +21,7 @@ from klamm.common.config.security import PLAIN_TEXT
 from tests.deadline import PROCESSES_S, until
 from tests.process import share_scenario
 from tests.process.running import free_address
+from tests.process.server import Server
 
 pytestmark = pytest.mark.process
 
@@ -45,7 +43,6 @@ sasl.jaas.config=x.PlainLoginModule required username="broker" password="b" user
 authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer
 allow.everyone.if.no.acl.found=true
 super.users=User:ANONYMOUS
-log.dirs={directory}/data-{node}
 offsets.topic.replication.factor=1
 offsets.topic.num.partitions=1
 transaction.state.log.replication.factor=1
@@ -68,21 +65,18 @@ def directory(tmp_path_factory: pytest.TempPathFactory) -> Path:
 def servers(directory: Path) -> Iterator[str]:
     """The address of two brokers whose principal has only CLUSTER_ACTION."""
     quorum = free_address()
-    with ExitStack() as stack, (directory / "log").open("ab") as log:
-        for node, roles in ((1, "broker,controller"), (2, "broker")):
+    with Server(directory, "1") as first, Server(directory, "2") as second:
+        for node, roles, server in ((1, "broker,controller", first), (2, "broker", second)):
             address = free_address()
             listeners = f"CLIENTS://{address},BROKERS://{free_address()}"
             if "controller" in roles:
                 listeners += f",CONTROLLER://{quorum}"
-            file = directory / f"{node}.properties"
-            file.write_text(
-                PROPERTIES.format(
-                    roles=roles, node=node, quorum=quorum, listeners=listeners, directory=directory
-                )
+            server.configure(
+                PROPERTIES.format(roles=roles, node=node, quorum=quorum, listeners=listeners)
             )
-            command = [sys.executable, "-m", "klamm.server", str(file)]
-            process = stack.enter_context(subprocess.Popen(command, stdout=log, stderr=log))
-            stack.callback(process.kill)
+            server.start()
+        first.wait_logged("RUNNING")
+        second.wait_logged("RUNNING")
         admin = AdminClient({"bootstrap.servers": address, "log_level": 0})
         until(lambda: len(admin.list_topics(timeout=PROCESSES_S).brokers) == 2, "both brokers")
         allow(address, BROKERS, AclOperation.CLUSTER_ACTION, "kafka-cluster", ResourceType.BROKER)
@@ -142,4 +136,5 @@ def test_cluster_action_allows_neither_dead_letters_nor_lag(servers: str, direct
 
 
 def wait_for_log(directory: Path, text: str) -> None:
-    until(lambda: text in (directory / "log").read_text(), f"{text!r} in the log")
+    logs = list(directory.glob("*.log"))
+    until(lambda: any(text in log.read_text() for log in logs), f"{text!r} in a node's log")

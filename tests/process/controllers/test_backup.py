@@ -206,7 +206,7 @@ def test_a_running_broker_that_is_newer_than_the_backup_keeps_its_records(
     nodes.kill(1)
     shutil.rmtree(nodes.directory(1))
     _restore(nodes, path, taken)
-    broker = nodes.processes[BROKER]
+    broker = nodes.server(BROKER).process
     until(lambda: broker.poll() is not None or not partition.exists(), "the broker to stop")
     assert any(segment.stat().st_size for segment in partition.glob("*.log"))
     assert "do not recognize its directory" in nodes.log(BROKER)

@@ -24,7 +24,7 @@ def three_addresses(nodes: Nodes) -> None:
 
 def begin(nodes: Nodes, node: int, how: str, *settings: str, roles: str = "controller") -> None:
     """Format an empty directory with the option `how`, and start the node."""
-    if node in nodes.processes:
+    if nodes.server(node).is_running():
         nodes.stop(node)
     servers = f"controller.quorum.bootstrap.servers={nodes.servers}"
     nodes.configure(node, servers, *settings, roles=roles)

@@ -40,7 +40,6 @@ def pair(tmp_path: Path) -> Iterator[Pair]:
     as two containers of one image do, and its real addresses stand for tunnels."""
     with closing(Nodes(tmp_path / "remote")) as remote, closing(Nodes(tmp_path / "own")) as own:
         for nodes in (own, remote):
-            nodes.root.mkdir()
             nodes.addresses[1] = free_address()
             advertise(nodes, nodes.servers)
             nodes.format(1)

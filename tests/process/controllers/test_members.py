@@ -23,7 +23,7 @@ def test_the_first_controller_does_not_begin_a_new_cluster_with_an_empty_disk(no
     nodes.kill(1)
     shutil.rmtree(nodes.data(1))
     nodes.start(1)
-    founder = nodes.processes.pop(1)
+    founder = nodes.server(1).process
     assert founder.wait(PROCESSES_S) == 1
     assert "would start a new cluster" in nodes.log(1)
     nodes.join(1)

@@ -16,7 +16,8 @@ import pytest
 from controller.plan.placement import UsableBroker, place
 from klamm.common.ids import NodeId
 from tests.deadline import PROCESSES_S
-from tests.process.toolchains import JARS, needs_java
+from tests.process.server import JARS
+from tests.process.toolchains import needs_java
 
 pytestmark = [pytest.mark.process, pytest.mark.system, needs_java]
 

@@ -1,49 +1,33 @@
 """One node of Klamm or of Apache Kafka, with a listener with SASL and one without."""
 
 import re
-import subprocess
-import sys
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
-from dataclasses import dataclass
 from pathlib import Path
 
 from confluent_kafka import Consumer, KafkaError, KafkaException, TopicPartition
 
 from tests.deadline import PROCESSES_S, until
+from tests.node_logs import TracebackCheck
 from tests.process.older_clients.steps import NO_SASL, PASSWORD, USER
 from tests.process.running import ask_page, free_address, free_port
-from tests.process.toolchains import JAVA
+from tests.process.server import Commands, Server
 
 SCRAM = ("SCRAM-SHA-256", "SCRAM-SHA-512")
 MECHANISMS = ("PLAIN", *SCRAM)
 
 
-@dataclass(frozen=True)
-class System:
-    """The commands `kafka-storage` and `kafka-server-start`."""
+class SaslNode(Server):
+    """A configured node, and its addresses."""
 
-    storage: tuple[str, ...]
-    start: tuple[str, ...]
-
-
-KLAMM = System(
-    storage=(str(Path(sys.executable).with_name("kafka-storage")),),
-    start=(sys.executable, "-m", "klamm.server"),
-)
-KAFKA = System(storage=(*JAVA, "kafka.tools.StorageTool"), start=(*JAVA, "kafka.Kafka"))
-
-
-class Server:
-    """The node's addresses and files."""
-
-    def __init__(self, directory: Path) -> None:
-        self.log = directory / "log"
-        self._data = directory / "data"
+    def __init__(self, directory: Path, commands: Commands) -> None:
+        super().__init__(directory, "node", commands)
+        self.traceback_check = TracebackCheck(directory)
         self._plain = free_address()
         self._sasl = free_address()
         self._quorum = free_address()
         self._http_port = free_port()
+        self.configure(self._properties())
 
     def address(self, mechanism: str) -> str:
         return self._plain if mechanism == NO_SASL else self._sasl
@@ -51,11 +35,11 @@ class Server:
     def malformed_requests(self) -> float:
         """How many Klamm has refused. It logs them, too, but leaves out repeated warnings."""
         status, metrics = ask_page(f"http://127.0.0.1:{self._http_port}/metrics")
-        assert status == 200, self.log.read_text()
+        assert status == 200, self.log()
         series = r'^broker_connections_refused_total\{reason="(?:malformed|oversize)"\} (\S+)$'
         return sum(float(count) for count in re.findall(series, metrics, re.MULTILINE))
 
-    def properties(self) -> str:
+    def _properties(self) -> str:
         return f"""process.roles=broker,controller
 node.id=1
 controller.quorum.voters=1@{self._quorum}
@@ -71,7 +55,6 @@ listener.name.sasl.scram-sha-512.sasl.jaas.config=\\
   org.apache.kafka.common.security.scram.ScramLoginModule required;
 authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer
 super.users=User:ANONYMOUS;User:{USER}
-log.dirs={self._data}
 auto.create.topics.enable=false
 offsets.topic.num.partitions=1
 offsets.topic.replication.factor=1
@@ -81,27 +64,18 @@ klamm.http.port={self._http_port}
 
 
 @contextmanager
-def serving(system: System, directory: Path) -> Iterator[Server]:
+def serving(commands: Commands, directory: Path) -> Iterator[SaslNode]:
     """Run a new node until the block ends. The block begins when its group coordinator answers."""
-    server = Server(directory)
-    file = directory / "server.properties"
-    file.write_text(server.properties())
-    users = [f"--add-scram={name}=[name={USER},password={PASSWORD}]" for name in SCRAM]
-    formatting = [*system.storage, "format", "-t", "MkU3OEVBNTcwNTJENDM2Qg", "-c", str(file)]
-    subprocess.run([*formatting, *users], check=True, timeout=PROCESSES_S)
-    with server.log.open("wb") as log:
-        process = subprocess.Popen([*system.start, file], stdout=log, stderr=log)
-    try:
-        address = server.address(NO_SASL)
+    with SaslNode(directory, commands) as node:
+        node.format(*(f"--add-scram={name}=[name={USER},password={PASSWORD}]" for name in SCRAM))
+        node.start()
+        address = node.address(NO_SASL)
         consumer = Consumer(
             {"bootstrap.servers": address, "group.id": "first", "reconnect.backoff.max.ms": 200}
         )
         with closing(consumer):
             until(lambda: _coordinator_responds(consumer), "the group coordinator")
-        yield server
-    finally:
-        process.kill()
-        process.wait(PROCESSES_S)
+        yield node
 
 
 def _coordinator_responds(consumer: Consumer) -> bool:

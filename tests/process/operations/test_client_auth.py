@@ -12,7 +12,7 @@ import pytest
 
 from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.api_versions import ApiVersionsRequest
-from tests.deadline import DEADLINE_S, until
+from tests.deadline import DEADLINE_S
 from tests.process.running import free_address, free_port
 from tests.process.secured import SecuredNode
 from tests.unit.broker.listener.blocking import frame
@@ -39,8 +39,7 @@ def test_the_broker_wide_key_applies_to_all_ports_except_sasl_ssl(tmp_path: Path
     node = SecuredNode(tmp_path)
     strict = free_address()
     http_port = free_port()
-    file = tmp_path / "server.properties"
-    lines = [line for line in file.read_text().splitlines() if "ssl.client.auth" not in line]
+    lines = [line for line in node.file.read_text().splitlines() if "ssl.client.auth" not in line]
     others = f"MUTUAL://{node.mutual},CONTROLLER://{node.quorum}"
     lines += [
         "ssl.client.auth=required",
@@ -50,7 +49,7 @@ def test_the_broker_wide_key_applies_to_all_ports_except_sasl_ssl(tmp_path: Path
         "klamm.http.tls=true",
         f"klamm.http.port={http_port}",
     ]
-    file.write_text("\n".join(lines))
+    node.file.write_text("\n".join(lines))
     ports = {
         "SASL_SSL": (node.sasl_tls, KAFKA_REQUEST),
         "SASL_SSL with its own key": (strict, KAFKA_REQUEST),
@@ -60,12 +59,10 @@ def test_the_broker_wide_key_applies_to_all_ports_except_sasl_ssl(tmp_path: Path
     }
     context = ssl.create_default_context(cafile=node.authority)
     context.set_alpn_protocols(["h2"])
-    node.start()
-    try:
-        until(lambda: "Kafka Server started" in node.log.read_text(), "the broker to start")
+    with node:
+        node.start()
+        node.wait_logged("Kafka Server started")
         assert [name for name in ports if responds(*ports[name], context)] == ["SASL_SSL"]
         context.load_cert_chain(tmp_path / "alice.pem")
         assert [name for name in ports if responds(*ports[name], context)] == list(ports)
-    finally:
-        node.stop()
-    assert "set listener.name.sasltls.ssl.client.auth to required" in node.log.read_text()
+    assert "set listener.name.sasltls.ssl.client.auth to required" in node.log()

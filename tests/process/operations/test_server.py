@@ -6,16 +6,18 @@ import signal
 import subprocess
 import sys
 from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 from confluent_kafka import Consumer, Producer
 
-from klamm.kafka_cli import server_stop, storage
+from klamm.kafka_cli import server_stop
 from klamm.local_cluster.processes import cluster_file
 from tests.deadline import PROCESSES_S, until
 from tests.process.commands import klamm
 from tests.process.running import free_address, parent_of
+from tests.process.server import Server
 
 if sys.platform != "linux":
     pytest.skip("needs /proc", allow_module_level=True)
@@ -23,16 +25,14 @@ if sys.platform != "linux":
 pytestmark = pytest.mark.process
 
 
-class Server:
+class CombinedNode(Server):
     """Both processes, with a file like Kafka's for a combined node."""
 
     def __init__(self, directory: Path, advertised: str | None = None) -> None:
+        super().__init__(directory, "node")
         self.kafka = free_address()
         quorum = free_address()
-        self.log = directory / "log"
-        self.file = directory / "server.properties"
-        self.process: subprocess.Popen[bytes] | None = None
-        self.file.write_text(
+        self.configure(
             f"""process.roles=broker,controller
 node.id=1
 cluster.id=one
@@ -41,16 +41,9 @@ listeners=PLAINTEXT://{self.kafka},CONTROLLER://{quorum}
 advertised.listeners=PLAINTEXT://{advertised or self.kafka}
 controller.listener.names=CONTROLLER
 inter.broker.listener.name=PLAINTEXT
-log.dirs={directory}/data
 offsets.topic.replication.factor=1
 """
         )
-
-    def start(self) -> "subprocess.Popen[bytes]":
-        command = [sys.executable, "-m", "klamm.server", str(self.file)]
-        with self.log.open("ab") as log:
-            self.process = subprocess.Popen(command, stdout=log, stderr=log)
-        return self.process
 
     def nodes(self) -> set[int]:
         return nodes_with(self.file)
@@ -79,23 +72,23 @@ def nodes_with(file: Path) -> set[int]:
 
 
 @pytest.fixture
-def server(tmp_path: Path) -> Iterator[Server]:
-    yield from served(Server(tmp_path))
+def server(tmp_path: Path) -> Iterator[CombinedNode]:
+    with checked_node(tmp_path) as server:
+        yield server
 
 
-def served(it: Server) -> Iterator[Server]:
-    """Stops the server after the test."""
-    yield it
-    if it.process is not None and it.process.poll() is None:
-        it.process.kill()
-        it.process.wait()
-    until(lambda: not it.nodes(), "its nodes to end")
-    assert "Traceback" not in it.log.read_text()
+@contextmanager
+def checked_node(directory: Path, advertised: str | None = None) -> Iterator[CombinedNode]:
+    """Kills the node after the block, and checks that it left no process and no traceback."""
+    with CombinedNode(directory, advertised) as server:
+        yield server
+    until(lambda: not server.nodes(), "its nodes to end")
+    assert "Traceback" not in server.log()
 
 
-def test_one_node_is_a_cluster_and_keeps_its_data(server: Server) -> None:
+def test_one_node_is_a_cluster_and_keeps_its_data(server: CombinedNode) -> None:
     for run in range(2):
-        process = server.start()
+        server.start()
         producer = Producer({"bootstrap.servers": server.kafka, "log_level": 0})
         producer.produce("orders", str(run))
         assert producer.flush(PROCESSES_S) == 0
@@ -111,30 +104,28 @@ def test_one_node_is_a_cluster_and_keeps_its_data(server: Server) -> None:
         read = [message.value() for message in consumer.consume(run + 1, PROCESSES_S)]
         assert read == [b"0", b"1"][: run + 1]
         consumer.close()
-        process.terminate()
-        assert process.wait(PROCESSES_S) == 0, server.log.read_text()
+        assert server.stop() == 0, server.log()
         assert not server.nodes()
-        assert "cluster.id=one" in (server.file.parent / "data/meta.properties").read_text()
+        assert "cluster.id=one" in (server.data / "meta.properties").read_text()
 
 
-def test_a_node_with_the_data_of_one_role_does_not_take_both(server: Server) -> None:
-    (server.file.parent / "data").mkdir()
-    (server.file.parent / "data/meta.properties").touch()
-    assert server.start().wait(PROCESSES_S) == 1
-    assert "holds the data of a node with a single role" in server.log.read_text()
+def test_a_node_with_the_data_of_one_role_does_not_take_both(server: CombinedNode) -> None:
+    server.data.mkdir()
+    (server.data / "meta.properties").touch()
+    server.start()
+    assert server.process.wait(PROCESSES_S) == 1
+    assert "holds the data of a node with a single role" in server.log()
 
 
-def test_a_user_of_kafka_storage_is_the_first_to_log_in(server: Server) -> None:
+def test_a_user_of_kafka_storage_is_the_first_to_log_in(server: CombinedNode) -> None:
     login = 'org.apache.kafka.common.security.scram.ScramLoginModule required username="ada" '
-    with server.file.open("a") as file:
-        file.write(
-            "listener.security.protocol.map=PLAINTEXT:SASL_PLAINTEXT,CONTROLLER:PLAINTEXT\n"
-            "sasl.enabled.mechanisms=SCRAM-SHA-512\n"
-            "sasl.mechanism.inter.broker.protocol=SCRAM-SHA-512\n"
-            f'listener.name.plaintext.scram-sha-512.sasl.jaas.config={login}password="books";\n'
-        )
-    user = "SCRAM-SHA-512=[name=ada,password=books]"
-    assert storage.run(["format", "-t", "one", "-c", str(server.file), "--add-scram", user]) == 0
+    server.add_properties(
+        "listener.security.protocol.map=PLAINTEXT:SASL_PLAINTEXT,CONTROLLER:PLAINTEXT",
+        "sasl.enabled.mechanisms=SCRAM-SHA-512",
+        "sasl.mechanism.inter.broker.protocol=SCRAM-SHA-512",
+        f'listener.name.plaintext.scram-sha-512.sasl.jaas.config={login}password="books";',
+    )
+    server.format("--add-scram", "SCRAM-SHA-512=[name=ada,password=books]", cluster_id="one")
     server.start()
     producer = Producer(
         {
@@ -151,14 +142,14 @@ def test_a_user_of_kafka_storage_is_the_first_to_log_in(server: Server) -> None:
 
 
 @pytest.mark.smoke
-def test_a_formatted_node_starts_with_kafkas_own_file(server: Server) -> None:
+def test_a_formatted_node_starts_with_kafkas_own_file(server: CombinedNode) -> None:
     """It has neither a cluster id nor voters."""
     lines = server.file.read_text().splitlines()
     quorum = next(line for line in lines if "voters" in line).partition("@")[2]
     kept = [line for line in lines if not line.startswith(("cluster.id", "controller.quorum"))]
     kept.append(f"controller.quorum.bootstrap.servers={quorum}")
     server.file.write_text("\n".join(kept))
-    assert storage.run(["format", "--standalone", "-t", "two", "-c", str(server.file)]) == 0
+    server.format("--standalone", cluster_id="two")
     server.start()
     producer = Producer({"bootstrap.servers": server.kafka, "log_level": 0})
     producer.produce("orders", "one")
@@ -166,13 +157,16 @@ def test_a_formatted_node_starts_with_kafkas_own_file(server: Server) -> None:
 
 
 @pytest.fixture
-def lost_server(tmp_path: Path) -> Iterator[Server]:
-    yield from served(Server(tmp_path, advertised="kafka.invalid:9092"))
+def lost_server(tmp_path: Path) -> Iterator[CombinedNode]:
+    with checked_node(tmp_path, advertised="kafka.invalid:9092") as server:
+        yield server
 
 
-def test_the_error_names_an_advertised_host_that_does_not_resolve(lost_server: Server) -> None:
+def test_the_error_names_an_advertised_host_that_does_not_resolve(
+    lost_server: CombinedNode,
+) -> None:
     lost_server.start()
-    until(lambda: "RUNNING" in lost_server.log.read_text(), "it to serve")
+    lost_server.wait_logged("RUNNING")
     at = "--bootstrap-server", lost_server.kafka
     assert klamm("topics", "create", "lost", *at)[0] == 0
     status, _, complaint = klamm("produce", "lost", "--timeout", "3", *at, typed="one\n")
@@ -180,88 +174,87 @@ def test_the_error_names_an_advertised_host_that_does_not_resolve(lost_server: S
 
 
 @pytest.mark.parametrize("victim", ["controller", "broker"])
-def test_both_processes_end_together(server: Server, victim: str) -> None:
-    process = server.start()
-    until(lambda: "RUNNING" in server.log.read_text(), "it to serve")
+def test_both_processes_end_together(server: CombinedNode, victim: str) -> None:
+    server.start()
+    server.wait_logged("RUNNING")
     os.kill(server.pid(victim), 9)
-    assert process.wait(PROCESSES_S) == 1
+    assert server.process.wait(PROCESSES_S) == 1
     until(lambda: not server.nodes(), "its nodes to end")
 
 
-def test_killing_the_parent_crashes_both_roles(server: Server) -> None:
-    process = server.start()
-    until(lambda: "RUNNING" in server.log.read_text(), "it to serve")
-    process.kill()
+def test_killing_the_parent_crashes_both_roles(server: CombinedNode) -> None:
+    server.start()
+    server.wait_logged("RUNNING")
+    server.kill()
     until(lambda: not server.nodes(), "its nodes to end")
-    assert "shutting down" not in server.log.read_text()
-    assert not (server.file.parent / "data/broker/.kafka_cleanshutdown").exists()
+    assert "shutting down" not in server.log()
+    assert not (server.data / "broker/.kafka_cleanshutdown").exists()
 
 
-def test_killing_the_parent_aborts_a_controlled_shutdown(server: Server) -> None:
-    process = server.start()
-    until(lambda: "RUNNING" in server.log.read_text(), "it to serve")
+def test_killing_the_parent_aborts_a_controlled_shutdown(server: CombinedNode) -> None:
+    server.start()
+    server.wait_logged("RUNNING")
     os.kill(server.pid("controller"), signal.SIGSTOP)  # So the controlled shutdown has to wait.
-    process.terminate()
-    until(lambda: "shutting down" in server.log.read_text(), "the shutdown to start")
-    process.kill()
+    server.process.terminate()
+    server.wait_logged("shutting down")
+    server.kill()
     until(lambda: not server.nodes(), "its nodes to end")
-    assert not (server.file.parent / "data/broker/.kafka_cleanshutdown").exists()
+    assert not (server.data / "broker/.kafka_cleanshutdown").exists()
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP], ids=lambda number: number.name)
-def test_a_signal_to_all_processes_stops_the_broker_first(server: Server, number: int) -> None:
+def test_a_signal_to_all_processes_stops_the_broker_first(
+    server: CombinedNode, number: int
+) -> None:
     """This is how systemd stops a unit: with SIGTERM by default, and with SendSIGHUP=yes."""
-    process = server.start()
-    until(lambda: "RUNNING" in server.log.read_text(), "it to serve")
-    for pid in (*server.nodes(), process.pid):
+    server.start()
+    server.wait_logged("RUNNING")
+    for pid in (*server.nodes(), server.process.pid):
         os.kill(pid, number)
-    assert process.wait(PROCESSES_S) == 0, server.log.read_text()
-    assert (server.file.parent / "data/broker/.kafka_cleanshutdown").exists()
-    _, broker_stops, _ = server.log.read_text().split("shutting down: the parent")
+    assert server.process.wait(PROCESSES_S) == 0, server.log()
+    assert (server.data / "broker/.kafka_cleanshutdown").exists()
+    _, broker_stops, _ = server.log().split("shutting down: the parent")
     assert "leadership moved to other brokers" in broker_stops
 
 
-def test_sigterm_stops_a_paused_broker_gracefully(server: Server) -> None:
-    process = server.start()
-    until(lambda: "RUNNING" in server.log.read_text(), "it to serve")
+def test_sigterm_stops_a_paused_broker_gracefully(server: CombinedNode) -> None:
+    server.start()
+    server.wait_logged("RUNNING")
     os.kill(server.pid("broker"), signal.SIGSTOP)
-    process.terminate()
-    assert process.wait(PROCESSES_S) == 0, server.log.read_text()
+    assert server.stop() == 0, server.log()
 
 
-def test_a_second_ctrl_c_kills_both_processes(server: Server) -> None:
-    process = server.start()
-    until(lambda: "RUNNING" in server.log.read_text(), "it to serve")
+def test_a_second_ctrl_c_kills_both_processes(server: CombinedNode) -> None:
+    server.start()
+    server.wait_logged("RUNNING")
     os.kill(server.pid("controller"), signal.SIGSTOP)  # So the controlled shutdown has to wait.
-    process.send_signal(signal.SIGINT)
-    until(
-        lambda: "shutting down: the parent" in server.log.read_text(),
-        "the broker to begin its stop",
-    )
-    process.send_signal(signal.SIGINT)
-    assert process.wait(PROCESSES_S) == 1
+    server.process.send_signal(signal.SIGINT)
+    server.wait_logged("shutting down: the parent")
+    server.process.send_signal(signal.SIGINT)
+    assert server.process.wait(PROCESSES_S) == 1
     assert not server.nodes()
-    assert not (server.file.parent / "data/broker/.kafka_cleanshutdown").exists()
+    assert not (server.data / "broker/.kafka_cleanshutdown").exists()
 
 
-def test_a_node_says_which_half_has_ended(server: Server) -> None:
-    process = server.start()
-    until(lambda: "RUNNING" in server.log.read_text(), "it to serve")
+def test_a_node_says_which_half_has_ended(server: CombinedNode) -> None:
+    server.start()
+    server.wait_logged("RUNNING")
     os.kill(server.pid("broker"), signal.SIGKILL)
-    assert process.wait(PROCESSES_S) == 1
-    assert "the broker was killed by SIGKILL" in server.log.read_text()
+    assert server.process.wait(PROCESSES_S) == 1
+    assert "the broker was killed by SIGKILL" in server.log()
 
 
-def test_a_daemon_runs_until_kafka_server_stop(server: Server) -> None:
+def test_a_daemon_runs_until_kafka_server_stop(server: CombinedNode) -> None:
     node_id = 1_000_000 + os.getpid()  # Other tests' nodes on this machine must not be stopped.
     text = server.file.read_text().replace("id=1\n", f"id={node_id}\n")
     server.file.write_text(text.replace("=1@", f"={node_id}@"))
-    server.log = server.file.with_name("kafkaServer.out")
+    # The daemon chooses this name for its output.
+    (server.home / "kafkaServer.out").symlink_to(server.log_file)
     command = [sys.executable, "-m", "klamm.server", "-daemon", str(server.file)]
-    environment = {**os.environ, "LOG_DIR": str(server.file.parent)}
+    environment = {**os.environ, "LOG_DIR": str(server.home)}
     subprocess.run(command, env=environment, capture_output=True, timeout=PROCESSES_S, check=True)
     try:
-        until(lambda: "RUNNING" in server.log.read_text(), "it to serve")
+        until(lambda: "RUNNING" in server.log(), "it to serve")
         for pid in server.nodes():
             (ignored,) = re.findall(r"SigIgn:\t(\w+)", Path(f"/proc/{pid}/status").read_text())
             assert int(ignored, 16) & (1 << (signal.SIGHUP - 1)), "a daemon must ignore SIGHUP"
@@ -269,7 +262,7 @@ def test_a_daemon_runs_until_kafka_server_stop(server: Server) -> None:
     finally:
         assert server_stop.run([f"--node-id={node_id}"]) == 0
     until(lambda: not server.nodes(), "its nodes to end")
-    assert (server.file.parent / "data/broker/.kafka_cleanshutdown").exists()
+    assert (server.data / "broker/.kafka_cleanshutdown").exists()
 
 
 def test_killing_klamm_up_crashes_its_nodes(tmp_path: Path) -> None:

@@ -9,8 +9,6 @@ import asyncio
 import io
 import itertools
 import struct
-import subprocess
-import sys
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, closing, suppress
@@ -33,11 +31,17 @@ from klamm.local_cluster.processes import ports
 from klamm.v1 import controller_pb2 as pb
 from klamm.v1 import controller_pb2_grpc, records_pb2
 from tests.deadline import DEADLINE_MS, PROCESSES_S
-from tests.process.toolchains import JARS
+from tests.process.server import (
+    CLUSTER_ID,
+    KLAMM_COMMANDS,
+    QUICK_JVM_START,
+    Commands,
+    Server,
+    kafka_commands,
+)
 from tests.unit.broker.api.asking import message
 
 HOST = "127.0.0.1"
-CLUSTER_ID = "MkU3OEVBNTcwNTJENDM2Qg"
 CAUGHT_UP = 2**40
 """The offset up to which imitated brokers claim to have applied the metadata."""
 
@@ -57,7 +61,6 @@ node.id=1
 controller.quorum.voters=1@{host}:{node.controller_port}
 controller.listener.names=CONTROLLER
 listeners=PLAINTEXT://{host}:{node.port},CONTROLLER://{host}:{node.controller_port}
-log.dirs={directory}/data
 auto.leader.rebalance.enable=false
 broker.heartbeat.interval.ms=1000
 broker.session.timeout.ms={node.SESSION_MS}
@@ -81,8 +84,7 @@ class Node(ABC):
 
     SESSION_MS: int
     SETTINGS: str
-    STORAGE: Sequence[str]
-    SERVER: Sequence[str]
+    COMMANDS: Commands
 
     def __init__(self, port: int, controller_port: int) -> None:
         self.port = port
@@ -93,27 +95,19 @@ class Node(ABC):
     @asynccontextmanager
     async def running(cls, directory: Path, settings: str = "") -> AsyncIterator["Node"]:
         """Format an empty directory, and run a node in it, with more lines of properties. Its
-        output goes to `log` there."""
-        with closing(ports.PortLocks()) as locks:
+        output goes to `node.log` there."""
+        with closing(ports.PortLocks()) as locks, Server(directory, "node", cls.COMMANDS) as server:
             node = cls(*ports.choose_ports(0, 1, locks))
-            file = directory / "server.properties"
-            file.write_text(PROPERTIES.format(host=HOST, node=node, directory=directory) + settings)
-            with (directory / "log").open("w") as log:
-                output: Any = {"stdout": log, "stderr": subprocess.STDOUT}
-                formatting = [*cls.STORAGE, "format", "-t", CLUSTER_ID, "-c", str(file)]
-                storage = await asyncio.create_subprocess_exec(*formatting, **output)
-                assert await storage.wait() == 0, f"see {log.name}"
-                server = await asyncio.create_subprocess_exec(*cls.SERVER, str(file), **output)
             try:
+                server.configure(PROPERTIES.format(host=HOST, node=node), settings)
+                await asyncio.to_thread(server.format)
+                server.start()
                 async with asyncio.timeout(PROCESSES_S):
                     while not await node._serves():
-                        assert server.returncode is None, f"see {log.name}"
+                        server.check()
                         await asyncio.sleep(0.3)
                 yield node
             finally:
-                with suppress(ProcessLookupError):
-                    server.kill()
-                await server.wait()
                 await node.close()
 
     async def _serves(self) -> bool:
@@ -195,8 +189,7 @@ class Node(ABC):
 class Klamm(Node):
     SESSION_MS = 3_600_000
     SETTINGS = "klamm.fast.failover.enable=false"
-    STORAGE = (str(Path(sys.executable).with_name("kafka-storage")),)
-    SERVER = (sys.executable, "-m", "klamm.server")
+    COMMANDS = KLAMM_COMMANDS
 
     def __init__(self, port: int, controller_port: int) -> None:
         super().__init__(port, controller_port)
@@ -257,8 +250,7 @@ class Kafka(Node):
     """Kafka lets a broker register again only once its session has expired, so this cannot be as
     long as Klamm's. Histories run side by side, so that they wait together."""
     SETTINGS = "unclean.leader.election.interval.ms=3600000"
-    STORAGE = ("java", "-cp", f"{JARS}/*", "kafka.tools.StorageTool")
-    SERVER = ("java", "-XX:TieredStopAtLevel=1", "-cp", f"{JARS}/*", "kafka.Kafka")
+    COMMANDS = kafka_commands(QUICK_JVM_START)
 
     async def register(self, broker: Broker, previous_epoch: int) -> None:
         schema = import_module("kio.schema.broker_registration.v4.request")

@@ -6,8 +6,6 @@ kill all others at once, and neither they nor the mounts outlive it.
 
 import os
 import signal
-import subprocess
-import sys
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
@@ -17,12 +15,10 @@ from uuid import uuid4
 from broker import boot_id
 from tests.process.power.disks import Disk, new_disk, run
 from tests.process.running import free_address
+from tests.process.server import LOG_TAIL_CHARACTERS, Server
 
-COMMANDS = Path(sys.executable).parent
-CLUSTER_ID = "MkU3OEVBNTcwNTJENDM2Qg"
 WRITTEN_BACK = 0.0, 0.0, 0.1, 0.5
 """Possible shares of a disk's files that the kernel has written before a cut."""
-LOG_TAIL_CHARACTERS = 3_000
 
 
 class Nodes:
@@ -34,7 +30,10 @@ class Nodes:
         self._directory = directory
         self._brokers = {node: free_address() for node in disks}
         self._controllers = {node: free_address() for node in disks}
-        self._processes: dict[int, subprocess.Popen[bytes]] = {}
+        self._servers = {
+            node: Server(directory, str(node), data=disk.path / "data")
+            for node, disk in disks.items()
+        }
 
     @property
     def bootstrap_servers(self) -> str:
@@ -42,18 +41,17 @@ class Nodes:
 
     def log_directory(self, node: int) -> Path:
         """Where the broker of this node keeps its partitions."""
-        return self.disks[node].path / "data" / "broker"
+        return self._servers[node].data / "broker"
 
     def format(self, settings: Mapping[str, str]) -> None:
         """All other settings are the defaults, except for the numbers of replicas."""
         replicas = len(self.disks)
         voters = ",".join(f"{node}@{address}" for node, address in self._controllers.items())
-        for node, disk in self.disks.items():
+        for node, server in self._servers.items():
             listeners = f"PLAINTEXT://{self._brokers[node]},CONTROLLER://{self._controllers[node]}"
             properties = {
                 "node.id": node,
                 "process.roles": "broker,controller",
-                "log.dirs": disk.path / "data",
                 "listeners": listeners,
                 "controller.listener.names": "CONTROLLER",
                 "controller.quorum.voters": voters,
@@ -62,20 +60,17 @@ class Nodes:
                 "min.insync.replicas": min(2, replicas),
                 **settings,
             }
-            path = self._directory / f"{node}.properties"
-            path.write_text("".join(f"{key}={value}\n" for key, value in properties.items()))
-            run(COMMANDS / "kafka-storage", "format", "-t", CLUSTER_ID, "-c", path)
+            server.configure(*(f"{key}={value}" for key, value in properties.items()))
+            server.format()
 
     def start(self) -> None:
         """Start all nodes, without waiting for them."""
-        for node in self.disks:
-            command = (COMMANDS / "kafka-server-start", self._directory / f"{node}.properties")
-            with (self._directory / f"{node}.log").open("ab") as log:
-                self._processes[node] = subprocess.Popen(command, stdout=log, stderr=log)
+        for server in self._servers.values():
+            server.start()
 
     def check_running(self) -> None:
-        for node, process in self._processes.items():
-            assert process.poll() is None, f"node {node} has exited with {process.returncode}"
+        for server in self._servers.values():
+            server.check()
 
     def kill(self) -> None:
         """Kill all other processes, and wait until they have closed their files."""
@@ -83,9 +78,8 @@ class Nodes:
             raise RuntimeError("this would kill all processes of the machine")
         with suppress(ProcessLookupError):
             os.kill(-1, signal.SIGKILL)
-        for process in self._processes.values():
-            process.wait()
-        self._processes.clear()
+        for server in self._servers.values():
+            server.kill()
         with suppress(ChildProcessError):
             while True:
                 os.wait()  # The children of the nodes.
