@@ -28,7 +28,7 @@ These modules support the benchmarks:
     command.py          shared options, checks for missing tools, and the final report
     results.py          medians and ranges, and their Markdown tables
     warm_up.py          keeps a cluster under load until its JIT compilers are quiet
-    systems.py          the commands that start Klamm and Apache Kafka
+    systems.py          the options for Klamm and Apache Kafka, and readings of their processes
     nodes.py            a cluster of three controllers and three brokers
     scale_quorums.py    three controllers with stub brokers
     wire_client.py      a small client of Kafka's protocol

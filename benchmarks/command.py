@@ -12,6 +12,7 @@ from collections.abc import Callable, Sequence
 from benchmarks import systems
 from benchmarks.results import Results, Table
 from tests.evidence.running import describe_machine
+from tests.process.server import JARS
 
 ROUNDS = 3
 
@@ -56,7 +57,7 @@ def prepare(parser: argparse.ArgumentParser, missing: Sequence[str] = ()) -> arg
     if options.only != "klamm":
         if shutil.which("java") is None:
             missing.append("Java (or use --only klamm)")
-        if not any(systems.JARS.glob("kafka-clients-*.jar")):
+        if not any(JARS.glob("kafka-clients-*.jar")):
             missing.append("Kafka's jars (run `make kafka-jars`, or use --only klamm)")
     if missing:
         parser.exit(2, f"This benchmark needs {', '.join(missing)}.\n")

@@ -47,9 +47,8 @@ RARE_TIMERS = {
 
 class Counted(Checkout):
     def command(self, node: int, command: Sequence[str]) -> Sequence[str]:
-        *program, properties = command
-        if node in BROKERS and tuple(program) == systems.KLAMM.server:
-            command = (sys.executable, "-P", counted_broker.__file__, properties)
+        if node in BROKERS and command == systems.KLAMM.commands.start:
+            command = (sys.executable, "-P", counted_broker.__file__)
         return super().command(node, command)
 
 

@@ -10,7 +10,6 @@ Apache Kafka is started directly with the module's options, so the time for an i
 is not included.
 """
 
-import subprocess
 import sys
 import tempfile
 import time
@@ -26,6 +25,7 @@ from benchmarks import command, systems
 from benchmarks.results import Results, Row, Table, Unit
 from klamm.local_cluster.processes import cluster_file
 from klamm.testing import Cluster
+from tests.process.server import Server, kafka_commands
 
 START = Row("start", is_cold=True)
 TESTS = Row("ten tests", is_cold=True)
@@ -39,7 +39,6 @@ listeners=PLAINTEXT://localhost:{port},CONTROLLER://localhost:{controller_port}
 advertised.listeners=PLAINTEXT://localhost:{port}
 controller.listener.names=CONTROLLER
 listener.security.protocol.map=CONTROLLER:PLAINTEXT,PLAINTEXT:PLAINTEXT
-log.dirs={data}
 offsets.topic.replication.factor=1
 offsets.topic.num.partitions=1
 transaction.state.log.replication.factor=1
@@ -99,23 +98,15 @@ def klamm(nodes: int) -> Iterator[tuple[str, list[int]]]:
 @contextmanager
 def kafka() -> Iterator[tuple[str, list[int]]]:
     port, controller_port = systems.free_ports(2)
-    with tempfile.TemporaryDirectory() as directory:
-        properties = Path(directory) / "server.properties"
-        properties.write_text(
-            KAFKA_PROPERTIES.format(
-                port=port, controller_port=controller_port, data=f"{directory}/data"
-            )
-        )
-        java = ("java", "-Xmx1G", "-Xms1G", "-XX:+UseG1GC", "-cp", f"{systems.JARS}/*")
-        format_it = ("format", "-t", systems.CLUSTER_ID, "-c", str(properties))
-        quiet = {"stdout": subprocess.DEVNULL, "stderr": subprocess.DEVNULL}
-        subprocess.run([*java, "kafka.tools.StorageTool", *format_it], check=True, **quiet)  # type: ignore[call-overload]
-        process = subprocess.Popen([*java, "kafka.Kafka", str(properties)], **quiet)  # type: ignore[call-overload]
-        try:
-            yield f"localhost:{port}", [process.pid]
-        finally:
-            process.kill()
-            process.wait()
+    commands = kafka_commands("-Xmx1G", "-Xms1G", "-XX:+UseG1GC")
+    with (
+        tempfile.TemporaryDirectory() as directory,
+        Server(Path(directory), "kafka", commands) as server,
+    ):
+        server.configure(KAFKA_PROPERTIES.format(port=port, controller_port=controller_port))
+        server.format()
+        server.start()
+        yield f"localhost:{port}", [server.process.pid]
 
 
 def measure(cluster: Started, results: Results) -> None:

@@ -142,7 +142,7 @@ class GrowingRun(Run):
 
     async def _observe(self) -> Step:
         log_end = await self._klamm.high_watermark()
-        active_pid = self._quorum.processes[self._quorum.active].pid
+        active_pid = self._quorum.servers[self._quorum.active].process.pid
         began_s = time.monotonic()
         active_before_s = systems.cpu_s(active_pid)
         all_before_s = self._cpu_s()

@@ -7,22 +7,17 @@ settings are the defaults, except for a system's own `timeouts`.
 import asyncio
 import shutil
 import signal
-import subprocess
 import tempfile
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 
-from benchmarks.systems import (
-    CLUSTER_ID,
-    HOST,
-    System,
-    cpu_s,
-    memory_mb,
-)
+from benchmarks.systems import HOST, System, cpu_s, memory_mb
 from benchmarks.wire_client import DEADLINE_S, Client
 from klamm.local_cluster.processes.ports import PortLocks, choose_ports
+from tests.process.server import Commands, Server
 
 BROKERS = (1, 2, 3)
 CONTROLLERS = (101, 102, 103)
@@ -30,7 +25,6 @@ NODES = (*CONTROLLERS, *BROKERS)
 WATCH_S = 0.5
 NO_REBALANCE_DELAY = {"group.initial.rebalance.delay.ms": "0"}
 """Keeps a new group from waiting for more members, which would hide everything else it does."""
-LOG_TAIL_CHARACTERS = 1_000
 PROPERTIES = """
 process.roles={role}
 node.id={node}
@@ -38,12 +32,7 @@ controller.quorum.voters={voters}
 controller.listener.names=CONTROLLER
 listeners={listener}://{host}:{port}
 listener.security.protocol.map=CONTROLLER:PLAINTEXT,PLAINTEXT:PLAINTEXT
-log.dirs={directory}/data
 """
-
-
-class NodeFailedError(Exception):
-    """A node could not be formatted, or has exited by itself."""
 
 
 class Machines:
@@ -53,8 +42,15 @@ class Machines:
         return HOST
 
     def command(self, node: int, command: Sequence[str]) -> Sequence[str]:
-        """The command line that runs `command` on the node's machine."""
+        """The command line that runs `command` on the node's machine. Arguments may follow it."""
         return command
+
+    def commands(self, node: int, system: System) -> Commands:
+        """The commands of a system on the node's machine."""
+        return Commands(
+            storage=tuple(self.command(node, system.commands.storage)),
+            start=tuple(self.command(node, system.commands.start)),
+        )
 
 
 class Checkout(Machines):
@@ -76,16 +72,15 @@ class Nodes:
         self.system = system
         self._machines = machines
         self.ports = ports
-        self._directory = directory
-        self._processes: dict[int, subprocess.Popen[bytes]] = {}
+        self._servers = {
+            node: Server(directory, str(node), machines.commands(node, system)) for node in NODES
+        }
         self._stopping: set[int] = set()
 
     def format(self) -> None:
         """Write the properties of all nodes, and format their directories."""
         voters = ",".join(f"{node}@{self.address(node)}" for node in CONTROLLERS)
-        for node in NODES:
-            home = self._home(node)
-            home.mkdir(parents=True)
+        for node, server in self._servers.items():
             properties = PROPERTIES.format(
                 role="broker" if node in BROKERS else "controller",
                 node=node,
@@ -93,52 +88,44 @@ class Nodes:
                 listener="PLAINTEXT" if node in BROKERS else "CONTROLLER",
                 host=self._machines.host(node),
                 port=self.ports[node],
-                directory=home,
             )
-            (home / "server.properties").write_text(properties + self.system.timeouts)
-        self._format(*NODES)
+            server.configure(properties, self.system.timeouts)
+        with ThreadPoolExecutor(len(NODES)) as threads:
+            list(threads.map(Server.format, self._servers.values()))
 
     def data_directory(self, node: int) -> Path:
-        return self._home(node) / "data"
+        return self._servers[node].data
 
     def replace_disk(self, node: int) -> None:
         """Give a node that is down an empty directory."""
         shutil.rmtree(self.data_directory(node))
-        self._format(node)
-
-    def _format(self, *nodes: int) -> None:
-        command = [*self.system.storage, "format", "-t", CLUSTER_ID, "-c", "server.properties"]
-        formatters = {node: self._spawn(node, command) for node in nodes}
-        failed = [node for node, process in formatters.items() if process.wait(DEADLINE_S)]
-        if failed:
-            raise self._failure(failed[0], "could not be formatted")
+        self._servers[node].format()
 
     def configure(self, key: str, value: str) -> None:
         """Add a property for the next start of all nodes."""
-        for node in NODES:
-            with (self._home(node) / "server.properties").open("a") as properties:
-                properties.write(f"{key}={value}\n")
+        for server in self._servers.values():
+            server.add_properties(f"{key}={value}")
 
     def start(self, *nodes: int) -> None:
         """Start processes, without waiting for them."""
         for node in nodes:
-            self._processes[node] = self._spawn(node, [*self.system.server, "server.properties"])
+            self._servers[node].start()
 
     def kill(self, *nodes: int) -> None:
         """Send SIGKILL, and wait until the processes have ended."""
+        # All signals come first, so that no node has time to react to the end of another.
         self._signal(signal.SIGKILL, *nodes)
         for node in nodes:
-            self._processes.pop(node).wait(DEADLINE_S)
+            self._servers[node].kill()
 
     def kill_all(self) -> None:
-        self.kill(*self._processes)
+        for server in self._servers.values():
+            server.kill()
 
     async def shut_down(self, node: int) -> None:
         """Send SIGTERM, and wait until the node has shut down gracefully."""
         self._stopping.add(node)
-        self._signal(signal.SIGTERM, node)
-        await asyncio.to_thread(self._processes[node].wait, DEADLINE_S)
-        del self._processes[node]
+        await asyncio.to_thread(self._servers[node].stop, DEADLINE_S)
         self._stopping.remove(node)
 
     def pause(self, *nodes: int) -> None:
@@ -160,18 +147,18 @@ class Nodes:
         return f"{self._machines.host(node)}:{self.ports[node]}"
 
     def pid(self, node: int) -> int:
-        return self._processes[node].pid
+        return self._servers[node].process.pid
 
     def cpu_s(self, nodes: Iterable[int]) -> float:
         """The CPU time that these nodes have used together."""
-        return sum(cpu_s(self._processes[node].pid) for node in nodes)
+        return sum(cpu_s(self.pid(node)) for node in nodes)
 
     def memory_mb(self, nodes: Iterable[int]) -> list[float]:
         """The resident set size of each of these nodes."""
-        return [memory_mb(self._processes[node].pid) for node in nodes]
+        return [memory_mb(self.pid(node)) for node in nodes]
 
     def log(self, node: int) -> str:
-        return (self._home(node) / "log").read_text(errors="replace")
+        return self._servers[node].log()
 
     def fencings(self) -> Counter[int]:
         """For each broker, how often the controllers have fenced it without being asked to."""
@@ -185,9 +172,9 @@ class Nodes:
         Raises:
             NodeFailedError: With the end of that node's log.
         """
-        for node, process in self._processes.items():
-            if node not in self._stopping and process.poll() is not None:
-                raise self._failure(node, f"has exited with status {process.returncode}")
+        for node, server in self._servers.items():
+            if node not in self._stopping:
+                server.check()
 
     async def watch(self) -> None:
         """Repeat `check` until it fails."""
@@ -195,21 +182,9 @@ class Nodes:
             await asyncio.sleep(WATCH_S)
             self.check()
 
-    def _home(self, node: int) -> Path:
-        return self._directory / str(node)
-
     def _signal(self, number: signal.Signals, *nodes: int) -> None:
         for node in nodes:
-            self._processes[node].send_signal(number)
-
-    def _spawn(self, node: int, command: list[str]) -> subprocess.Popen[bytes]:
-        with (self._home(node) / "log").open("ab") as log:
-            line = self._machines.command(node, command)
-            return subprocess.Popen(line, stdout=log, stderr=log, cwd=self._home(node))
-
-    def _failure(self, node: int, what: str) -> NodeFailedError:
-        tail = self.log(node)[-LOG_TAIL_CHARACTERS:]
-        return NodeFailedError(f"node {node} {what}. The end of its log:\n{tail}")
+            self._servers[node].process.send_signal(number)
 
 
 async def run_with_nodes(
@@ -275,10 +250,7 @@ def _formatted(system: System, keep: Path | None, machines: Machines | None) -> 
         locks = stack.enter_context(closing(PortLocks()))
         ports = choose_ports(0, len(NODES), locks)[: len(NODES)]
         nodes = Nodes(
-            system,
-            directory.absolute(),
-            dict(zip(NODES, ports, strict=True)),
-            machines or Machines(),
+            system, directory, dict(zip(NODES, ports, strict=True)), machines or Machines()
         )
         stack.callback(nodes.kill_all)
         nodes.format()

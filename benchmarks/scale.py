@@ -105,13 +105,13 @@ class Run:
         results.note(LOST, await self._time(quorum.lose(lost)))
         results.note(ELECTIONS, len(self._epochs) - elections)
         if quorum.SYSTEM is systems.KLAMM:
-            logs = map(quorum.log, quorum.processes)
+            logs = [server.log() for server in quorum.servers.values()]
             step_s = max(map(systems.longest_step_s, logs))
             results.remarks.append(longest_steps(results.system, {"controller": step_s}))
-        quorum.kill([quorum.active])
+        quorum.servers[quorum.active].kill()
         results.note(KILLED, await self._small_change())
         await self._wait_until_quiet()
-        quorum.kill(quorum.processes)
+        quorum.kill_all()
         quorum.start()
         results.note(RESTARTED, await self._small_change())
         await asyncio.sleep(quorum.HEARTBEAT_S + 1)  # Each broker learns whether it is fenced.
@@ -124,7 +124,7 @@ class Run:
         """Stop the stub brokers, and kill the controllers."""
         for broker in self.brokers:
             broker.end()
-        self._quorum.kill(self._quorum.processes)
+        self._quorum.kill_all()
 
     async def _add_broker(self, broker_id: int, *, follows: bool) -> None:
         broker = Broker(broker_id)
@@ -189,11 +189,16 @@ class Run:
         return self._cpu_s() - before_s
 
     def _cpu_s(self) -> float:
-        return sum(systems.cpu_s(process.pid) for process in self._quorum.processes.values())
+        return sum(map(systems.cpu_s, self._running_pids()))
 
     def _memory_mb(self) -> int:
-        processes = self._quorum.processes.values()
-        return round(max(systems.memory_mb(process.pid) for process in processes))
+        return round(max(map(systems.memory_mb, self._running_pids())))
+
+    def _running_pids(self) -> list[int]:
+        servers = self._quorum.servers.values()
+        for server in servers:
+            server.check()
+        return [server.process.pid for server in servers if server.is_running()]
 
 
 def measure(system: systems.System, results: Results, plan: Plan) -> None:

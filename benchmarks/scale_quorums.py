@@ -8,7 +8,6 @@ stores nothing. One that follows the metadata log fetches its bytes, and does no
 import asyncio
 import io
 import struct
-import subprocess
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Iterable, Sequence
@@ -24,7 +23,7 @@ import grpc
 from kio.serial import entity_reader, entity_writer
 
 from benchmarks import systems
-from benchmarks.systems import CLUSTER_ID, HOST, free_ports
+from benchmarks.systems import HOST, free_ports
 from klamm.common.errors import ErrorCode
 from klamm.common.metadata.codec import features_to_proto
 from klamm.common.metadata.features import supported
@@ -38,6 +37,7 @@ from klamm.v1 import (
     quorum_pb2_grpc,
     records_pb2,
 )
+from tests.process.server import CLUSTER_ID, Server
 
 T = TypeVar("T")
 
@@ -61,7 +61,6 @@ node.id={node}
 controller.quorum.voters={voters}
 controller.listener.names=CONTROLLER
 listeners=CONTROLLER://{host}:{port}
-log.dirs={directory}/data
 auto.leader.rebalance.enable=false
 broker.session.timeout.ms={session_timeout_ms}
 {settings}
@@ -116,42 +115,30 @@ class Quorum(ABC):
 
     def __init__(self, directory: Path, session_timeout_ms: int = LONG_SESSION_MS) -> None:
         self.ports = dict(zip(NODES, free_ports(len(NODES)), strict=True))
-        self.processes: dict[int, subprocess.Popen[bytes]] = {}
+        self.servers = {node: Server(directory, str(node), self.SYSTEM.commands) for node in NODES}
         self.active = NODES[0]
         """The controller to which requests are sent."""
-        self._directory = directory
         voters = ",".join(f"{node}@{HOST}:{port}" for node, port in self.ports.items())
         for node, port in self.ports.items():
-            own = directory / str(node)
-            own.mkdir(parents=True)
             text = PROPERTIES.format(
                 node=node,
                 voters=voters,
                 host=HOST,
                 port=port,
-                directory=own,
                 session_timeout_ms=session_timeout_ms,
                 settings=self.SETTINGS,
             )
-            (own / "server.properties").write_text(text)
-            command = [*self.SYSTEM.storage, "format", "-t", CLUSTER_ID, "-c", "server.properties"]
-            subprocess.run(command, check=True, capture_output=True, cwd=own)
+            self.servers[node].configure(text)
+            self.servers[node].format()
 
     def start(self) -> None:
-        """Start the controllers that do not run."""
-        for node in sorted(set(NODES) - set(self.processes)):
-            own = self._directory / str(node)
-            with (own / "log").open("ab") as log:
-                command = [*self.SYSTEM.server, "server.properties"]
-                self.processes[node] = subprocess.Popen(command, stdout=log, stderr=log, cwd=own)
+        """Start all controllers, without waiting for them."""
+        for server in self.servers.values():
+            server.start()
 
-    def log(self, node: int) -> str:
-        return (self._directory / str(node) / "log").read_text()
-
-    def kill(self, nodes: Iterable[int]) -> None:
-        for node in list(nodes):
-            self.processes[node].kill()
-            self.processes.pop(node).wait()
+    def kill_all(self) -> None:
+        for server in self.servers.values():
+            server.kill()
 
     async def ask(self, request: Callable[..., Awaitable[T]], *arguments: Any) -> T:
         """Send a request to one controller after the other, until the active one has responded."""
@@ -306,7 +293,8 @@ class Klamm(Quorum):
 
     def _found_lost(self) -> set[str]:
         """The ids of the brokers that the active controller has found lost, by its log."""
-        return set(",".join(self.SYSTEM.fencing.findall(self.log(self.active))).split(","))
+        log = self.servers[self.active].log()
+        return set(",".join(self.SYSTEM.fencing.findall(log)).split(","))
 
     async def create(self, node: int, names: Sequence[str], partitions: int) -> None:
         topics = [

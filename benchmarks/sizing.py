@@ -27,7 +27,7 @@ from pathlib import Path
 from confluent_kafka import Consumer, Producer, TopicPartition
 
 from benchmarks import command, systems
-from benchmarks.nodes import BROKERS, CONTROLLERS, NODES, NodeFailedError, Nodes, run_with_nodes
+from benchmarks.nodes import BROKERS, CONTROLLERS, NODES, Nodes, run_with_nodes
 from benchmarks.systems import HOST
 from benchmarks.wire_client import REQUEST_TIMEOUT_MS, Partition, is_in_sync
 from klamm.client import connect
@@ -35,6 +35,7 @@ from klamm.common.net.kafka_link import KafkaLink
 from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic
 from klamm.common.protocol.messages.metadata import MetadataRequest
+from tests.process.server import NodeFailedError
 
 PARTITIONS_PER_TOPIC = 100
 BUSY_TOPIC = "sizing-0"

@@ -1,21 +1,19 @@
-"""How the nodes of Klamm and of Apache Kafka are started, and what Linux says about them."""
+"""The options of Klamm's and Apache Kafka's nodes, and what Linux says about the nodes."""
 
 import argparse
 import os
 import re
 import resource
-import sys
 import urllib.request
 from contextlib import closing, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 
 from klamm.local_cluster.processes.ports import PortLocks, choose_ports
+from tests.process.server import JARS, KLAMM_COMMANDS, Commands, kafka_commands
 
 ROOT = Path(__file__).parent.parent
-JARS = ROOT / "build" / "kafka-jars"
 HOST = "127.0.0.1"
-CLUSTER_ID = "MkU3OEVBNTcwNTJENDM2Qg"
 SCRAPE_TIMEOUT_S = 60
 DEFAULT_KAFKA_HEAP_GB = 1
 """As in Kafka's own script, kafka-server-start.sh."""
@@ -38,13 +36,10 @@ TUNED = ", tuned"
 
 @dataclass(frozen=True)
 class System:
-    """The commands of a system. Both take the name of a file with Kafka's properties."""
+    """Klamm or Apache Kafka, as the benchmarks run it."""
 
     name: str
-    storage: tuple[str, ...]
-    """`kafka-storage`."""
-    server: tuple[str, ...]
-    """`kafka-server-start`."""
+    commands: Commands
     fencing: re.Pattern[str]
     """Finds the ids, separated by commas, of brokers that a controller's log calls lost."""
     timeouts: str = ""
@@ -53,8 +48,7 @@ class System:
 
 KLAMM = System(
     name="Klamm",
-    storage=(str(Path(sys.executable).with_name("kafka-storage")),),
-    server=(sys.executable, "-m", "klamm.server"),
+    commands=KLAMM_COMMANDS,
     fencing=re.compile(r"fencing lost brokers brokers=(\S+)"),
 )
 
@@ -67,7 +61,6 @@ def kafka(heap_gb: int, *, logs_fencings: bool = True) -> System:
         logs_fencings: Whether `fencing` can find anything. The same logger also writes a line for
             each new partition.
     """
-    java = ("java", "-cp", f"{JARS}/*")
     # Those of Kafka's own script, kafka-run-class.sh.
     tuning = (
         "-server",
@@ -85,8 +78,7 @@ def kafka(heap_gb: int, *, logs_fencings: bool = True) -> System:
         logging.append(f"-Dorg.slf4j.simpleLogger.log.{logger}=info")
     return System(
         name="Kafka",
-        storage=(*java, "kafka.tools.StorageTool"),
-        server=(*java, *tuning, *heap, *logging, "kafka.Kafka"),
+        commands=kafka_commands(*tuning, *heap, *logging),
         # Kafka logs the first line also for a broker that is fenced already.
         fencing=re.compile(r"Fencing broker (\d+) .* timed out.*\n.*handleBrokerFenced: changing"),
     )
@@ -106,7 +98,7 @@ def chosen(only: str | None, kafka_heap_gb: int) -> list[System]:
 def title(system: System) -> str:
     """The heading of a system's column: "Klamm", "Apache Kafka 4.4.0", or for lowered timeouts
     "Apache Kafka 4.4.0, tuned"."""
-    if system.server == KLAMM.server:
+    if system.commands == KLAMM_COMMANDS:
         return system.name
     (jar,) = JARS.glob("kafka-clients-*.jar")
     name = f"Apache Kafka {jar.stem.removeprefix('kafka-clients-')}"
