@@ -42,6 +42,8 @@ advertised.listeners=PLAINTEXT://{advertised or self.kafka}
 controller.listener.names=CONTROLLER
 inter.broker.listener.name=PLAINTEXT
 offsets.topic.replication.factor=1
+offsets.topic.num.partitions=1
+group.initial.rebalance.delay.ms=0
 """
         )
 
@@ -89,6 +91,7 @@ def checked_node(directory: Path, advertised: str | None = None) -> Iterator[Com
 def test_one_node_is_a_cluster_and_keeps_its_data(server: CombinedNode) -> None:
     for run in range(2):
         server.start()
+        server.wait_logged("RUNNING")
         producer = Producer({"bootstrap.servers": server.kafka, "log_level": 0})
         producer.produce("orders", str(run))
         assert producer.flush(PROCESSES_S) == 0
@@ -127,6 +130,7 @@ def test_a_user_of_kafka_storage_is_the_first_to_log_in(server: CombinedNode) ->
     )
     server.format("--add-scram", "SCRAM-SHA-512=[name=ada,password=books]", cluster_id="one")
     server.start()
+    server.wait_logged("RUNNING")
     producer = Producer(
         {
             "bootstrap.servers": server.kafka,
@@ -134,7 +138,6 @@ def test_a_user_of_kafka_storage_is_the_first_to_log_in(server: CombinedNode) ->
             "sasl.mechanism": "SCRAM-SHA-512",
             "sasl.username": "ada",
             "sasl.password": "books",
-            "reconnect.backoff.max.ms": 200,
             "log_level": 0,
         }
     )
@@ -151,6 +154,7 @@ def test_a_formatted_node_starts_with_kafkas_own_file(server: CombinedNode) -> N
     server.file.write_text("\n".join(kept))
     server.format("--standalone", cluster_id="two")
     server.start()
+    server.wait_logged("RUNNING")
     producer = Producer({"bootstrap.servers": server.kafka, "log_level": 0})
     producer.produce("orders", "one")
     assert producer.flush(PROCESSES_S) == 0
@@ -177,8 +181,9 @@ def test_the_error_names_an_advertised_host_that_does_not_resolve(
 def test_both_processes_end_together(server: CombinedNode, victim: str) -> None:
     server.start()
     server.wait_logged("RUNNING")
-    os.kill(server.pid(victim), 9)
+    os.kill(server.pid(victim), signal.SIGKILL)
     assert server.process.wait(PROCESSES_S) == 1
+    assert f"the {victim} was killed by SIGKILL" in server.log()
     until(lambda: not server.nodes(), "its nodes to end")
 
 
@@ -234,14 +239,6 @@ def test_a_second_ctrl_c_kills_both_processes(server: CombinedNode) -> None:
     assert server.process.wait(PROCESSES_S) == 1
     assert not server.nodes()
     assert not (server.data / "broker/.kafka_cleanshutdown").exists()
-
-
-def test_a_node_says_which_half_has_ended(server: CombinedNode) -> None:
-    server.start()
-    server.wait_logged("RUNNING")
-    os.kill(server.pid("broker"), signal.SIGKILL)
-    assert server.process.wait(PROCESSES_S) == 1
-    assert "the broker was killed by SIGKILL" in server.log()
 
 
 def test_a_daemon_runs_until_kafka_server_stop(server: CombinedNode) -> None:
