@@ -38,6 +38,9 @@ These modules support the benchmarks:
     transactions.py     transactional producers
     large_changes.py    large metadata changes, for `longest_steps_kafka.py`
     counted_broker.py   a broker that counts its function calls
+
+The benchmarks import helpers from `tests`, but `tests` must not import them. So the unit tests of
+their code are here, in `test_comparison.py`.
 """
 
 import os

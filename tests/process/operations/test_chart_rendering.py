@@ -15,7 +15,6 @@ from typing import Any
 import pytest
 import yaml
 
-from benchmarks.sizing import CHART_LOAD
 from klamm.common.config.broker import BrokerConfig
 from klamm.common.config.controller import ControllerConfig
 from klamm.common.config.security_keys import SECURITY_KEYS
@@ -26,6 +25,10 @@ CHART = ROOT / "deploy" / "helm" / "klamm"
 BOTH = "broker,controller"
 LAYOUTS = ("combined=false", "combined=true")
 MIB = 1024 * 1024
+CHART_LOAD = (
+    "1,000 replicas, 200 idle connections, 50 consumers, 100 records per second, 10 watchers"
+)
+"""The row of the sizing page that the chart's requests are for."""
 
 pytestmark = [
     pytest.mark.system,
@@ -268,7 +271,7 @@ def test_the_requests_follow_the_page_on_sizing() -> None:
         (cells,) = re.findall(rf"^\| {re.escape(name)}[^|]*\|(.*)\|$", page, re.MULTILINE)
         return [float(cell.replace(",", "")) for cell in cells.split("|")]
 
-    measured = row(str(CHART_LOAD))
+    measured = row(CHART_LOAD)
     broker = measured[:2]
     controller = measured[3:5]
     needs = {"broker": [broker], "controller": [controller], "node": [broker, controller]}

@@ -2,15 +2,13 @@
 
 import os
 import platform
+import re
 import subprocess
 import sys
 from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-
-from benchmarks import moves, replays
-from benchmarks.sizing import SMALL_LOAD
 
 ROOT = Path(__file__).resolve().parents[3]
 COMMANDS = sorted(
@@ -19,7 +17,8 @@ COMMANDS = sorted(
     if '__name__ == "__main__"' in path.read_text() and path.stem != "counted_broker"
 )
 """Found in the directory, so that a new benchmark cannot be left out."""
-MISSING = {"moves": moves.missing, "replays": replays.missing}
+NEED_ROOT = ("moves", "replays")
+"""These also need special tools. They are skipped if they report that something is missing."""
 
 Table = list[list[str]]
 """The cells of each row, without the header."""
@@ -43,9 +42,10 @@ def check_comparison(tables: list[Table]) -> None:
 
 
 def check_sizing_counts_open_files(tables: list[Table]) -> None:
-    [[(_, _, _, broker_files, _, _, controller_files)]] = tables
-    assert int(broker_files) > SMALL_LOAD.replicas + SMALL_LOAD.connections + SMALL_LOAD.consumers
-    assert int(controller_files) > SMALL_LOAD.watchers
+    [[(description, _, _, broker_files, _, _, controller_files)]] = tables
+    load = {what: int(count) for count, what in re.findall(r"(\d+) ([a-z ]+)", description)}
+    assert int(broker_files) > load["replicas"] + load["idle connections"] + load["consumers"]
+    assert int(controller_files) > load["watchers"]
 
 
 def check_quiet_partitions_cause_few_calls(tables: list[Table]) -> None:
@@ -71,10 +71,10 @@ CHECKS: dict[str, Callable[[list[Table]], None]] = {
     ],
 )
 def test_benchmark_prints_complete_tables(name: str) -> None:
-    if name in MISSING and (missing := MISSING[name]()):
-        pytest.skip(f"needs {', '.join(missing)}")
     only_klamm = ["--only=klamm"] if "--only" in run(name, "--help").stdout else []
     done = run(name, "--small", *only_klamm)
+    if name in NEED_ROOT and done.stderr.startswith("This benchmark needs"):
+        pytest.skip(done.stderr.strip())
     assert done.returncode == 0, done.stderr
     print(done.stdout)
     tables = [
