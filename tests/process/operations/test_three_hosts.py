@@ -88,7 +88,7 @@ def on_page(where: str) -> str:
 
 
 def test_three_hosts_go_on_while_each_is_cut_off(machines: Machines) -> None:
-    logs = {host: machines.root(host) / "journal" for host in HOSTS}
+    logs = {host: machines.root(host) / "journal.log" for host in HOSTS}
 
     def ask(tool: str, hosts: set[int]) -> str:
         servers = ",".join(f"kafka-{host}:9092" for host in hosts)
