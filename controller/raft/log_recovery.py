@@ -123,10 +123,14 @@ def on_pre_vote_request(
 ) -> RaftState:
     """Check again soon whether all logs are empty, if this pre-vote suggests that they are.
 
-    This applies only while our own log is empty, and the sender's log is empty too.
+    This applies only while our own log is empty, and the sender's log is empty too. It does not
+    apply to a voter's second disk: its response would never count, so the two nodes would keep
+    prompting each other.
     """
     role = state.role
     if not _is_recovering_empty_log(state) or not isinstance(role, Unattached):
+        return state
+    if not state.admits(sender):
         return state
     assert state.recovering is not None
     if request.log_end.offset > LOG_START or sender.node_id in state.recovering.empty_logs:

@@ -153,6 +153,18 @@ def test_the_response_of_a_voters_second_disk_does_not_count() -> None:
     assert told(state, THREE, empty=True, disk=77).recovering is not None
 
 
+@pytest.mark.parametrize(("known_disk", "asks_soon"), [(3, True), (77, False)])
+def test_only_a_disk_whose_response_would_count_is_asked_again_soon(
+    known_disk: int, *, asks_soon: bool
+) -> None:
+    """Otherwise the two would prompt each other every few milliseconds, until an operator came."""
+    state, _ = asked(new_voter())
+    state = told(state, THREE, empty=False, disk=known_disk)
+    request = VoteRequest(epoch=Epoch(0), log_end=EMPTY, pre_vote=True)
+    prompted, _ = step(state, RequestReceived(5, key(3), request), Moment(now_ms=20, draw=0.5))
+    assert (prompted.next_deadline_ms < state.next_deadline_ms) is asks_soon
+
+
 def test_a_new_voter_grants_no_vote_before_that() -> None:
     request = RequestReceived(5, key(2), VoteRequest(epoch=Epoch(1), log_end=EMPTY))
     moment = Moment(now_ms=10, draw=0.5)
