@@ -105,7 +105,8 @@ def test_three_disks_that_were_wiped_one_by_one_get_advice_that_works(tmp_path: 
         until(lambda: all(map(has_met_the_last, others)), "the advice to keep the last disk")
         wipe(last)
         until(lambda: RESTART in cluster.log(last), "the advice of the third")
-        assert all(RESTART in cluster.not_ready(name) for name in cluster.controllers)
+        for name in cluster.controllers:
+            assert RESTART in cluster.not_ready(name), name
         # The third has asked for a leader all this time.
         assert [cluster.log(name).count(OTHER_DISK) for name in others] == [1, 1]
 
