@@ -13,11 +13,11 @@ from klamm.common.controller_client.client import ControllerClient
 from klamm.common.errors import ApiError, ErrorCode, HandshakeError
 from klamm.common.rpc.transport import Transport
 from klamm.local_cluster.processes.certificate_authority import Authority, Certificate
-from klamm.testing import Cluster
 from klamm.v1 import admin_pb2 as admin
 from tests.deadline import PROCESSES_S
 from tests.process.kill_scenarios import kill_controller_and_leader, kill_coordinators
 from tests.process.running import Running, running
+from tests.process.shared_cluster import shared
 
 pytestmark = [pytest.mark.process, pytest.mark.xdist_group("secure cluster")]
 
@@ -28,24 +28,18 @@ def directory(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.fixture(scope="module")
-def shared(directory: Path) -> Iterator[Running]:
-    with running(directory, secure=True) as cluster:
-        yield cluster
-
-
-@pytest.fixture(scope="module")
-def cluster(shared: Running) -> Running:
-    """Replaces the shared cluster, so that its logs are checked for tracebacks."""
-    return shared
+def cluster(directory: Path) -> Iterator[Running]:
+    with running(directory, secure=True) as started, shared(started):
+        yield started
 
 
 @pytest.fixture
-def kafka(shared: Cluster) -> Cluster:
-    shared.reset()
-    return shared
+def own_cluster(tmp_path: Path) -> Iterator[Running]:
+    with running(tmp_path / "cluster", secure=True) as started:
+        yield started
 
 
-def call(kafka: Cluster, directory: Path, own: Certificate | None) -> Any:
+def call(cluster: Running, directory: Path, own: Certificate | None) -> Any:
     """Create a topic over gRPC with this certificate, in the name of another user."""
     (directory / "own.pem").write_bytes(b"" if own is None else own.key + own.certificate)
     security = client_security(
@@ -55,7 +49,7 @@ def call(kafka: Cluster, directory: Path, own: Certificate | None) -> Any:
     )
 
     async def ask() -> Any:
-        addresses = [controller.address for controller in kafka.layout.controllers]
+        addresses = [controller.address for controller in cluster.layout.controllers]
         client = ControllerClient(addresses, transport=Transport(security.tls))
         topic = admin.NewTopic(name="mine", num_partitions=1)
         request = admin.CreateTopicsRequest(topics=[topic], principal="User:CN=admin")
@@ -68,7 +62,7 @@ def call(kafka: Cluster, directory: Path, own: Certificate | None) -> Any:
 
 
 def test_requests_without_authentication_or_authorization_are_refused(
-    kafka: Cluster, directory: Path, capsys: pytest.CaptureFixture[str]
+    cluster: Running, directory: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     authority = Authority.load(
         Certificate(
@@ -79,33 +73,33 @@ def test_requests_without_authentication_or_authorization_are_refused(
     with pytest.raises(
         ApiError, match="User:CN=alice is not authorized to CREATE the topic mine"
     ) as refused:
-        call(kafka, directory, authority.issue("CN=alice"))
+        call(cluster, directory, authority.issue("CN=alice"))
     assert refused.value.code is ErrorCode.TOPIC_AUTHORIZATION_FAILED
     with pytest.raises(HandshakeError, match="does not accept clients without a certificate"):
-        call(kafka, directory, None)
-    address = kafka.layout.controllers[0].address
+        call(cluster, directory, None)
+    address = cluster.layout.controllers[0].address
     assert app.run(["topics", "list", "--controller", address]) == 3
     assert "requires TLS, but the client used plaintext" in capsys.readouterr().err
 
 
 def test_commands_find_their_certificates(
-    kafka: Cluster, directory: Path, capsys: pytest.CaptureFixture[str]
+    cluster: Running, directory: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert app.run(["topics", "create", "payments", "--dir", str(directory)]) == 0
     config = str(directory / "client.properties")
-    by_kafka = ["--bootstrap-server", kafka.bootstrap_servers, "--command-config", config]
+    by_kafka = ["--bootstrap-server", cluster.bootstrap_servers, "--command-config", config]
     assert app.run(["topics", "list", *by_kafka]) == 0
     assert "payments" in capsys.readouterr().out
     assert app.run(["metadata", "dump", "--dir", str(directory)]) == 0
     assert "User:CN=admin" in capsys.readouterr().out
 
 
-# The same test as in plain text, with another `cluster`. `make evidence` runs all of them.
+# The same tests as in plain text, with a secure cluster. `make evidence` runs all of them.
 
 
-def test_a_controller_and_a_partition_leader_are_killed(cluster: Running) -> None:
-    kill_controller_and_leader(cluster)
+def test_a_controller_and_a_partition_leader_are_killed(own_cluster: Running) -> None:
+    kill_controller_and_leader(own_cluster)
 
 
-def test_coordinators_are_killed(cluster: Running) -> None:
-    kill_coordinators(cluster, "classic")
+def test_coordinators_are_killed(own_cluster: Running) -> None:
+    kill_coordinators(own_cluster, "classic")
