@@ -1,5 +1,6 @@
 """Fixtures of the tests with real processes: clusters, and a check of their nodes."""
 
+import gc
 from collections.abc import Iterator
 from contextlib import ExitStack, closing
 from pathlib import Path
@@ -8,7 +9,7 @@ import pytest
 
 from tests.process.launcher import Nodes
 from tests.process.running import Running, running
-from tests.process.shared_cluster import checking_nodes, shared
+from tests.process.shared_cluster import checking_nodes, is_shared, shared
 
 
 @pytest.fixture(scope="package")  # An idle cluster needs a tenth of a core.
@@ -30,8 +31,8 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Let one worker run all tests of a cluster, with `--dist loadgroup`."""
     for item in items:
         if isinstance(item, pytest.Function) and item.get_closest_marker("process"):
-            is_shared = "cluster" in item.fixturenames and not hasattr(item.module, "cluster")
-            group = "cluster" if is_shared else item.module.__name__
+            is_common = "cluster" in item.fixturenames and not hasattr(item.module, "cluster")
+            group = "cluster" if is_common else item.module.__name__
             item.add_marker(pytest.mark.xdist_group(group))
 
 
@@ -39,12 +40,19 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 def checks_the_nodes(request: pytest.FixtureRequest) -> Iterator[None]:
     """Fail the test if a node of the shared `cluster` has ended or logged a traceback, even if the
     test's clients saw no error. A test's own cluster is checked when it stops."""
-    if "cluster" not in request.fixturenames:
+    cluster = request.getfixturevalue("cluster") if "cluster" in request.fixturenames else None
+    if cluster is None or not is_shared(cluster):
         yield
         return
-    cluster: Running = request.getfixturevalue("cluster")
     with checking_nodes(cluster):
         yield
+
+
+@pytest.fixture(autouse=True)
+def ends_forgotten_clients() -> None:
+    """A client of librdkafka keeps reconnecting until it is collected, and the next cluster may get
+    the same ports. So collect the clients of earlier tests before each test."""
+    gc.collect()
 
 
 @pytest.fixture

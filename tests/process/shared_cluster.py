@@ -20,6 +20,13 @@ ADVICE = (
     "tests/process/running.py if you need other settings."
 )
 
+_shared_clusters: set[Running] = set()
+
+
+def is_shared(cluster: Running) -> bool:
+    """Whether the cluster is inside a `shared` block."""
+    return cluster in _shared_clusters
+
 
 @contextmanager
 def shared(cluster: Running) -> Iterator[Running]:
@@ -43,7 +50,11 @@ def shared(cluster: Running) -> Iterator[Running]:
         patch.setattr(local, "add_controller", partial(_refuse, "add a controller"))
         patch.setattr(local.network, "cut", partial(_refuse, "cut off a node"))
         patch.setattr(local.faults, "add", add_harmless_fault)
-        yield cluster
+        _shared_clusters.add(cluster)
+        try:
+            yield cluster
+        finally:
+            _shared_clusters.remove(cluster)
 
 
 @contextmanager
