@@ -71,7 +71,7 @@ _TERMINAL_CODE = re.compile(r"\x1b\[[\d;]*[A-Za-z]")
 SCREEN = "terminal-screen.txt"
 
 COMMANDS = os.environ.get("COMMANDS") or str(Path(sys.executable).parent)
-PAGE_S = 840.0
+PAGE_S = 300.0
 """The time limit of a page, which may build the image and restart many containers. It is below
 pytest's limit, so that a page that hangs shows its output."""
 LONG_S = 1_800.0
