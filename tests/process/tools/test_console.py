@@ -31,6 +31,7 @@ from tests.process.commands import klamm
 pytestmark = [
     pytest.mark.process,
     pytest.mark.system,
+    # CI installs both, and with KLAMM_REQUIRE_TOOLS=1 a skipped test fails.
     pytest.mark.skipif(BROWSER is None or DRIVER is None, reason="needs chromium and chromedriver"),
 ]
 
