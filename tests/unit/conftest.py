@@ -2,8 +2,10 @@
 
 import asyncio
 import gc
+import socket
 import sys
 import warnings
+from asyncio.selector_events import BaseSelectorEventLoop
 from collections.abc import Iterator
 from typing import Any
 from unittest.mock import patch
@@ -71,3 +73,28 @@ def ignores_grpc_events_of_earlier_tests(monkeypatch: pytest.MonkeyPatch) -> Non
             report(loop, context)
 
     monkeypatch.setattr(asyncio.BaseEventLoop, "call_exception_handler", report_own)
+
+
+@pytest.fixture(autouse=True)
+def closes_connections_that_arrive_too_late(monkeypatch: pytest.MonkeyPatch) -> None:
+    """If a server closes just after it has accepted a connection, asyncio leaves the socket to the
+    garbage collector (https://github.com/python/cpython/issues/109564). That does a node no harm,
+    but it can fail any test that stops a server while a client keeps reconnecting."""
+    name = "_accept_connection2"
+    accept = getattr(BaseSelectorEventLoop, name)
+
+    async def accept_or_close(
+        loop: BaseSelectorEventLoop,
+        protocol_factory: object,
+        connection: socket.socket,
+        extra: object,
+        tls_context: object,
+        server: asyncio.Server,
+        *others: object,
+    ) -> None:
+        if server.is_serving():
+            await accept(loop, protocol_factory, connection, extra, tls_context, server, *others)
+        else:
+            connection.close()
+
+    monkeypatch.setattr(BaseSelectorEventLoop, name, accept_or_close)
