@@ -102,7 +102,7 @@ def _dated_logs(directory: Path) -> Iterator[tuple[Path, float]]:
     files meanwhile, and tests break disks on purpose, so whatever is unreadable is left out."""
     for parent, _, names in os.walk(directory):
         for path in (Path(parent, name) for name in names):
-            is_segment = path.stem.isdigit()
+            is_segment = re.fullmatch(r"\d{20}", path.stem) is not None
             if path.suffix == ".log" and not is_segment:
                 with suppress(OSError):
                     if path.is_file():

@@ -35,6 +35,7 @@ def test_passes(tmp_path, shared):
 def test_fails(tmp_path, shared, containers, page):
     (shared / "long.log").write_text("x" * {LOG_BYTES_MAX} + "last words")
     (shared / "00000000000000000000.log").write_text("a segment")
+    (shared / "1.log").write_text("the log of node 1")
     (tmp_path / "deleted.log").write_text("deleted by the teardown")
     assert False
 """
@@ -69,7 +70,7 @@ def test_a_failure_keeps_the_load_and_the_logs_that_concern_it(tmp_path: Path) -
     assert str(kept) in output
     assert {path.name for path in (tmp_path / "reports").iterdir()} == {kept.name, "junit.xml"}
     logs = {path.name: path.read_text() for path in (tmp_path / kept).rglob("*.log")}
-    assert set(logs) == {"silent.log", "long.log", "container.log", "deleted.log"}
+    assert set(logs) == {"silent.log", "long.log", "1.log", "container.log", "deleted.log"}
     assert len(logs["long.log"]) == LOG_BYTES_MAX
     assert logs["long.log"].endswith("last words")
 
