@@ -10,7 +10,8 @@ from klamm.common.controller_client.client import ControllerClient
 from klamm.common.errors import IndefiniteError, KlammError
 from klamm.local_cluster.processes.layout import controller_name
 from klamm.v1 import admin_pb2, metadata_pb2
-from tests.deadline import PROCESSES_S
+from tests.deadline import PROCESSES_S, until
+from tests.node_logs import open_pings
 from tests.process.running import Running, running
 
 pytestmark = [pytest.mark.process, pytest.mark.kills]
@@ -128,6 +129,8 @@ def test_a_broker_that_dies_with_the_active_controller_is_fenced(tmp_path: Path)
     """The next active controller has had no session with the broker. It must fence the broker
     without waiting for the session timeout, which is longer here than the test may take."""
     with running(tmp_path / "dir", {"broker.session.timeout.ms": "3600000"}) as cluster:
+        # A standby notices the broker's death only if the broker had connected to it.
+        until(lambda: open_pings(cluster.log("broker-1")) == 3, "pings to all controllers")
         active = cluster.active_controller()
         cluster.kill(active)
         cluster.kill("broker-1")
