@@ -6,5 +6,5 @@ import pytest
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     for item in items:
         if "examples" in item.path.parts:
-            item.add_marker(pytest.mark.slow)
+            item.add_marker(pytest.mark.process)
             item.add_marker(pytest.mark.xdist_group("examples"))

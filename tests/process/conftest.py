@@ -30,7 +30,8 @@ def own_cluster(tmp_path: Path) -> Iterator[Running]:
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Let one worker run all tests of a cluster, with `--dist loadgroup`."""
     for item in items:
-        if isinstance(item, pytest.Function) and item.get_closest_marker("process"):
+        is_here = item.path.is_relative_to(Path(__file__).parent)
+        if is_here and isinstance(item, pytest.Function) and item.get_closest_marker("process"):
             is_common = "cluster" in item.fixturenames and not hasattr(item.module, "cluster")
             group = "cluster" if is_common else item.module.__name__
             item.add_marker(pytest.mark.xdist_group(group))

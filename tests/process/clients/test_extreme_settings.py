@@ -187,6 +187,15 @@ def _trial_of(key: ConfigKey) -> Trial:
     return try_on_a_real_node
 
 
+def _marks_of(index: int, trial: Trial) -> list[pytest.MarkDecorator]:
+    marks = []
+    if trial is try_on_a_real_node:
+        marks.append(pytest.mark.process)
+    if trial is not try_on_replicas and index % IN_CI:
+        marks.append(pytest.mark.long)
+    return marks
+
+
 CASES = [
     (key, str(value), _trial_of(key))
     for table in (TOPIC_KEYS, GROUP_KEYS, ALL_KEYS)
@@ -207,7 +216,7 @@ CASES = [
             value,
             trial,
             id=f"{trial.__name__}-{key.scope.value}-{key.name}={value}",
-            marks=[pytest.mark.long] if trial is not try_on_replicas and index % IN_CI else [],
+            marks=_marks_of(index, trial),
         )
         for index, (key, value, trial) in enumerate(CASES)
     ],

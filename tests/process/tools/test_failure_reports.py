@@ -10,6 +10,8 @@ import pytest
 
 from tests.failure_reports import LOG_BYTES_MAX
 
+pytestmark = pytest.mark.process
+
 ROOT = Path(__file__).resolve().parents[3]
 
 WITH_FILES = f"""
@@ -62,7 +64,6 @@ def run_tests(directory: Path, source: str, *options: str) -> str:
     return result.stdout
 
 
-@pytest.mark.slow
 def test_a_failure_keeps_the_load_and_the_logs_that_concern_it(tmp_path: Path) -> None:
     output = run_tests(tmp_path, WITH_FILES, "-p", "xdist", "-n", "1")
     kept = Path("reports/test_some.py-test_fails-docs-a-b.md")
@@ -81,7 +82,6 @@ def test_a_failure_keeps_the_load_and_the_logs_that_concern_it(tmp_path: Path) -
         assert case.find("properties/property[@name='load_average']") is not None
 
 
-@pytest.mark.slow
 def test_a_failure_keeps_the_logs_of_the_kafka_fixture(tmp_path: Path) -> None:
     run_tests(tmp_path, WITH_FIXTURE, "-p", "klamm.pytest_plugin")
     logs = {path.name: path.read_text() for path in (tmp_path / "reports").rglob("*.log")}
