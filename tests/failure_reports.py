@@ -13,6 +13,7 @@ import re
 import time
 from collections.abc import Generator, Iterator
 from contextlib import suppress
+from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
@@ -43,7 +44,7 @@ def _finds_the_temporary_directory(
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_setup(item: pytest.Item) -> None:
-    item.stash[_BEGAN_S] = time.time() - FILE_CLOCK_LAG_S
+    item.stash[_BEGAN_S] = time.time()
 
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)
@@ -66,9 +67,19 @@ def pytest_runtest_makereport(
         (destination / name).parent.mkdir(parents=True, exist_ok=True)
         (destination / name).write_bytes(content)
     if report.failed:
-        lines = f"load average: {load}\nnode logs, if any: {destination}"
-        report.sections.append(("evidence", lines))
+        began = _time_of_day(item.stash[_BEGAN_S])
+        lines = [
+            f"the test began at {began}, and failed at {_time_of_day(report.stop)}",
+            f"load average: {load}",
+            f"node logs, if any: {destination}",
+        ]
+        report.sections.append(("evidence", "\n".join(lines)))
     return report
+
+
+def _time_of_day(epoch_s: float) -> str:
+    """The local time, as in the nodes' logs."""
+    return datetime.fromtimestamp(epoch_s, UTC).astimezone().time().isoformat("milliseconds")
 
 
 def _directory_of(item: pytest.Item) -> Path:
@@ -82,16 +93,25 @@ def _logs_on_disk(item: pytest.Item) -> Iterator[tuple[Path, bytes]]:
     """Yield the relative path and the content of each log that may concern a test.
 
     If any log in a temporary directory changed during the test, all its logs are included, because
-    the node that matters may be the one that has fallen silent.
+    the node that matters may be the one that has fallen silent. The directory of a cluster that the
+    test has as a fixture is included even if none of its nodes logged anything.
     """
     temporary = item.config.stash.get(_TEMPORARY, None)
     if temporary is None:  # The test failed before its first fixture.
         return
+    fixtures = getattr(item, "funcargs", None) or {}
+    of_clusters = [getattr(fixture, "directory", None) for fixture in fixtures.values()]
     for directory in temporary.iterdir():
         if directory.is_symlink():  # pytest links each name to its latest directory.
             continue
         logs = dict(_dated_logs(directory))
-        if any(changed_s >= item.stash[_BEGAN_S] for changed_s in logs.values()):
+        has_changed = any(
+            changed_s >= item.stash[_BEGAN_S] - FILE_CLOCK_LAG_S for changed_s in logs.values()
+        )
+        is_used = any(
+            isinstance(path, Path) and path.is_relative_to(directory) for path in of_clusters
+        )
+        if has_changed or is_used:
             for path in logs:
                 with suppress(OSError):
                     yield path.relative_to(temporary), _end_of(path)

@@ -1,6 +1,7 @@
 """What a failed test leaves behind: the load, a JUnit report and the logs of its nodes."""
 
 import os
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -16,11 +17,16 @@ ROOT = Path(__file__).resolve().parents[3]
 
 WITH_FILES = f"""
 import os
+import types
 import pytest
 
 @pytest.fixture(scope="module")
 def shared(tmp_path_factory):
     return tmp_path_factory.mktemp("shared")
+
+@pytest.fixture(scope="module")
+def idle_cluster(tmp_path_factory):
+    return types.SimpleNamespace(directory=tmp_path_factory.mktemp("idle"))
 
 @pytest.fixture
 def containers(tmp_path):
@@ -28,13 +34,14 @@ def containers(tmp_path):
     (tmp_path / "container.log").write_text("saved by the teardown")
     (tmp_path / "deleted.log").unlink()
 
-def test_passes(tmp_path, shared):
-    for path in (tmp_path / "unrelated.log", shared / "silent.log"):
+def test_passes(tmp_path, shared, idle_cluster):
+    idle = idle_cluster.directory / "idle.log"
+    for path in (tmp_path / "unrelated.log", shared / "silent.log", idle):
         path.write_text("long ago")
         os.utime(path, (0, 0))
 
 @pytest.mark.parametrize("page", ["docs/a:b.md"])
-def test_fails(tmp_path, shared, containers, page):
+def test_fails(tmp_path, shared, idle_cluster, containers, page):
     (shared / "long.log").write_text("x" * {LOG_BYTES_MAX} + "last words")
     (shared / "00000000000000000000.log").write_text("a segment")
     (shared / "1.log").write_text("the log of node 1")
@@ -68,10 +75,12 @@ def test_a_failure_keeps_the_load_and_the_logs_that_concern_it(tmp_path: Path) -
     output = run_tests(tmp_path, WITH_FILES, "-p", "xdist", "-n", "1")
     kept = Path("reports/test_some.py-test_fails-docs-a-b.md")
     assert "load average: " in output
+    assert re.search(r"the test began at [\d:.]{12}, and failed at [\d:.]{12}", output)
     assert str(kept) in output
     assert {path.name for path in (tmp_path / "reports").iterdir()} == {kept.name, "junit.xml"}
     logs = {path.name: path.read_text() for path in (tmp_path / kept).rglob("*.log")}
-    assert set(logs) == {"silent.log", "long.log", "1.log", "container.log", "deleted.log"}
+    names = ("silent", "long", "1", "idle", "container", "deleted")
+    assert set(logs) == {f"{name}.log" for name in names}
     assert len(logs["long.log"]) == LOG_BYTES_MAX
     assert logs["long.log"].endswith("last words")
 
