@@ -6,7 +6,7 @@ _HEAD = """\
 # Metrics
 
 Every node exposes these metrics on `/metrics`, in Prometheus' text format. The port is
-`klamm.http.port`. [Monitor a cluster](../how-to/monitor-and-limit.md) explains the most important
+`klamm.http.port`. [Set up alerts](../how-to/set-up-alerts.md) explains the most important
 ones.
 
 "Kafka's name" is the JMX attribute or sensor with the same meaning. Kafka's rates are counters

@@ -1,4 +1,4 @@
-# Alerts for whatever needs a person. docs/how-to/monitor-and-limit.md says what to do about each.
+# Alerts for whatever needs a person. docs/how-to/set-up-alerts.md says what to do about each.
 #
 # Each cluster is one job, whose name begins with "klamm". A rolling restart fires no alert if each
 # node is back within five minutes. `promtool test rules alerts_test.yml` tests the rules.

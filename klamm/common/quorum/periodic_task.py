@@ -16,4 +16,4 @@ class PeriodicTask(StrEnum):
 FAILOVER_TASKS = frozenset({PeriodicTask.FENCE_BROKER, PeriodicTask.CONTINUE_FAILOVER})
 """While one of these tasks fails, the metadata may list dead brokers as leaders and in ISRs."""
 
-REPAIR_GUIDE = "'Repair a failing task' in docs/how-to/monitor-and-limit.md"
+REPAIR_GUIDE = "'Repair a failing task' in docs/how-to/monitor-a-cluster.md"

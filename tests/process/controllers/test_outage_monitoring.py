@@ -1,4 +1,4 @@
-"""Holds "Without a majority" of docs/how-to/monitor-and-limit.md, on one real cluster."""
+"""Holds "Without a majority" of docs/how-to/monitor-a-cluster.md, on one real cluster."""
 
 import asyncio
 import re

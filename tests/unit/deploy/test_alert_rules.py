@@ -10,7 +10,7 @@ from tests.process.doc_pages import ROOT
 
 RULES = (ROOT / "deploy" / "prometheus" / "alerts.yml").read_text()
 CASES = (ROOT / "deploy" / "prometheus" / "alerts_test.yml").read_text()
-PAGE = (ROOT / "docs" / "how-to" / "monitor-and-limit.md").read_text()
+PAGE = (ROOT / "docs" / "how-to" / "set-up-alerts.md").read_text()
 
 ALERTS = re.findall(r"- alert: (\w+)", RULES)
 METRIC = re.compile(r"\b(?:broker|controller|kafka|klamm|raft)_\w+")
