@@ -2,12 +2,13 @@
 
 from pathlib import Path
 
-from docgen import chart, command_line, http, kafka_commands, metrics, testing
+from docgen import chart, client, command_line, http, kafka_commands, metrics, testing
 from klamm.common.config import reference as configuration
 
 REFERENCE = Path(__file__).parents[1] / "docs" / "reference"
 
 PAGES = {
+    "client.md": client.reference_markdown,
     "command-line.md": command_line.reference_markdown,
     "configuration.md": configuration.reference_markdown,
     "http.md": http.reference_markdown,

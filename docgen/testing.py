@@ -1,9 +1,9 @@
 """Generates docs/reference/testing.md from the docstrings of `Cluster`'s methods."""
 
 import inspect
-import re
 from collections.abc import Callable
 
+from docgen import docstrings
 from klamm.testing.application import Application
 from klamm.testing.cluster import Cluster
 from klamm.testing.faults import RequestFault
@@ -74,27 +74,7 @@ def reference_markdown() -> str:
 
 
 def _described(name: str, member: Callable[..., object] | property) -> str:
-    call = name if isinstance(member, property) else f"{name}{_parameters(member)}"
+    call = name if isinstance(member, property) else f"{name}{docstrings.parameters(member)}"
     if not isinstance(member, property) and inspect.isasyncgenfunction(inspect.unwrap(member)):
         call = f"with {call}:"
-    paragraphs = inspect.cleandoc(member.__doc__ or "").split("\n\n")
-    return f"### `{call}`\n\n" + "\n".join(map(_markdown, paragraphs))
-
-
-def _parameters(method: Callable[..., object]) -> str:
-    """The parameters with their defaults, without types, and without `self` or the harness."""
-    nothing = inspect.Parameter.empty
-    signature = inspect.signature(method)
-    others = [*signature.parameters.values()][0 if inspect.ismethod(method) else 1 :]
-    parameters = [other.replace(annotation=nothing) for other in others]
-    return str(signature.replace(parameters=parameters, return_annotation=nothing))
-
-
-def _markdown(paragraph: str) -> str:
-    """A paragraph of a docstring. What follows `Args:` or `Raises:` becomes a list."""
-    title, _, items = paragraph.partition("\n")
-    if title not in ("Args:", "Raises:"):
-        return " ".join(paragraph.split()) + "\n"
-    rows = re.findall(r"^    (\w+): ((?:.+\n?)(?:^     .+\n?)*)", items, re.MULTILINE)
-    told = "".join(f"- `{name}`: {' '.join(text.split())}\n" for name, text in rows)
-    return told if title == "Args:" else f"Raises:\n\n{told}"
+    return f"### `{call}`\n\n{docstrings.markdown(member)}"

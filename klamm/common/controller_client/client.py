@@ -169,6 +169,7 @@ class ControllerClient:
         await self.close()
 
     async def close(self) -> None:
+        """Close the connections. Leaving an `async with` block does the same."""
         await self.controllers.close()
 
     # ── Changes: the response comes after the commit ──────────────────────────────────────────
@@ -176,6 +177,16 @@ class ControllerClient:
     async def create_topics(
         self, request: admin.CreateTopicsRequest, timeout_ms: int = TIMEOUT_MS
     ) -> admin.CreateTopicsResponse:
+        """Create topics, and wait until they are committed.
+
+        Returns one entry in `results` per topic, each with its own `error_code`; see `check_items`.
+        Safe to repeat only with `validate_only`, because a repeat could recreate a topic that
+        someone has just deleted.
+
+        Raises:
+            CommitUnknownError: The change may have been applied, or may still be.
+            DefiniteError: The request was rejected or not delivered, and nothing was changed.
+        """
         _check_type(request, admin.CreateTopicsRequest)
         return await self._change(
             lambda node, timeout: node.admin.CreateTopics(request, timeout=timeout),
@@ -186,6 +197,15 @@ class ControllerClient:
     async def create_partitions(
         self, request: admin.CreatePartitionsRequest, timeout_ms: int = TIMEOUT_MS
     ) -> admin.CreatePartitionsResponse:
+        """Add partitions to topics, and wait until they are committed.
+
+        Returns one entry in `results` per topic, each with its own `error_code`; see `check_items`.
+        Safe to repeat only with `validate_only` or `if_unchanged_since`.
+
+        Raises:
+            CommitUnknownError: The change may have been applied, or may still be.
+            DefiniteError: The request was rejected or not delivered, and nothing was changed.
+        """
         _check_type(request, admin.CreatePartitionsRequest)
         return await self._change(
             lambda node, timeout: node.admin.CreatePartitions(request, timeout=timeout),
@@ -196,6 +216,16 @@ class ControllerClient:
     async def delete_topics(
         self, request: admin.DeleteTopicsRequest, timeout_ms: int = TIMEOUT_MS
     ) -> admin.DeleteTopicsResponse:
+        """Delete topics, and wait until the deletion is committed.
+
+        Returns one entry in `results` per topic, each with its own `error_code`; see `check_items`.
+        Safe to repeat only with `if_unchanged_since`, or by topic id, because a name may refer to a
+        recreated topic by then.
+
+        Raises:
+            CommitUnknownError: The change may have been applied, or may still be.
+            DefiniteError: The request was rejected or not delivered, and nothing was changed.
+        """
         _check_type(request, admin.DeleteTopicsRequest)
         return await self._change(
             lambda node, timeout: node.admin.DeleteTopics(request, timeout=timeout),
@@ -206,6 +236,15 @@ class ControllerClient:
     async def incremental_alter_configs(
         self, request: admin.IncrementalAlterConfigsRequest, timeout_ms: int = TIMEOUT_MS
     ) -> admin.IncrementalAlterConfigsResponse:
+        """Set or remove individual configs, and wait until the change is committed (KIP-339).
+
+        Returns one entry in `results` per resource, each with its own `error_code`; see
+        `check_items`. Safe to repeat only with `validate_only` or `if_unchanged_since`.
+
+        Raises:
+            CommitUnknownError: The change may have been applied, or may still be.
+            DefiniteError: The request was rejected or not delivered, and nothing was changed.
+        """
         _check_type(request, admin.IncrementalAlterConfigsRequest)
         return await self._change(
             lambda node, timeout: node.admin.IncrementalAlterConfigs(request, timeout=timeout),
@@ -216,6 +255,16 @@ class ControllerClient:
     async def alter_client_quotas(
         self, request: admin.AlterClientQuotasRequest, timeout_ms: int = TIMEOUT_MS
     ) -> admin.AlterClientQuotasResponse:
+        """Set or remove client quotas, and wait until the change is committed (KIP-546).
+
+        Returns one entry in `results` per entity, each with its own `error_code`; see
+        `check_items`. Safe to repeat only with `validate_only`, because a repeat could overwrite a
+        newer quota.
+
+        Raises:
+            CommitUnknownError: The change may have been applied, or may still be.
+            DefiniteError: The request was rejected or not delivered, and nothing was changed.
+        """
         _check_type(request, admin.AlterClientQuotasRequest)
         return await self._change(
             lambda node, timeout: node.admin.AlterClientQuotas(request, timeout=timeout),
@@ -226,6 +275,15 @@ class ControllerClient:
     async def change_voters(
         self, request: admin.ChangeVotersRequest, timeout_ms: int = TIMEOUT_MS
     ) -> admin.ChangeVotersResponse:
+        """Add, remove, replace or update one voter, and wait until that is committed (KIP-853).
+
+        Returns the resulting voters, and the quorum's fault tolerance before and after. Safe to
+        repeat only with `dry_run`.
+
+        Raises:
+            CommitUnknownError: The change may have been applied, or may still be.
+            DefiniteError: The request was rejected or not delivered, and nothing was changed.
+        """
         _check_type(request, admin.ChangeVotersRequest)
         return await self._change(
             lambda node, timeout: node.admin.ChangeVoters(request, timeout=timeout),
@@ -236,6 +294,15 @@ class ControllerClient:
     async def unregister_broker(
         self, request: admin.UnregisterBrokerRequest, timeout_ms: int = TIMEOUT_MS
     ) -> admin.UnregisterBrokerResponse:
+        """Remove the registration of a broker that will not come back.
+
+        Returns the `committed_offset` of the change. Not safe to repeat, because the broker may
+        have registered again.
+
+        Raises:
+            CommitUnknownError: The change may have been applied, or may still be.
+            DefiniteError: The request was rejected or not delivered, and nothing was changed.
+        """
         _check_type(request, admin.UnregisterBrokerRequest)
         return await self._change(
             lambda node, timeout: node.admin.UnregisterBroker(request, timeout=timeout),
@@ -246,6 +313,14 @@ class ControllerClient:
     async def update_features(
         self, request: admin.UpdateFeaturesRequest, timeout_ms: int = TIMEOUT_MS
     ) -> admin.UpdateFeaturesResponse:
+        """Raise feature levels, all or none, and wait until they are committed (KIP-584).
+
+        Returns each feature's level before and after. Safe to repeat, since levels never go down.
+
+        Raises:
+            CommitUnknownError: The change may have been applied, or may still be.
+            DefiniteError: The request was rejected or not delivered, and nothing was changed.
+        """
         _check_type(request, admin.UpdateFeaturesRequest)
         return await self._change(
             lambda node, timeout: node.admin.UpdateFeatures(request, timeout=timeout),
@@ -256,6 +331,16 @@ class ControllerClient:
     async def alter_acls(
         self, request: admin.AlterAclsRequest, timeout_ms: int = TIMEOUT_MS
     ) -> admin.AlterAclsResponse:
+        """Add and delete ACLs, and wait until the change is committed (KIP-140).
+
+        Returns a result for each new ACL in `added` (see `check_items`), and the matches of each
+        filter in `deleted`. Not safe to repeat, because a repeat could restore a revoked permission
+        or delete a newer ACL.
+
+        Raises:
+            CommitUnknownError: The change may have been applied, or may still be.
+            DefiniteError: The request was rejected or not delivered, and nothing was changed.
+        """
         _check_type(request, admin.AlterAclsRequest)
         return await self._change(
             lambda node, timeout: node.admin.AlterAcls(request, timeout=timeout),
@@ -266,6 +351,15 @@ class ControllerClient:
     async def alter_user_scram_credentials(
         self, request: admin.AlterUserScramCredentialsRequest, timeout_ms: int = TIMEOUT_MS
     ) -> admin.AlterUserScramCredentialsResponse:
+        """Set or remove SCRAM credentials, and wait until the change is committed (KIP-554).
+
+        Returns one entry in `users` per user, each with its own `error_code`; see `check_items`.
+        Not safe to repeat, because a repeat could overwrite a newer password.
+
+        Raises:
+            CommitUnknownError: The change may have been applied, or may still be.
+            DefiniteError: The request was rejected or not delivered, and nothing was changed.
+        """
         _check_type(request, admin.AlterUserScramCredentialsRequest)
         return await self._change(
             lambda node, timeout: node.admin.AlterUserScramCredentials(request, timeout=timeout),
@@ -276,6 +370,16 @@ class ControllerClient:
     async def elect_leaders(
         self, request: admin.ElectLeadersRequest, timeout_ms: int = TIMEOUT_MS
     ) -> admin.ElectLeadersResponse:
+        """Hold preferred or unclean leader elections, and wait until they are committed (KIP-460).
+
+        Returns one entry in `results` per partition, each with its own `error_code`; see
+        `check_items`. Not safe to repeat, because a second unclean election could lose more
+        records.
+
+        Raises:
+            CommitUnknownError: The change may have been applied, or may still be.
+            DefiniteError: The request was rejected or not delivered, and nothing was changed.
+        """
         _check_type(request, admin.ElectLeadersRequest)
         return await self._change(
             lambda node, timeout: node.admin.ElectLeaders(request, timeout=timeout),
@@ -286,6 +390,16 @@ class ControllerClient:
     async def alter_partition_reassignments(
         self, request: admin.AlterPartitionReassignmentsRequest, timeout_ms: int = TIMEOUT_MS
     ) -> admin.AlterPartitionReassignmentsResponse:
+        """Start, redirect or cancel partition reassignments (KIP-455).
+
+        Returns one entry in `results` per partition, each with its own `error_code`; see
+        `check_items`. The call does not wait for the moves; `describe_topics` shows their progress.
+        Safe to repeat only with `if_unchanged_since`.
+
+        Raises:
+            CommitUnknownError: The change may have been applied, or may still be.
+            DefiniteError: The request was rejected or not delivered, and nothing was changed.
+        """
         _check_type(request, admin.AlterPartitionReassignmentsRequest)
         return await self._change(
             lambda node, timeout: node.admin.AlterPartitionReassignments(request, timeout=timeout),
@@ -296,7 +410,15 @@ class ControllerClient:
     async def transfer_leadership(
         self, request: admin.TransferLeadershipRequest, timeout_ms: int = TIMEOUT_MS
     ) -> admin.TransferLeadershipResponse:
-        """Move the leadership to another voter. Safe to retry, since the request names it."""
+        """Make another voter the active controller, and wait until it has committed a record.
+
+        Returns the old and new leaders, and the new epoch. Safe to repeat, since nothing happens if
+        that voter already leads.
+
+        Raises:
+            CommitUnknownError: The leadership may have moved, or may still move.
+            DefiniteError: The request was rejected or not delivered, and nothing was changed.
+        """
         _check_type(request, admin.TransferLeadershipRequest)
         answer = await self._change(
             lambda node, timeout: node.admin.TransferLeadership(request, timeout=timeout),
@@ -377,12 +499,14 @@ class ControllerClient:
     # ── Queries: any controller ───────────────────────────────────────────────────────────────
 
     async def identify(self, timeout_ms: int = TIMEOUT_MS) -> Identity:
-        """Return the cluster's identity. This needs no majority and no permissions.
+        """Ask which cluster the addresses lead to. This needs no majority and no permissions.
 
-        The uid is empty if the responding controller has no metadata yet.
+        Returns the cluster's `Identity`, whose uid is empty if the responding controller has no
+        metadata yet. Safe to repeat.
 
         Raises:
             WrongClusterError: The addresses do not identify a single cluster.
+            UnreachableError: No controller answered in time.
         """
         request = metadata.FindControllerRequest(after_epoch=NO_EPOCH)
         header = (await self.find_controller(request, timeout_ms)).header
@@ -392,7 +516,14 @@ class ControllerClient:
     async def find_controller(
         self, request: metadata.FindControllerRequest, timeout_ms: int = TIMEOUT_MS
     ) -> metadata.FindControllerResponse:
-        """Ask a controller who leads. `timeout_ms` must exceed the request's `max_wait_ms`."""
+        """Ask a controller who leads. `timeout_ms` must exceed the request's `max_wait_ms`.
+
+        Returns the voters, and a `header` with the leader's id and epoch. The id is -1 if no leader
+        is known. Safe to repeat.
+
+        Raises:
+            DefiniteError: The request was rejected, or no controller answered in time.
+        """
         _check_type(request, metadata.FindControllerRequest)
         return await self._query(
             lambda node, timeout: node.metadata.FindController(request, timeout=timeout),
@@ -404,6 +535,14 @@ class ControllerClient:
     async def describe_cluster(
         self, request: metadata.DescribeClusterRequest, timeout_ms: int = TIMEOUT_MS
     ) -> metadata.DescribeClusterResponse:
+        """Describe the cluster as a whole.
+
+        Returns its id, controllers and brokers, and its numbers of topics and partitions. Safe to
+        repeat.
+
+        Raises:
+            DefiniteError: The request was rejected, or no controller answered in time.
+        """
         _check_type(request, metadata.DescribeClusterRequest)
         return await self._query(
             lambda node, timeout: node.metadata.DescribeCluster(request, timeout=timeout),
@@ -414,6 +553,13 @@ class ControllerClient:
     async def describe_features(
         self, request: metadata.DescribeFeaturesRequest, timeout_ms: int = TIMEOUT_MS
     ) -> metadata.DescribeFeaturesResponse:
+        """Describe the cluster's feature levels (KIP-584).
+
+        Returns the finalized and the supported levels. Safe to repeat.
+
+        Raises:
+            DefiniteError: The request was rejected, or no controller answered in time.
+        """
         _check_type(request, metadata.DescribeFeaturesRequest)
         return await self._query(
             lambda node, timeout: node.metadata.DescribeFeatures(request, timeout=timeout),
@@ -424,7 +570,13 @@ class ControllerClient:
     async def describe_quorum(
         self, timeout_ms: int = TIMEOUT_MS
     ) -> metadata.MetadataServiceDescribeQuorumResponse:
-        """Describe the quorum as the leader sees it, or as any controller does if none leads."""
+        """Describe the quorum as the leader sees it, or as any controller does if none leads.
+
+        Returns the voters and observers, with their log end offsets and lag. Safe to repeat.
+
+        Raises:
+            DefiniteError: The request was rejected, or no controller answered in time.
+        """
         request = metadata.MetadataServiceDescribeQuorumRequest()
         return await self._query(
             lambda node, timeout: node.metadata.DescribeQuorum(request, timeout=timeout),
@@ -492,11 +644,18 @@ class ControllerClient:
         """
         return await take_survey(self.controllers, request or DescribeQuorumRequest(), timeout_ms)
 
-    # Each of these returns one page; `paging.pages` iterates over all.
-
     async def list_brokers(
         self, request: metadata.ListBrokersRequest, timeout_ms: int = TIMEOUT_MS
     ) -> metadata.ListBrokersResponse:
+        """List the registered brokers, sorted by id.
+
+        Returns one page of brokers; `pages` iterates over all of them. Safe to repeat.
+
+        Raises:
+            CompactedError: The offset of the page token or of an `EXACT` query is no longer in the
+                log.
+            DefiniteError: The request was rejected, or no controller answered in time.
+        """
         _check_type(request, metadata.ListBrokersRequest)
         return await self._query(
             lambda node, timeout: node.metadata.ListBrokers(request, timeout=timeout),
@@ -507,6 +666,15 @@ class ControllerClient:
     async def list_topics(
         self, request: metadata.ListTopicsRequest, timeout_ms: int = TIMEOUT_MS
     ) -> metadata.ListTopicsResponse:
+        """List topics without their partitions, sorted by name.
+
+        Returns one page of topics; `pages` iterates over all of them. Safe to repeat.
+
+        Raises:
+            CompactedError: The offset of the page token or of an `EXACT` query is no longer in the
+                log.
+            DefiniteError: The request was rejected, or no controller answered in time.
+        """
         _check_type(request, metadata.ListTopicsRequest)
         return await self._query(
             lambda node, timeout: node.metadata.ListTopics(request, timeout=timeout),
@@ -517,6 +685,15 @@ class ControllerClient:
     async def describe_topics(
         self, request: metadata.DescribeTopicsRequest, timeout_ms: int = TIMEOUT_MS
     ) -> metadata.DescribeTopicsResponse:
+        """Describe topics with their configs, and each partition's leader, replicas and ISR.
+
+        Returns one page of topics; `pages` iterates over all of them. Safe to repeat.
+
+        Raises:
+            CompactedError: The offset of the page token or of an `EXACT` query is no longer in the
+                log.
+            DefiniteError: The request was rejected, or no controller answered in time.
+        """
         _check_type(request, metadata.DescribeTopicsRequest)
         return await self._query(
             lambda node, timeout: node.metadata.DescribeTopics(request, timeout=timeout),
@@ -527,6 +704,15 @@ class ControllerClient:
     async def list_acls(
         self, request: metadata.ListAclsRequest, timeout_ms: int = TIMEOUT_MS
     ) -> metadata.ListAclsResponse:
+        """List the cluster's ACLs.
+
+        Returns one page of ACLs; `pages` iterates over all of them. Safe to repeat.
+
+        Raises:
+            CompactedError: The offset of the page token or of an `EXACT` query is no longer in the
+                log.
+            DefiniteError: The request was rejected, or no controller answered in time.
+        """
         _check_type(request, metadata.ListAclsRequest)
         return await self._query(
             lambda node, timeout: node.metadata.ListAcls(request, timeout=timeout),
@@ -537,6 +723,15 @@ class ControllerClient:
     async def list_client_quotas(
         self, request: metadata.ListClientQuotasRequest, timeout_ms: int = TIMEOUT_MS
     ) -> metadata.ListClientQuotasResponse:
+        """List the quotas of users, client ids and IP addresses.
+
+        Returns one page of quotas; `pages` iterates over all of them. Safe to repeat.
+
+        Raises:
+            CompactedError: The offset of the page token or of an `EXACT` query is no longer in the
+                log.
+            DefiniteError: The request was rejected, or no controller answered in time.
+        """
         _check_type(request, metadata.ListClientQuotasRequest)
         return await self._query(
             lambda node, timeout: node.metadata.ListClientQuotas(request, timeout=timeout),
@@ -547,6 +742,15 @@ class ControllerClient:
     async def list_users(
         self, request: metadata.ListUsersRequest, timeout_ms: int = TIMEOUT_MS
     ) -> metadata.ListUsersResponse:
+        """List the users that have SCRAM credentials.
+
+        Returns one page of users; `pages` iterates over all of them. Safe to repeat.
+
+        Raises:
+            CompactedError: The offset of the page token or of an `EXACT` query is no longer in the
+                log.
+            DefiniteError: The request was rejected, or no controller answered in time.
+        """
         _check_type(request, metadata.ListUsersRequest)
         return await self._query(
             lambda node, timeout: node.metadata.ListUsers(request, timeout=timeout),
@@ -557,6 +761,15 @@ class ControllerClient:
     async def list_configs(
         self, request: metadata.ListConfigsRequest, timeout_ms: int = TIMEOUT_MS
     ) -> metadata.ListConfigsResponse:
+        """List the configs that are set on brokers, groups and client metrics subscriptions.
+
+        Returns one page of configs; `pages` iterates over all of them. Safe to repeat.
+
+        Raises:
+            CompactedError: The offset of the page token or of an `EXACT` query is no longer in the
+                log.
+            DefiniteError: The request was rejected, or no controller answered in time.
+        """
         _check_type(request, metadata.ListConfigsRequest)
         return await self._query(
             lambda node, timeout: node.metadata.ListConfigs(request, timeout=timeout),
@@ -578,7 +791,7 @@ class ControllerClient:
         If the controller crashes, hangs, falls behind or loses its majority, the watch resumes on
         another controller without missing or repeating events. The client reassembles fragments, so
         one change always arrives in one response. While nothing changes, the responses contain no
-        events.
+        events. Safe to repeat.
 
         Args:
             topics: The topics to watch, which need not exist yet. If empty, watch all topics.
@@ -625,7 +838,7 @@ class ControllerClient:
 
         WatchRequest documents the arguments. Failover works as in `watch_partitions`. To resume in
         another process, pass the last `response.header.offset`, and check that `header.cluster_uid`
-        has not changed.
+        has not changed. Safe to repeat.
 
         If `from_offset` is -1, the first response arrives immediately and contains no events. The
         watch then delivers every change requested after that response.
@@ -659,7 +872,7 @@ class ControllerClient:
         """Yield the chunks of a backup that includes everything committed before this call.
 
         If the controller fails partway, the backup restarts on another controller. When a chunk has
-        offset 0, discard any earlier chunks.
+        offset 0, discard any earlier chunks. Safe to repeat.
 
         Raises:
             UnreachableError: No controller has sent a chunk for `timeout_ms`.

@@ -20,19 +20,18 @@ Response = TypeVar("Response", bound=PagedResponse)
 async def pages(
     query: Callable[[Request], Awaitable[Response]], request: Request
 ) -> AsyncGenerator[Response, None]:
-    """The responses to a query, from the first page to the last. All show the metadata at the same
-    offset, also if it changes meanwhile, or if another controller has to take over.
+    """Yield every page of a query: `async for page in pages(controllers.list_topics, request)`.
 
-        async for page in pages(controllers.list_topics, ListTopicsRequest()):
-            ...
+    All pages show the metadata at the same offset, even if the metadata changes or another
+    controller takes over while you iterate.
 
     Args:
         query: A method of `ControllerClient` whose responses have a `next_page_token`.
         request: The request for the first page. It is not modified.
 
     Raises:
-        CompactedError: The state of the first page is no longer available. Begin again.
-        KlammError: As `query`.
+        CompactedError: The first page's offset is no longer in the log. Start again.
+        KlammError: Anything else that `query` raises.
     """
     request = copy(request)
     while True:
