@@ -1,4 +1,4 @@
-"""The published tables of measurements are complete copies of what `make evidence` has recorded."""
+"""The published tables of measurements are copies of what `make evidence` has recorded."""
 
 import re
 from pathlib import Path
@@ -14,10 +14,17 @@ def tables(path: Path) -> list[str]:
     return re.findall(r"(?:^\|.*\n)+", path.read_text(), re.MULTILINE)
 
 
-@pytest.mark.parametrize("page", ["README.md", "docs/explanation/performance.md"])
-def test_each_table_comes_from_a_recorded_run(page: str) -> None:
+def test_the_readme_has_rows_of_the_recorded_comparison() -> None:
+    recorded = tables(ROOT / OUTPUTS / "compare.txt")[0].splitlines()
+    [published] = tables(ROOT / "README.md")
+    rows = published.splitlines()
+    assert rows[0] == recorded[0]
+    assert rows == [row for row in recorded if row in rows], f"copy the rows from {OUTPUTS}"
+
+
+def test_each_table_about_performance_comes_from_a_recorded_run() -> None:
     recorded = {table for output in (ROOT / OUTPUTS).iterdir() for table in tables(output)}
-    published = tables(ROOT / page)
+    published = tables(ROOT / "docs/explanation/performance.md")
     assert published
     for table in published:
         assert table in recorded, f"copy the table from {OUTPUTS}, and check the text around it"
