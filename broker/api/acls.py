@@ -204,10 +204,10 @@ def _filter(asked: DeleteAclsFilter) -> pb.AclFilter:
 
 
 def _number(kind: type[Number], number: int) -> Number:
-    """The member of the enum `kind` that has this number.
+    """Return the member of the enum `kind` with this number.
 
     Raises:
-        ApiError: INVALID_REQUEST: Kafka has no such number.
+        ApiError: INVALID_REQUEST if Kafka does not define the number.
     """
     try:
         return kind(number)

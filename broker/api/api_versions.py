@@ -26,14 +26,14 @@ from klamm.common.protocol.messages.api_versions import (
 )
 
 SOFTWARE_VERSION = 3
-"""From this version on, requests have the name and version of the client's software."""
+"""The first version in which requests include the client's software name and version."""
 
 _SOFTWARE = re.compile(r"[a-zA-Z0-9](?:[a-zA-Z0-9\-.]*[a-zA-Z0-9])?")
 
 _EXACT = re.compile(r"apache-kafka-java|rdkafka|kgo")
-"""In the name or version of software whose batches have correct headers: Kafka's own client,
-librdkafka and franz-go. Clients that are built on librdkafka have names of their own, and versions
-like `2.16.2-rdkafka-2.16.0`."""
+"""Matches the name or version of clients that are known to write correct batch headers: Kafka's
+Java client, librdkafka and franz-go. Clients built on librdkafka have their own names, but versions
+such as `2.16.2-rdkafka-2.16.0`."""
 
 
 API_VERSIONS = [
@@ -50,8 +50,8 @@ UNSUPPORTED_VERSION = ApiVersionsResponse(
 def handle(
     services: BrokerServices, context: RequestContext, request: ApiVersionsRequest
 ) -> ApiVersionsResponse:
-    """Return the supported APIs, or an error if the client expects another broker, or sends an
-    invalid name of its software."""
+    """Return the supported APIs, or an error if the client expects a different broker or sends an
+    invalid software name."""
     if context.api_version >= SOFTWARE_VERSION and not _is_named(request):
         return ApiVersionsResponse(error_code=ErrorCode.INVALID_REQUEST)
     software = f"{request.client_software_name} {request.client_software_version}"
@@ -63,8 +63,8 @@ def handle(
 
 
 def _check_target(services: BrokerServices, request: ApiVersionsRequest) -> ErrorCode:
-    """Returns REBOOTSTRAP_REQUIRED if the client expects another broker or cluster.
-    INVALID_REQUEST: it has sent only one of cluster id and node id."""
+    """Return REBOOTSTRAP_REQUIRED if the client expects a different broker or cluster, and
+    INVALID_REQUEST if it sent only one of the cluster id and the node id."""
     if (request.cluster_id is None) != (request.node_id == NO_NODE):
         return ErrorCode.INVALID_REQUEST
     meant = request.cluster_id, request.node_id

@@ -33,7 +33,7 @@ def may(
     kind: AclResourceType,
     name: str = CLUSTER,
 ) -> bool:
-    """Whether the client has a right, for handlers that check ACLs themselves."""
+    """Whether the client has a permission, for handlers that check ACLs themselves."""
     authorizer = services.authorizer
     return authorizer is None or authorizer.allows(context.who, operation, kind, name)
 
@@ -56,7 +56,7 @@ def cluster_operations(services: BrokerServices, context: RequestContext) -> int
 
 
 def authorized(api: Api, authorizer: Authorizer) -> Api:
-    """The API with a handler that checks ACLs first."""
+    """Wrap the API's handler so that it checks ACLs first."""
     rule = api.rule
 
     def check_and_handle(
@@ -88,8 +88,8 @@ def authorized(api: Api, authorizer: Authorizer) -> Api:
 def _divide(
     caller: Caller, context: RequestContext, request: Any, name: str, rule: Rule
 ) -> tuple[Any, list[Any]]:
-    """Returns the request with only the allowed elements in an array, and responses with errors for
-    the others."""
+    """Split one of the request's arrays. Returns a request with only the allowed elements, and
+    error responses for the rest."""
     by_code: dict[ErrorCode, list[Any]] = {}
     for element in getattr(request, name) or ():
         by_code.setdefault(rule.each[name](caller, element), []).append(element)

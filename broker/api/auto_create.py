@@ -27,7 +27,7 @@ from klamm.v1 import admin_pb2 as pb
 log = logger(__name__)
 
 CREATIONS_MAX = 100
-"""Limit for topics that are being created; clients that need more retry."""
+"""The maximum number of topics being created at a time. Clients retry for any others."""
 
 CREATE_TIMEOUT_MS = 10_000
 
@@ -39,7 +39,7 @@ def begin(services: BrokerServices, names: list[str], context: RequestContext | 
     """Create topics in the background, except those that are being created already.
 
     Args:
-        context: Of the client whose quota the creation counts for; None: no quota applies.
+        context: The client whose quota is charged for the creation, or None for no quota.
     """
     creations = services.creations
     for name in names:

@@ -37,7 +37,7 @@ _clock = SystemClock()
 
 
 class Committed(Protocol):
-    """All responses to changes have this field."""
+    """The field that all responses to changes have in common."""
 
     @property
     def committed_offset(self) -> int: ...
@@ -51,15 +51,16 @@ async def change(
 ) -> Response:
     """Make a change, and wait until this broker has applied it.
 
-    If the controller's response is lost, the change is not sent again: it could undo what another
-    client has done in between. The client is told that the outcome is unknown.
+    If the controller's response is lost, the change is not resent, because it could undo what
+    another client has done in between. The client is told that the outcome is unknown.
 
     Args:
         timeout_ms: The client's timeout for both steps.
         call: Sends the request to the active controller. Its argument is the timeout in ms.
 
     Raises:
-        ApiError: The change was refused, or may not have happened in time. The message says which.
+        ApiError: The change was rejected, or timed out with an unknown outcome. The message says
+            which.
     """
     timeout_ms = max(1, min(timeout_ms, TIMEOUT_MS_MAX))
     deadline_ms = _clock.monotonic_ms() + timeout_ms
@@ -80,13 +81,13 @@ async def change(
 
 
 def request_id(context: RequestContext) -> str:
-    """Describes the client in the controllers' log of decisions."""
+    """Describe the client, for the controllers to record with their decision."""
     return f"{context.client_id or '-'} at {context.client_host}"[:1_024]
 
 
 def charge(context: RequestContext, *, strict: bool) -> pb.MutationCharge:
-    """The quota that a change of partitions counts for (KIP-599). `strict`: the client supports the
-    error THROTTLING_QUOTA_EXCEEDED, and retries by itself."""
+    """Identify the quota that a partition change is charged to (KIP-599). `strict` means that the
+    client understands THROTTLING_QUOTA_EXCEEDED, and retries by itself."""
     return pb.MutationCharge(client_id=context.client_id or "", strict=strict)
 
 
@@ -101,6 +102,6 @@ def _as_api_error(error: KlammError) -> ApiError:
                 ErrorCode.REQUEST_TIMED_OUT, f"the change may have been applied: {error}"
             )
         case DefiniteError():
-            # An error that clients retry after: another controller will be active soon.
+            # Use a retriable error, because another controller will be active soon.
             return ApiError(ErrorCode.REQUEST_TIMED_OUT, f"{NOTHING_CHANGED}: {error}")
     return ApiError(ErrorCode.UNKNOWN_SERVER_ERROR, str(error))

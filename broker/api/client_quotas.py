@@ -32,7 +32,8 @@ from klamm.v1 import admin_pb2 as pb
 from klamm.v1 import records_pb2
 
 PARTS_MAX = 10_000
-"""Limit for the names and values of one request: a quota has up to two names and four values."""
+"""The maximum number of names and values in a request. A quota has up to two names and four
+values."""
 
 ALTER_TIMEOUT_MS = 30_000
 """The request has no timeout; this is Kafka's default `request.timeout.ms`."""
@@ -131,8 +132,8 @@ async def alter(
 
 
 def _refusal(entry: RequestEntryData) -> str | None:
-    """Kafka's name for the default entity is null; an empty name is invalid. In the controllers'
-    messages the default has an empty name."""
+    """Return why the entry is invalid, if it is. In Kafka, the default entity has a null name, and
+    an empty name is invalid. In the controllers' messages, an empty name means the default."""
     for entity in entry.entity:
         if entity.entity_name == "":
             return f"the {entity.entity_type} must not be empty; use null for the default entity"

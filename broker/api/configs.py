@@ -56,7 +56,7 @@ from klamm.v1 import admin_pb2 as pb
 from klamm.v1 import records_pb2
 
 TYPES_VERSION = 1
-"""From this version on, requests of ListConfigResources have resource types."""
+"""The first version in which ListConfigResources requests include resource types."""
 
 ALTER_TIMEOUT_MS = 30_000
 """The request has no timeout; this is Kafka's default `request.timeout.ms`."""
@@ -79,8 +79,7 @@ async def alter(
 async def replace(
     services: BrokerServices, context: RequestContext, request: AlterConfigsRequest
 ) -> AlterConfigsResponse:
-    """AlterConfigs (key 33): as `alter`, but dynamic values that are not in the request are
-    deleted."""
+    """AlterConfigs (key 33): like `alter`, but deletes dynamic values that the request omits."""
     resources = []
     for resource in request.resources:
         given = {row.name: row.value for row in resource.configs}
@@ -120,8 +119,8 @@ async def replace(
 async def describe(
     services: BrokerServices, context: RequestContext, request: DescribeConfigsRequest
 ) -> DescribeConfigsResponse:
-    """Return the configs of topics, groups and this broker. Other clients are served in between:
-    this broker's own configs take some milliseconds."""
+    """Return the configs of topics, groups and this broker. The handler yields between resources,
+    because describing this broker takes several milliseconds."""
     results = []
     distinct = {
         (resource.resource_type, resource.resource_name): resource for resource in request.resources
@@ -150,7 +149,7 @@ async def describe(
 def list_resources(
     image: MetadataImage, context: RequestContext, request: ListConfigResourcesRequest
 ) -> ListConfigResourcesResponse:
-    """List topics, brokers, their loggers, and groups and subscriptions to clients' metrics that
+    """List topics, brokers and their loggers, plus the groups and client metrics subscriptions that
     have configs (KIP-1142). Version 0 lists only subscriptions."""
     topics = ((ResourceType.TOPIC, topic.name) for topic in image.topics)
     brokers = [(ResourceType.BROKER, str(broker)) for broker in sorted(image.brokers)]
@@ -232,8 +231,8 @@ _DELETE = 1
 def _decide(
     services: BrokerServices, resource: AlterConfigsResource, *, validate_only: bool
 ) -> AlterConfigsResourceResponse | None:
-    """Respond if this broker refuses the change, or if it concerns its loggers. Otherwise return
-    None: the active controller decides."""
+    """Return a response if this broker rejects the change, or if the change is to its loggers.
+    Otherwise return None, and the active controller decides."""
     answer = AlterConfigsResourceResponse(
         resource_type=resource.resource_type, resource_name=resource.resource_name
     )

@@ -23,7 +23,7 @@ from klamm.common.protocol.messages.find_coordinator import (
 )
 
 BATCHED_KEYS_VERSION = 4
-"""From this version on, requests have several keys (KIP-699)."""
+"""The first version in which a request can contain several keys (KIP-699)."""
 
 GROUP = 0
 TRANSACTION = 1
@@ -93,7 +93,7 @@ def _none(key: str, code: ErrorCode, sentence: str) -> Coordinator:
 
 
 def _may_find(caller: Caller, request: FindCoordinatorRequest) -> ErrorCode:
-    """Until version 3, requests have one key."""
+    """Authorize requests up to version 3, which contain a single key."""
     return _may_find_key(caller, request.key) if request.key else ErrorCode.NONE
 
 

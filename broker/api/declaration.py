@@ -49,7 +49,7 @@ _REFUSALS = {
 
 @dataclass(frozen=True, slots=True)
 class Caller:
-    """A request, and the user whose rights are checked."""
+    """A request, and the user whose permissions are checked."""
 
     authorizer: Authorizer
     who: Requester
@@ -72,26 +72,27 @@ Check = Callable[[Caller, Any], ErrorCode]
 """Checks a request, or an element of it. Returns NONE if it is allowed."""
 
 Hide = Callable[[Caller, Any, Any], None]
-"""Removes from a response what the user may not see. (caller, request, response)"""
+"""Removes whatever the user may not see from a response: (caller, request, response)."""
 
 
 @dataclass(frozen=True, slots=True)
 class Rule:
-    """The rights that clients need. `Rule()` allows everything."""
+    """The permissions that a client needs. `Rule()` allows everything."""
 
     whole: Check | None = None
     """Checks the whole request."""
     each: Mapping[str, Check] = field(default_factory=dict)
-    """Checks the elements of arrays, by the names of their fields. Those that are not allowed get
-    an error each."""
+    """A check for each element of an array, keyed by the array's field name. Each denied element
+    gets its own error."""
     hide: Hide | None = None
     is_atomic: bool = False
-    """If an element is not allowed, nothing is done: the others get OPERATION_NOT_ATTEMPTED."""
+    """Whether one denied element fails the whole request. The others then get
+    OPERATION_NOT_ATTEMPTED."""
 
 
 @dataclass(frozen=True, slots=True)
 class Limit:
-    """The most elements that some arrays of a request may have together."""
+    """A limit on the total number of elements in some of a request's arrays."""
 
     maximum: int
     what: str
@@ -123,12 +124,12 @@ def _elements_at(request: object, path: str) -> list[object]:
 
 
 class Role(Enum):
-    """What a broker has to be to handle a request. Other brokers answer NOT_LEADER_OR_FOLLOWER or
-    NOT_COORDINATOR."""
+    """The role that a broker needs in order to handle a request. Brokers without it respond with
+    NOT_LEADER_OR_FOLLOWER or NOT_COORDINATOR."""
 
     ANY = 1
     LEADER = 2
-    """Of the partitions in the request."""
+    """Leader of the partitions in the request."""
     REPLICA = 3
     """Leader or follower of the partitions in the request."""
     GROUP_COORDINATOR = 4
@@ -140,31 +141,31 @@ class Api:
     key: ApiKey
     handle: Handler
     rule: Rule
-    """The rights that clients need."""
+    """The permissions that a client needs."""
     _: KW_ONLY
     role: Role = Role.ANY
     serves_from: int = 0
     """Earlier versions are advertised, but answered with UNSUPPORTED_VERSION."""
     is_change: bool = False
-    """The next request on the connection must see its effect, even if the client has not waited for
-    the response. Until it is complete, only requests with the same key are handled."""
+    """Whether the next request on the connection must see this one's effect, even if the client has
+    not waited for the response. Until it completes, only requests with the same key are handled."""
     is_alone: bool = False
-    """For a change: meanwhile, no other request of the connection is handled at all."""
+    """For a change: whether even requests with the same key must wait until it completes."""
     is_divisible: bool = False
-    """Each element of a request is answered by itself. So a request with many is handled in pieces,
-    and other clients do not have to wait. Other APIs have `limits`, wait for `Turns` in their
-    handlers, or look their elements up quickly."""
+    """Whether each element of a request is answered independently. If so, a large request is
+    handled in pieces, so that other clients do not have to wait. An API that is not divisible must
+    have `limits`, wait for `Turns` in its handler, or be very cheap per element."""
     costly_array: str | None = None
-    """For a divisible API: the outermost array, if the work for one of its elements grows with the
-    stored state, such as the size of a group. Each of these elements is a piece of its own."""
+    """For a divisible API: the outermost array, if the work per element grows with the stored
+    state, such as the size of a group. Each of its elements is then handled as a separate piece."""
     limits: Sequence[Limit] = ()
     """A request that exceeds one is rejected before its elements are authorized or handled."""
     elements_at_once: int = ELEMENTS_AT_ONCE
-    """A request with more elements in its arrays is long: it is decoded in a thread."""
+    """A request with more array elements than this counts as long, and is decoded in a thread."""
     merges_repetitions: bool = False
-    """What a request names several times gets one result, because results can be large."""
+    """Whether a repeated element gets only one result, because results can be large."""
     has_large_responses: bool = False
-    """Responses can be large even if the request is small. They are encoded in a thread."""
+    """Whether even a small request can have a large response, which is then encoded in a thread."""
 
     def check_limits(self, request: object) -> None:
         """Check a request, or a piece of it if the API is divisible.
@@ -224,7 +225,7 @@ def on_config(operation: AclOperation) -> Check:
 
 
 def visible(operation: AclOperation, kind: AclResourceType, results: str, name: str) -> Hide:
-    """Remove the results that the user may not see. `name` is their field with the resource."""
+    """Remove the results that the user may not see. `name` is the field that names the resource."""
 
     def hide(caller: Caller, _: object, response: Any) -> None:
         rows = getattr(response, results)

@@ -68,11 +68,11 @@ async def _row(
 
 
 async def _delete(partition: Partition, before: int, deadline_s: float) -> Offset:
-    """Delete records before an offset. Returns the low watermark.
+    """Delete the records before an offset, and return the low watermark.
 
     Raises:
-        ApiError: Nothing was deleted. REQUEST_TIMED_OUT: The leader has deleted them, but not all
-            replicas. NOT_LEADER_OR_FOLLOWER may also mean that.
+        ApiError: With REQUEST_TIMED_OUT, the leader has deleted the records but some replicas have
+            not. NOT_LEADER_OR_FOLLOWER can mean the same. With any other code, nothing was deleted.
     """
     partition.leading()
     if "delete" not in partition.config.cleanup_policy:

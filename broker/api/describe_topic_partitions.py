@@ -106,5 +106,5 @@ def _partition(
     )
 
 
-# The handler checks the rights itself.
+# The handler checks the ACLs itself.
 APIS = (Api(ApiKey.DESCRIBE_TOPIC_PARTITIONS, handle, Rule(), has_large_responses=True),)

@@ -37,7 +37,7 @@ async def handle(
     results = [
         (topic, PartitionResult(partition_id=number, error_code=unknown))
         for topic, number in rows
-        if number < 0  # The controllers' numbers have no sign.
+        if number < 0  # The controllers' partition numbers are unsigned.
     ]
 
     async def call(timeout_ms: int) -> pb.ElectLeadersResponse:

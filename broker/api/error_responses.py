@@ -65,7 +65,7 @@ IDENTITY = frozenset(
         "user",
     }
 )
-"""Fields of results that tell which element of the request they belong to."""
+"""The result fields that identify the request element to which a result belongs."""
 
 UNKNOWN = {
     "base_offset": -1,
@@ -78,12 +78,12 @@ UNKNOWN = {
     "port": -1,
     "protocol_name": None,
 }
-"""What Kafka returns with an error, where that is not the default."""
+"""The values that Kafka returns with an error, where they differ from the field's default."""
 
 WHOLE_MESSAGES_MAX = 20
 REPEATED_CHARACTERS_MAX = 250
-"""With more results than WHOLE_MESSAGES_MAX, each has only this much of the message, which may
-quote a long name of the request."""
+"""If there are more than WHOLE_MESSAGES_MAX results, each message is cut to this length, because it
+may quote a long name from the request."""
 
 GROUP_ERROR_VERSION = 2
 """From this version on, OffsetFetch has an error code for the group."""
@@ -102,7 +102,7 @@ def code_of(error: BaseException) -> ErrorCode:
         case StorageError():
             return ErrorCode.KAFKA_STORAGE_ERROR
     if lacks_descriptor(error):
-        return ErrorCode.KAFKA_STORAGE_ERROR  # Clients retry after it.
+        return ErrorCode.KAFKA_STORAGE_ERROR  # A retriable error.
     return ErrorCode.UNKNOWN_SERVER_ERROR
 
 
@@ -136,8 +136,8 @@ def _maker(api_key: int, version: int) -> Make:
 
 
 def _make(layout: StructLayout, identity: Mapping[str, str], results: Results | None) -> Make:
-    """`identity` has the names of fields, and of those in the request with their values. An empty
-    name stands for the element itself."""
+    """`identity` maps each result field to the request field that supplies its value. An empty name
+    means the element itself."""
     names = [field.name for field in layout.fields]
     codes = [name for name in names if name.endswith("error_code")]
     messages = [name for name in names if name == "error_message"]
@@ -164,14 +164,14 @@ def _make(layout: StructLayout, identity: Mapping[str, str], results: Results | 
 
 
 def _identity(results: Results) -> Mapping[str, str]:
-    """The fields with the same names. If there are none, the first one has another name."""
+    """Match the fields by name. If none match, the first field is named differently."""
     names = [field.name for field in results.result.fields if field.name in IDENTITY]
     asked = [field.name for field in results.element.fields] if results.element else [""]
     return {name: name for name in names if name in asked} or dict.fromkeys(names[:1], asked[0])
 
 
 def _offset_fetch(request: OffsetFetchRequest, code: ErrorCode) -> OffsetFetchResponse:
-    """The error of a group comes without its partitions."""
+    """A group-level error is returned without the group's partitions."""
     groups = [
         OffsetFetchResponseGroup(group_id=group.group_id, error_code=code)
         for group in request.groups

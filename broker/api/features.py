@@ -18,8 +18,7 @@ from klamm.common.protocol.messages.update_features import (
 from klamm.v1 import admin_pb2 as pb
 
 TYPES_VERSION = 1
-"""From this version on, requests have an upgrade type. Before, they only say whether a downgrade is
-allowed."""
+"""The first version with an upgrade type. Earlier ones only say whether a downgrade is allowed."""
 
 UPDATES_MAX = 1_000
 """Limit for one request, including repeated updates of the same feature."""
@@ -32,7 +31,7 @@ _TYPES = {
 """Indexed by Kafka's numbers."""
 
 _TIMEOUT_MS = 60_000
-"""For requests without a timeout, which Kafka serves: it ignores that field."""
+"""The timeout for requests that have none. Kafka accepts them, because it ignores the field."""
 
 
 async def update(

@@ -70,8 +70,8 @@ from klamm.common.protocol.messages.share_group_describe import (
 )
 
 MISSING_GROUP_VERSION = 6
-"""From this version on, DescribeGroups returns GROUP_ID_NOT_FOUND for an unknown group; before, a
-group in state Dead."""
+"""The first version in which DescribeGroups returns GROUP_ID_NOT_FOUND for an unknown group.
+Earlier versions return a group in the Dead state."""
 
 
 async def list_all(
@@ -305,8 +305,8 @@ def _hide_members(
     _: object,
     response: ConsumerGroupDescribeResponse | ShareGroupDescribeResponse,
 ) -> None:
-    """Returns an error for groups with topics that the user may not see: the members' assignments
-    would name them."""
+    """Replace a group with an error if it has topics that the user may not see, because the
+    members' assignments would reveal them."""
     for group in response.groups:
         names: set[str] = set()
         for member in group.members:

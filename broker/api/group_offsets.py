@@ -64,14 +64,15 @@ from klamm.common.protocol.schema import ZERO_UUID
 NOTHING_COMMITTED = -1
 
 BATCHED_GROUPS_VERSION = 8
-"""From this version on, OffsetFetch has several groups (KIP-709)."""
+"""The first version in which OffsetFetch can contain several groups (KIP-709)."""
 
 MEMBERS_VERSION = 9
-"""From this version on, OffsetCommit is for members of the consumer protocol, too, and may return
+"""The first version in which OffsetCommit supports members of the consumer protocol, and may return
 GROUP_ID_NOT_FOUND."""
 
 TOPIC_IDS_VERSION = 10
-"""From this version on, OffsetCommit and OffsetFetch have topic ids in place of names (KIP-848)."""
+"""The first version in which OffsetCommit and OffsetFetch use topic ids instead of names
+(KIP-848)."""
 
 _NO_TOPIC = SeenTopic(TopicId(ZERO_UUID), LOG_START)
 NOTHING = Committed(NOTHING_COMMITTED, -1, "", -1, _NO_TOPIC)
@@ -80,7 +81,7 @@ PENDING = Committed(NOTHING_COMMITTED, -1, "", -1, _NO_TOPIC)
 """Stands for an offset that an open transaction may change (KIP-447)."""
 
 Wanted = Sequence[tuple[str, Sequence[int]]] | None
-"""Topics and partitions; None: all with a committed offset."""
+"""Topics and their partitions, or None for all that have a committed offset."""
 
 
 def commit(
@@ -169,7 +170,7 @@ def check_commit(
 def _with_ids(
     services: BrokerServices, partitions: Iterable[tuple[str, int]]
 ) -> Iterator[tuple[UUID, int]]:
-    """Replace the names of topics by their ids."""
+    """Replace topic names with topic ids."""
     ids = services.image.topics.by_name
     return ((ids.get(name, ZERO_UUID), index) for name, index in partitions)
 
@@ -179,7 +180,8 @@ def commit_error(
     topic: str | None,
     row: OffsetCommitRequestPartition | TxnOffsetCommitRequestPartition,
 ) -> ErrorCode:
-    """Why an offset cannot be committed; NONE if it can. `topic` is None if its id is unknown."""
+    """Return why an offset cannot be committed, or NONE if it can. `topic` is None if its id is
+    unknown."""
     if topic is None:
         return ErrorCode.UNKNOWN_TOPIC_ID
     image = services.image.topics.named(topic)
@@ -191,7 +193,7 @@ def commit_error(
 
 
 def seen_topic(services: BrokerServices, name: str | None) -> SeenTopic | None:
-    """The topic that has this name now; None if there is none."""
+    """Return the topic that currently has this name, or None."""
     image = services.image
     topic_id = None if name is None else image.topics.by_name.get(name)
     return None if topic_id is None else SeenTopic(topic_id, image.provenance.offset)
@@ -219,7 +221,7 @@ def fetch_offsets(
     """Return committed offsets.
 
     Raises:
-        ApiError: Before version 8, for the request's one group.
+        ApiError: The request's only group failed, in versions before 8.
     """
     if context.api_version >= BATCHED_GROUPS_VERSION:
         by_id = context.api_version >= TOPIC_IDS_VERSION
@@ -285,7 +287,7 @@ def _fetched_group(
 
 
 def _of_topic(offset: Committed, topic_id: TopicId) -> Committed:
-    """The offset, unless it is for a later topic that has the same name."""
+    """Return the offset, unless it belongs to a later topic with the same name."""
     return offset if offset is PENDING or offset.topic.topic_id == topic_id else NOTHING
 
 
@@ -351,8 +353,8 @@ def name_of(services: BrokerServices, topic_id: UUID) -> str | None:
 def _offsets(
     services: BrokerServices, group_id: str, wanted: Wanted, is_stable: bool
 ) -> dict[str, list[tuple[int, Committed]]]:
-    """Returns committed offsets by topic. With `is_stable`, PENDING for those that an open
-    transaction may change.
+    """Return committed offsets by topic. With `is_stable`, an offset that an open transaction may
+    change is returned as PENDING.
 
     Raises:
         ApiError: This broker does not coordinate the group.
@@ -410,18 +412,19 @@ async def delete_offsets(
 
 
 def _may_fetch(caller: Caller, request: OffsetFetchRequest) -> ErrorCode:
-    """Until version 7, requests have one group."""
+    """Authorize requests up to version 7, which contain a single group."""
     return ErrorCode.NONE if request.groups else caller.check(DESCRIBE, GROUP, request.group_id)
 
 
 def _hide_offsets(caller: Caller, request: OffsetFetchRequest, response: Any) -> None:
-    """If all offsets of a group are requested, omit topics that the user may not see; if such a
-    topic is requested by name, return an error."""
+    """Hide topics that the user may not see. They are omitted if all of a group's offsets were
+    requested, and get an error if they were requested by name."""
     asked = {group.group_id: group.topics for group in request.groups}
     for group in (response, *response.groups):
         wants_all = asked.get(getattr(group, "group_id", ""), request.topics) is None
         visible = []
-        for topic in group.topics:  # Without a name, the id is unknown; the response says so.
+        # A topic without a name has an unknown id, and already has an error.
+        for topic in group.topics:
             if topic.name and (code := caller.check(DESCRIBE, TOPIC, topic.name)):
                 if wants_all:
                     continue

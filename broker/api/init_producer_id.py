@@ -20,7 +20,7 @@ from klamm.common.protocol.messages.init_producer_id import (
 )
 
 WAIT_MS = 5_000
-"""How long to wait for a block of ids. Request timeouts of clients are 30 s or more."""
+"""How long to wait for a block of ids. Clients' request timeouts are at least 30 s."""
 
 FENCED_VERSION = 4
 """From this version on, clients support PRODUCER_FENCED."""
@@ -33,11 +33,12 @@ async def handle(
 ) -> InitProducerIdResponse:
     if request.transactional_id is not None:
         return await _transactional(services, context, request, request.transactional_id)
-    # Always a new id in epoch 0, as in Kafka: nothing proves that the producer had the old one.
+    # As in Kafka, always return a new id with epoch 0, because nothing proves that the producer
+    # owned the old id.
     try:
         producer_id = await services.producer_ids.next_id(WAIT_MS)
     except KlammError:
-        # In all versions, clients retry after this error.
+        # Clients retry this error in every version.
         return _refused(ErrorCode.COORDINATOR_LOAD_IN_PROGRESS)
     return InitProducerIdResponse(producer_id=producer_id, producer_epoch=0)
 

@@ -22,7 +22,7 @@ class LeaderHints:
     listener."""
 
     def __init__(self, image: MetadataImage, listener: str, me: NodeId) -> None:
-        """`me`: this broker. It is never returned, since the response says that it is not the
+        """`me` is this broker. It is never returned, because the response says that it is not the
         leader."""
         self._me = me
         self._image = image
@@ -31,8 +31,7 @@ class LeaderHints:
         """The leaders so far, in order."""
 
     def leader_of(self, topic: str, index: int) -> tuple[NodeId, Epoch]:
-        """Returns the leader of a partition and its epoch, in this broker's image; -1 and -1 if
-        there is none."""
+        """Return a partition's leader and leader epoch from this broker's image, or (-1, -1)."""
         topic_image = self._image.topics.named(topic)
         if topic_image is None or not 0 <= index < len(topic_image.partitions):
             return NO_NODE, NO_EPOCH

@@ -136,7 +136,7 @@ async def _producers(services: BrokerServices, topic: str, index: int) -> Partit
         answer.error_message = error.message
         return answer
     answer.error_code = ErrorCode.NONE
-    # In a thread, because a partition can have a hundred thousand.
+    # Use a thread, because a partition can have a hundred thousand producers.
     answer.active_producers = await records_thread.run(_active, partition.producers.table)
     return answer
 

@@ -30,10 +30,10 @@ def described(keys: Iterable[str] | None) -> Entries:
 
 
 def alter(configs: list[AlterableConfig], *, validate_only: bool) -> None:
-    """Set levels, or remove them, so that a logger has that of its parent.
+    """Set logger levels, or remove them so that a logger inherits its parent's level.
 
     Raises:
-        ApiError: A change is refused, and none was made.
+        ApiError: One of the changes is invalid, so none was made.
     """
     known = levels()
     for config in configs:

@@ -12,7 +12,7 @@ from klamm.common.protocol.messages.metadata import (
 INTERNAL_TOPICS = frozenset({"__consumer_offsets", "__transaction_state"})
 
 _NO_LISTENER_ERROR_VERSION = 6
-"""In earlier versions, LEADER_NOT_AVAILABLE takes the place of LISTENER_NOT_FOUND."""
+"""Earlier versions return LEADER_NOT_AVAILABLE instead of LISTENER_NOT_FOUND."""
 
 
 def brokers_of(
@@ -36,9 +36,8 @@ def brokers_of(
 
 
 def controller_of(image: MetadataImage, node_id: NodeId, listener: str) -> NodeId:
-    """The broker to which clients send changes. Every broker forwards them to the active
-    controller, so this is the one that the client is connected to, if it is not fenced.
-    """
+    """Return the broker to which clients should send changes. Any broker can forward them to the
+    active controller, so this is the client's current broker, unless it is fenced."""
     serving = [NodeId(broker.node_id) for broker in brokers_of(image, listener)]
     if node_id in serving:
         return node_id
@@ -46,7 +45,7 @@ def controller_of(image: MetadataImage, node_id: NodeId, listener: str) -> NodeI
 
 
 class TopicRows:
-    """Makes the rows of topics and their partitions."""
+    """Builds the rows for topics and their partitions."""
 
     def __init__(self, image: MetadataImage, version: int, listener: str) -> None:
         """

@@ -18,28 +18,29 @@ from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.protocol.messages.produce import ProduceRequest
 
 AT_ONCE_BYTES = 32 * 1024
-"""Limit for the `admission.opening_cost` of all batches that are opened at once. That takes up to a
+"""The maximum total `admission.opening_cost` of batches that are opened inline. That takes up to a
 millisecond."""
 
 TRIP_S = 0.005
-"""The batches of a request share a trip to the thread, because a trip takes milliseconds on a busy
-broker. After this much CPU time, other requests get their turn."""
+"""How much CPU time a request may use in the thread before other requests get a turn. A request's
+batches share one trip to the thread, because each trip takes milliseconds on a busy broker."""
 
 GROWN_BYTES_MAX = 64 * 1024 * 1024
-"""Limit for what `compression.type` adds to the batches of a request, which are all in memory."""
+"""How many bytes recompression (`compression.type`) may add to a request's batches, which are all
+held in memory."""
 
 Place = tuple[str, int]
 """Topic and partition."""
 
 Opened = dict[Place, memoryview | ApiError]
-"""The batches to append instead, or why they are refused."""
+"""For each partition, the batch to append in place of the original, or why it is rejected."""
 
 
 class Work(NamedTuple):
     cost: int
     """See `admission.opening_cost`."""
     size_bytes: int
-    """Of the batch as it was sent."""
+    """The size of the batch as it was sent."""
     open: Callable[[], memoryview]
     """Opens the batch. It may raise `ApiError`."""
 
@@ -69,7 +70,7 @@ def to_open(
 
 
 def are_small(works: Mapping[Place, Work]) -> bool:
-    """Whether all of these can be opened at once."""
+    """Whether these batches are small enough to be opened inline."""
     return sum(work.cost for work in works.values()) <= AT_ONCE_BYTES
 
 
@@ -78,7 +79,7 @@ def open_at_once(works: Mapping[Place, Work]) -> Opened:
 
 
 async def open_in_thread(works: Mapping[Place, Work]) -> Opened:
-    """Open batches until they have grown by GROWN_BYTES_MAX; clients send the others again."""
+    """Open batches until they have grown by GROWN_BYTES_MAX. Clients resend the rest."""
     opened: Opened = {}
     left = deque(works.items())
     room_bytes = GROWN_BYTES_MAX
@@ -89,8 +90,8 @@ async def open_in_thread(works: Mapping[Place, Work]) -> Opened:
 
 
 def _open_some(left: deque[tuple[Place, Work]], opened: Opened, room_bytes: int) -> int:
-    """Move batches from `left` to `opened` for TRIP_S, and at least one. Returns by how many bytes
-    the others may still grow."""
+    """Open batches from `left` into `opened` for TRIP_S, but at least one batch. Returns how many
+    bytes the remaining batches may still grow by."""
     deadline_s = time.thread_time() + TRIP_S
     while left and room_bytes > 0:
         place, work = left.popleft()

@@ -32,7 +32,7 @@ from klamm.common.request_limits import PARTITIONS_MAX
 from klamm.v1 import admin_pb2 as pb
 
 LISTENERS_MAX = 1_000
-"""Limit for the listeners of a new voter. The controllers accept fewer."""
+"""The maximum number of listeners of a new voter. The controllers' own limit is lower."""
 
 TIMEOUT_MS = 30_000
 """These requests have no timeout; this is Kafka's default `request.timeout.ms`."""
@@ -41,8 +41,8 @@ TIMEOUT_MS = 30_000
 async def describe_quorum(
     services: BrokerServices, context: RequestContext, request: DescribeQuorumRequest
 ) -> DescribeQuorumResponse:
-    """Return the state of the quorum, from the active controller (KIP-595). Without one, the error
-    is REQUEST_TIMED_OUT, as in Kafka, and its message says what to do."""
+    """Return the state of the quorum, as the active controller reports it (KIP-595). If there is
+    none, the error is REQUEST_TIMED_OUT, as in Kafka, and its message says what to do."""
     asked = [
         (topic.topic_name, row.partition_index)
         for topic in request.topics
@@ -95,7 +95,7 @@ async def add_raft_voter(
 async def remove_raft_voter(
     services: BrokerServices, context: RequestContext, request: RemoveRaftVoterRequest
 ) -> RemoveRaftVoterResponse:
-    """Let a voter continue as an observer (KIP-853)."""
+    """Demote a voter to an observer (KIP-853)."""
     wire = kafka_quorum.remove_request(request)
     await _change_voters(services, request.cluster_id, TIMEOUT_MS, wire)
     return RemoveRaftVoterResponse()

@@ -24,7 +24,8 @@ from klamm.common.protocol.messages.sasl_handshake import (
 )
 
 WITH_HEADERS_VERSION = 1
-"""From this version of SaslHandshake on, SASL messages are sent in SaslAuthenticate requests."""
+"""The first SaslHandshake version after which SASL messages are sent in SaslAuthenticate
+requests."""
 
 
 def handshake(
@@ -66,7 +67,8 @@ async def authenticate(
             answer = SaslAuthenticateResponse(error_code=error.code, error_message=error.message)
     else:
         return SaslAuthenticateResponse(auth_bytes=message, session_lifetime_ms=lifetime_ms)
-    # Outside of `except`, because the error's traceback holds several copies of the message.
+    # Sleep outside the `except` block, because the error's traceback holds several copies of the
+    # message.
     await asyncio.sleep(authentication.failure_delay_ms / 1_000)
     raise LastAnswerError(answer)
 

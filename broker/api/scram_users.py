@@ -64,7 +64,7 @@ def describe(
 
 
 def _refusals(altered: Iterable[tuple[str, int]]) -> dict[str, tuple[ErrorCode, str]]:
-    """For these users and mechanisms, each user's first mistake, with Kafka's message."""
+    """Return each user's first error among these users and mechanisms, with Kafka's message."""
     refused: dict[str, tuple[ErrorCode, str]] = {}
     seen = set()
     for name, mechanism in altered:
@@ -81,7 +81,8 @@ def _refusals(altered: Iterable[tuple[str, int]]) -> dict[str, tuple[ErrorCode, 
 async def alter(
     services: BrokerServices, context: RequestContext, request: AlterUserScramCredentialsRequest
 ) -> AlterUserScramCredentialsResponse:
-    """Change credentials, only one of each user: Kafka refuses more, even for two mechanisms."""
+    """Change credentials. As in Kafka, a request may change only one per user, even if they are for
+    different mechanisms."""
     altered = [(deletion.name, deletion.mechanism) for deletion in request.deletions]
     altered += [(upsertion.name, upsertion.mechanism) for upsertion in request.upsertions]
     refused = _refusals(altered)

@@ -66,7 +66,8 @@ async def _offsets(
     group: ShareGroup,
     asked: Iterable[describing.DescribeShareGroupOffsetsRequestTopic] | None,
 ) -> list[describing.DescribeShareGroupOffsetsResponseTopic]:
-    """For these topics; None: all that the group has read."""
+    """Describe the offsets of the requested topics, or of all that the group has read if none are
+    requested."""
     topics = services.image.topics
     known = group.deliveries
     wanted: dict[str, list[int]] = {}
@@ -106,7 +107,7 @@ async def _offsets(
 
 
 def _finished(value: DeliveriesValue) -> int:
-    """The records after the start offset that are finished."""
+    """Count the finished records after the start offset."""
     return sum(
         batch.last_offset - batch.first_offset + 1
         for batch in value.state_batches
@@ -119,7 +120,7 @@ async def alter(
     context: RequestContext,
     request: altering.AlterShareGroupOffsetsRequest,
 ) -> altering.AlterShareGroupOffsetsResponse:
-    """Set where an empty group continues. It is created if it does not exist."""
+    """Set the offsets at which an empty group resumes, creating the group if necessary."""
     offsets: dict[Partition, int] = {}
     responses = []
     for topic in request.topics:
@@ -149,7 +150,7 @@ async def delete(
     context: RequestContext,
     request: deleting.DeleteShareGroupOffsetsRequest,
 ) -> deleting.DeleteShareGroupOffsetsResponse:
-    """Forget how far an empty group has come in topics."""
+    """Delete an empty group's offsets for some topics."""
     _check_id(request.group_id)
     coordinated = services.groups.partitions.of(request.group_id)
     group = coordinated.find(request.group_id, ShareGroup)
@@ -189,8 +190,8 @@ def _hide_topics(
     request: describing.DescribeShareGroupOffsetsRequest,
     response: describing.DescribeShareGroupOffsetsResponse,
 ) -> None:
-    """If all offsets of a group are requested, omit topics that the user may not see; if such a
-    topic is requested by name, return an error."""
+    """Hide topics that the user may not see. They are omitted if all of a group's offsets were
+    requested, and get an error if they were requested by name."""
     for asked, group in zip(request.groups, response.groups, strict=True):
         visible = []
         for topic in group.topics:

@@ -31,7 +31,8 @@ async def read(
     context: RequestContext,
     request: reading.ReadShareGroupStateRequest,
 ) -> reading.ReadShareGroupStateResponse:
-    """A broker has begun to serve the group as leader of these partitions."""
+    """Return the group's stored state to a broker that has started serving it as these partitions'
+    leader."""
     results = []
     for topic in request.topics:
         result = reading.ReadStateResult(topic_id=topic.topic_id)
@@ -61,7 +62,7 @@ async def write(
     context: RequestContext,
     request: writing.WriteShareGroupStateRequest,
 ) -> writing.WriteShareGroupStateResponse:
-    """Store what the group has done in these partitions. They wait for their commit together."""
+    """Store the group's progress in these partitions, and wait for all the writes to commit."""
     rows = [(topic.topic_id, row) for topic in request.topics for row in topic.partitions]
     answers: deque[writing.PartitionResult] = deque()
     for begin in range(0, len(rows), PARTITIONS_MAX):
@@ -104,7 +105,7 @@ async def decide(
     decision: Callable[..., CoordinatorResult[Any]],
     *arguments: object,
 ) -> Any:
-    """Carry out a decision of a share group. Returns its response when it is committed.
+    """Carry out a share group's decision, and return its response once it is committed.
 
     Raises:
         ApiError.

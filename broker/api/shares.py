@@ -42,25 +42,25 @@ RENEW_VERSION = 2
 """From this version on, members can renew their locks."""
 
 EXACT_MODE = 1
-"""Kafka's number of the mode in which a member never gets more than `max_records`."""
+"""Kafka's number for the acquire mode in which a member never gets more than `max_records`."""
 
 MEMBER_ID_CHARACTERS_MAX = 36
 
 WAIT_MS_MAX = 60_000
 
 PARTITION_BYTES_MAX = 1024 * 1024
-"""Limit for the records that a member gets from one partition at a time; one batch can be larger.
-They are in memory until they are sent."""
+"""The most bytes that a member gets from one partition at a time, unless a single batch is larger.
+They stay in memory until they are sent."""
 
 BATCHES_MAX = 2_000
 """Limit for the batches that a fetch examines in one step of the event loop."""
 
 LOADS_MAX = 4
-"""Limit for the partitions that a fetch loads from the disk at a time. Each may fill the response.
-The others keep their turn."""
+"""The maximum number of partitions that a fetch loads from disk at a time, since each may fill the
+response. The others keep their place in the queue."""
 
 Errors = dict[Partition, ApiError | None]
-"""What became of acknowledgements; None: they are stored."""
+"""The outcome of each partition's acknowledgements. None means that they are stored."""
 
 
 async def fetch(
@@ -72,7 +72,8 @@ async def fetch(
     shares = services.shares
     _check_renewal(context, request)
     session = await _session(services, context, request, member, given)
-    # Before others are acquired: otherwise, it could concern a record that the member gets now.
+    # Acknowledge before acquiring, or an acknowledgement could apply to a record that the member is
+    # only now receiving.
     acknowledged = _acknowledge(services, context, request, member, given)
     fetched = _Fetch(services, context, request, session)
     rows = await fetched.rows()
@@ -105,7 +106,7 @@ async def _session(
     member: Member,
     given: Mapping[Partition, Sequence[Acknowledgement]],
 ) -> ShareSession:
-    """The share session of a fetch, with the partitions that it adds or removes.
+    """Return the fetch's share session, after adding and removing the requested partitions.
 
     Raises:
         ApiError.
@@ -118,7 +119,7 @@ async def _session(
             raise ApiError(ErrorCode.INVALID_REQUEST, why)
         try:
             session = shares.begin_session(member, context.client_id or "", given)
-        except ApiError:  # Otherwise, the client would try again at once.
+        except ApiError:  # Otherwise, the client would retry immediately.
             await asyncio.sleep(min(request.max_wait_ms, WAIT_MS_MAX) / 1_000)
             raise
         context.connection.on_closed[member] = lambda: shares.end_session(member, session)
@@ -133,7 +134,7 @@ async def _session(
 
 
 def _end_session(services: BrokerServices, context: RequestContext, session: ShareSession) -> None:
-    """The member may have begun another session while its last request has waited."""
+    """End the session, unless the member has started a new one while its last request waited."""
     if services.shares.sessions.is_open(session):
         context.connection.on_closed.pop(session.member, None)
         services.shares.end_session(session.member)
@@ -179,7 +180,7 @@ async def acknowledge(
     )
 
 
-# Requests of both kinds.
+# Shared by both requests.
 
 Request = fetching.ShareFetchRequest | acknowledging.ShareAcknowledgeRequest
 
@@ -234,7 +235,7 @@ def _acknowledge(
     member: Member,
     given: dict[Partition, list[Acknowledgement]],
 ) -> "asyncio.Task[Errors]":
-    """Apply acknowledgements at once. The task is done when they are stored."""
+    """Apply acknowledgements immediately. The returned task finishes once they are stored."""
     group_id, member_id = member
     errors: Errors = {}
     waiting: dict[Partition, Awaitable[None]] = {}
@@ -293,14 +294,14 @@ def _check_readable(services: BrokerServices, context: RequestContext, place: Pa
     if topic is None:
         raise ApiError(ErrorCode.UNKNOWN_TOPIC_ID, "unknown topic id")
     if not may(services, context, READ, TOPIC, topic.name):
-        # Without the name: the client may not be allowed to learn it.
+        # Omit the topic's name, which the client may not be allowed to know.
         raise ApiError(ErrorCode.TOPIC_AUTHORIZATION_FAILED, "not authorized to read the topic")
 
 
 def _by_topic(
     services: BrokerServices, hints: LeaderHints, rows: dict[Partition, Any]
 ) -> dict[UUID, list[Any]]:
-    """Results by topic, with the present leader where it is another broker."""
+    """Group the results by topic, adding the current leader wherever it is another broker."""
     topics: dict[UUID, list[Any]] = {}
     for (topic_id, index), row in rows.items():
         topics.setdefault(topic_id, []).append(row)
@@ -348,8 +349,8 @@ class _Fetch:
         self._bytes_max = int(min(request.max_bytes, services.config.fetch_max_bytes, room))
 
     async def rows(self) -> dict[Partition, fetching.PartitionData]:
-        """Acquire records, after waiting for them if necessary. Only requests that end the session,
-        or renew locks, do not."""
+        """Acquire records, waiting for them if necessary. Requests that end the session or renew
+        locks acquire nothing."""
         request = self._request
         is_wanted = request.share_session_epoch != FINAL_EPOCH and not request.is_renew_ack
         if not (is_wanted and self._places and request.max_records > 0 and self._bytes_max > 0):
@@ -359,7 +360,8 @@ class _Fetch:
             rows |= self._try(partitions, is_deadline=True) or {}
         else:
             rows = self._try(partitions, is_deadline=False) or await self._wait(partitions)
-        if request.share_session_epoch == INITIAL_EPOCH:  # The first response has all.
+        # The first response lists every partition.
+        if request.share_session_epoch == INITIAL_EPOCH:
             none = {place: _row(place) for place in self._places}
             rows = {**none, **rows}
         size_bytes = sum(len(row.records) for row in rows.values())
@@ -404,7 +406,7 @@ class _Fetch:
     def _try(
         self, partitions: Mapping[Partition, SharePartition], *, is_deadline: bool
     ) -> dict[Partition, fetching.PartitionData] | None:
-        """Acquire what there is. None: not enough yet."""
+        """Acquire the available records, or return None if there are not enough yet."""
         if not self._services.shares.sessions.is_open(self._session):
             return {}  # Nobody would acknowledge the records, or release them.
         rows: dict[Partition, fetching.PartitionData] = {}

@@ -44,7 +44,7 @@ from klamm.common.request_limits import TOPICS_MAX, TOTAL_CONFIGS_MAX
 from klamm.v1 import admin_pb2 as pb
 
 DESCRIBED_VERSION = 5
-"""From this version on, responses of CreateTopics have the topics' configs (KIP-525)."""
+"""The first version in which CreateTopics responses include the topics' configs (KIP-525)."""
 
 BY_ID_VERSION = 6
 """From this version on, DeleteTopics supports topic ids (KIP-516)."""
@@ -93,7 +93,7 @@ async def create(
 
 
 def _create_refusal(topic: CreatableTopic) -> ApiError | None:
-    """What a request to the controllers cannot say."""
+    """Return an error for input that the gRPC request cannot express."""
     if len(topic.name) > topic_names.NAME_CHARACTERS_MAX:
         why = f"the topic name is too long: {len(topic.name)} characters"
         return ApiError(ErrorCode.INVALID_TOPIC_EXCEPTION, why)

@@ -36,8 +36,8 @@ UNUSED_STATES = frozenset({"PrepareEpochFence", "Dead"})
 """Kafka's transient states. They are valid filters, although no transaction has them here."""
 
 STEPS_FOR_AN_ID_MAX = 25_000_000
-"""Limit for the instructions of a pattern times the characters of an id. Matching one id cannot be
-interrupted, and the batches of producers wait for the same thread."""
+"""The limit on a pattern's instruction count times an id's length. Matching one id cannot be
+interrupted, and producers' batches wait for the same thread."""
 
 
 def describe(
@@ -120,11 +120,12 @@ async def list_all(
 
 
 async def _matching(pattern: str, names: list[str]) -> list[str]:
-    """Take all names from the list, and return those that match. That is done in the thread, since
-    a single transactional id can be too long for a step of the event loop.
+    """Consume the list of names, and return those that match. This runs in the thread, because
+    matching even one long transactional id can take too long for the event loop.
 
     Raises:
-        ApiError: INVALID_REGULAR_EXPRESSION, also if it is too large for the longest name.
+        ApiError: INVALID_REGULAR_EXPRESSION if the pattern is invalid, or too large for the longest
+            name.
     """
     expression = await records_thread.run(checked, pattern)
     if expression.programsize * max(map(len, names), default=0) > STEPS_FOR_AN_ID_MAX:

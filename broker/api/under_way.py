@@ -24,20 +24,23 @@ from klamm.common.protocol.messages.produce import ProduceRequest
 
 @dataclass(slots=True)
 class UnderWay:
-    """The position in one connection's stream of requests, and the refusals of faults on it."""
+    """Tracks the position in one connection's request stream, and where faults rejected
+    requests."""
 
     socket: int | None = None
-    """The connection's file descriptor. None with TLS, where the socket has other bytes."""
+    """The connection's file descriptor. None with TLS, because the socket then carries encrypted
+    bytes."""
     received_bytes: int = 0
     """How many bytes were read from the connection."""
     refused_until: dict[tuple[str, int], int] = field(default_factory=dict)
-    """By topic and partition, how many bytes had arrived when a fault refused it. Empty unless a
-    test injects faults."""
+    """For each topic and partition, how many bytes had arrived when a fault rejected it. Empty
+    unless a test injects faults."""
     _request_begin: int = 0
     _request_end: int = 0
 
     def on_request(self, size_bytes: int) -> None:
-        """The connection's next request is handled now. `size_bytes` includes its size field."""
+        """Note that the connection's next request is being handled. `size_bytes` includes its size
+        field."""
         self._request_begin = self._request_end
         self._request_end = self._request_end + size_bytes
 
@@ -46,7 +49,7 @@ class UnderWay:
         self.refused_until[topic, index] = self.received_bytes + self._unread_bytes()
 
     def errors(self, request: ProduceRequest) -> dict[tuple[str, int], ApiError]:
-        """The errors for the current request's batches that were under way, by topic and
+        """Return errors for the current request's batches that were in flight, by topic and
         partition."""
         self.refused_until = {
             place: end for place, end in self.refused_until.items() if self._request_begin < end

@@ -30,7 +30,7 @@ from klamm.common.metadata.strays import is_foreign, summarize_by_topic
 from klamm.v1 import controller_pb2 as pb
 
 CHECK_INTERVAL_MS = 2_000
-"""The pause between two checks of a broker that has no session; also the timeout of a check."""
+"""How often a broker without a session checks its directory, and how long a check may take."""
 
 
 class Disk(Protocol):
@@ -45,8 +45,8 @@ class Disk(Protocol):
 
 
 class DirectoryGuard:
-    """Each method raises StartError if the log directory is foreign to the controllers. The message
-    says what to do."""
+    """Each method raises StartError, with advice, if the controllers do not recognize the log
+    directory."""
 
     def __init__(self, client: ControllerClient, directory: DataDirectory, disk: Disk) -> None:
         self._client = client
@@ -60,8 +60,8 @@ class DirectoryGuard:
     async def register(
         self, request: pb.RegisterBrokerRequest, timeout_ms: int
     ) -> pb.RegisterBrokerResponse:
-        """`ControllerClient.register_broker`, with what is on the disk now: the partitions, and the
-        incarnations of failed starts."""
+        """Like `ControllerClient.register_broker`, but adds what is currently on disk: the
+        partitions, and the incarnation ids of failed starts."""
         previous_ids = await self._disk.note_registration(UUID(bytes=request.incarnation_id))
         complete = self._with_stored(request)
         complete.previous_incarnation_ids.extend(id_.bytes for id_ in previous_ids)
@@ -74,8 +74,9 @@ class DirectoryGuard:
         return response
 
     def publish(self, delta: MetadataDelta, image: MetadataImage) -> None:
-        """Check an image before the other publishers apply it. Those from before this process's
-        registration delete nothing, and may be older than the log directory."""
+        """Check an image before the other publishers apply it. Images from before this process
+        registered are skipped, because they delete nothing and may be older than the log
+        directory."""
         stored = (topic_id for _, topic_id in self._disk.stored())
         log_dirs = [self._directory.directory_id]
         if self._disk.began and is_foreign(image, self._directory.node_id, log_dirs, stored):
@@ -90,8 +91,9 @@ class DirectoryGuard:
             )
 
     def _is_replaced(self, image: MetadataImage) -> bool:
-        """Whether another log directory was registered for this broker after this process. An
-        earlier one may be in the image of restored controllers."""
+        """Whether a different log directory was registered for this broker after this process
+        registered. An earlier registration does not count, because restored controllers may still
+        have it."""
         registered = image.brokers.get(self._directory.node_id)
         return (
             registered is not None
@@ -101,7 +103,8 @@ class DirectoryGuard:
         )
 
     async def check(self) -> None:
-        """Ask any controller whether it would refuse a registration. Returns if none responds."""
+        """Ask any controller whether it would reject a registration. Does nothing if none
+        responds."""
         if self._accepted is None:
             return
         request = self._with_stored(self._accepted)

@@ -11,7 +11,7 @@ _log = logger(__name__)
 
 
 class DynamicConfigPublisher:
-    """Updates `BrokerConfig.dynamic`. `broker/replica/topic_configs.py` has defaults of topics."""
+    """Updates `BrokerConfig.dynamic`. For topic defaults, see `broker/replica/topic_configs.py`."""
 
     def __init__(self, config: BrokerConfig) -> None:
         self._dynamic = config.dynamic

@@ -18,11 +18,12 @@ class FirstSync:
         self._is_done = False
 
     def not_ready(self, topics: TopicsImage) -> list[NotReady]:
-        """The reason why the broker is not ready, until a call finds it in the ISR of each of its
-        partitions that has a leader; from then on, none. Without a leader there is nothing to copy.
+        """Return why the broker is not ready. Once a call finds the broker in the ISR of all its
+        partitions that have a leader, the list is always empty. Leaderless partitions have nothing
+        to copy.
 
         Args:
-            topics: Of an image that includes the registration of this process.
+            topics: From an image that includes this process's registration.
         """
         if self._is_done:
             return []

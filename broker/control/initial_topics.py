@@ -52,8 +52,8 @@ async def create(
 ) -> None:
     """Create those that do not exist, and return when all of them are in the image.
 
-    They are created only once `min_brokers` are unfenced, since no other broker would become the
-    preferred leader of a partition.
+    They are created only once `min_brokers` brokers are unfenced, because a broker that joins later
+    would not be the preferred leader of any partition.
 
     Raises:
         StartError: A topic is refused, or there are too few brokers after `timeout_ms`.
@@ -84,7 +84,7 @@ async def create(
 async def _create(
     topics: Sequence[InitialTopic], controllers: TopicCreator, metadata: Metadata
 ) -> str:
-    """Try it once. Returns why it has to be tried again; empty if not."""
+    """Make one attempt. Returns why another is needed, or an empty string."""
     request = pb.CreateTopicsRequest(topics=map(_new, topics), timeout_ms=REQUEST_TIMEOUT_MS)
     try:
         response = await controllers.create_topics(request, REQUEST_TIMEOUT_MS)

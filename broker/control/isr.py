@@ -22,8 +22,8 @@ from klamm.common.turns import Turns
 from klamm.v1 import controller_pb2 as pb
 
 ROWS_MAX = 1_000
-"""Partitions in one request. The controllers allow more, but handle a request in one piece: 10,000
-partitions would delay others by a second."""
+"""The maximum number of partitions per request. The controllers allow more, but handle each request
+in one step, and 10,000 partitions would delay other requests by a second."""
 
 ATTEMPT_MS_MAX = 10_000
 RETRY_PAUSE_S = (0.02, 0.08)
@@ -51,7 +51,7 @@ class BrokerEpochSource(Protocol):
 
 
 class AlterPartitionManager:
-    """Implements `broker.replica.isr.AlterPartition`, as Kafka's AlterPartitionManager."""
+    """Implements `broker.replica.isr.AlterPartition`, like Kafka's AlterPartitionManager."""
 
     def __init__(
         self,
@@ -140,7 +140,7 @@ class AlterPartitionManager:
         rows = ((key, change) for key, (change, _) in self._out.items())
         request = _request(self._broker_id, self._epoch_source.broker_epoch, rows)
         response = await self._controller.alter_partition(request, ATTEMPT_MS_MAX)
-        # The results have the order of the request.
+        # The results are in request order.
         return dict(zip(self._out, map(_answer, response.results), strict=False))
 
 

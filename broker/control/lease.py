@@ -21,25 +21,27 @@ _NEVER_MS = 1 << 62
 
 
 class LeaderLease:
-    """What one process of a broker knows of its standing with the controllers."""
+    """What a broker process knows about its standing with the controllers."""
 
     def __init__(self) -> None:
         self.is_fenced = True
-        """Whether the last response to a heartbeat has said so."""
+        """Whether the last heartbeat response said that the broker is fenced."""
         self.applied = Offset(0)
         """The end offset of the metadata that the broker has applied."""
         self._session_end_ms = 0
         self._wanted_until_ms = 0
         self._end_ms = 0
         self._granted = Offset(0), 0
-        """The latest lease: the offset that has to be applied before it counts, and its end."""
+        """The latest lease: the offset that must be applied before it takes effect, and its expiry
+        time."""
 
     def on_response(self, sent_ms: int, *, is_fenced: bool, lease_offset: Offset | None) -> None:
         """The controller has responded to the heartbeat that was sent at `sent_ms`.
 
         Args:
-            lease_offset: None if it grants no lease. Otherwise the end of its metadata log: until
-                the broker has applied that, it may not know that it has lost partitions.
+            lease_offset: The end of the controller's metadata log, or None if it grants no lease.
+                Until the broker has applied that offset, it may not know that it has lost
+                partitions.
         """
         self.is_fenced = is_fenced
         self._session_end_ms = _NEVER_MS
@@ -48,14 +50,16 @@ class LeaderLease:
             self.on_applied(self.applied)
 
     def on_applied(self, offset: Offset) -> None:
-        """The broker's partitions have their roles from the metadata up to this end offset."""
+        """Record that the broker's partitions have taken their roles from the metadata up to this
+        end offset."""
         self.applied = offset
         needed, end_ms = self._granted
         if offset >= needed:
             self._end_ms = end_ms
 
     def on_controller_lost(self, now_ms: int) -> None:
-        """The heartbeats or the pings have failed. The lease holds until its end all the same."""
+        """Record that the heartbeats or pings have failed. The lease still holds until it
+        expires."""
         self._session_end_ms = min(self._session_end_ms, now_ms + SESSION_GRACE_MS)
 
     def on_needed(self, now_ms: int) -> None:
@@ -71,5 +75,6 @@ class LeaderLease:
         return not self.is_fenced and now_ms < self._end_ms
 
     def is_in_session(self, now_ms: int) -> bool:
-        """Whether the broker is unfenced and hears the active controller, as far as it knows."""
+        """Whether the broker believes that it is unfenced and in contact with the active
+        controller."""
         return not self.is_fenced and now_ms < self._session_end_ms

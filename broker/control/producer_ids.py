@@ -82,7 +82,7 @@ class ProducerIds:
             await asyncio.gather(self._fetch, return_exceptions=True)
 
     async def _wait_block(self, timeout_ms: int) -> None:
-        """Wait for a block. Repeated if other callers have used all ids of the new block."""
+        """Wait for a block, and for another if other callers use up its ids first."""
         try:
             async with asyncio.timeout(timeout_ms / 1_000):
                 while not self._block and not self._ahead:

@@ -22,7 +22,7 @@ from klamm.common.metadata.loader import MetadataLoader
 from klamm.common.turns import Turns
 
 STEPS_AT_ONCE = 250
-"""A smaller change is complete when `add` returns."""
+"""A change with fewer steps than this is complete when `add` returns."""
 
 
 class Publications:
@@ -35,7 +35,8 @@ class Publications:
         self._is_complete.set()
 
     def add(self, steps: Iterator[None]) -> None:
-        """Begin a publication, or queue it behind earlier ones. Raises what its first steps do."""
+        """Start a publication, or queue it behind earlier ones. Errors in its first steps
+        propagate."""
         if not self._queue:
             taken = sum(1 for _ in islice(steps, STEPS_AT_ONCE))
             if taken < STEPS_AT_ONCE:
@@ -45,12 +46,12 @@ class Publications:
         self._has_work.set()
 
     async def wait_complete(self) -> None:
-        """Wait until all publications are complete. Whoever adds one for each response of a
-        controller calls this before the next request, which limits the queue."""
+        """Wait until all publications are complete. The metadata follower calls this before each
+        fetch, which keeps the queue short."""
         await self._is_complete.wait()
 
     async def run(self) -> None:
-        """Take the steps that `add` has left, until cancelled. Raises what they do."""
+        """Run the steps that `add` left over, until cancelled. Their errors propagate."""
         turns = Turns()
         while True:
             await self._has_work.wait()
@@ -64,8 +65,8 @@ class Publications:
 
 
 class AppliedMetadata:
-    """The metadata for those who answer clients: a client that has made a change must find it in
-    all parts of the broker, and not only in the image."""
+    """The metadata as request handlers see it. A client that has made a change must find it in
+    every part of the broker, not just in the image."""
 
     def __init__(self, loader: MetadataLoader, publications: Publications) -> None:
         self._loader = loader
@@ -80,7 +81,7 @@ class AppliedMetadata:
         complete.
 
         Raises:
-            TimeoutError: They are not after `timeout_ms`.
+            TimeoutError: They were not complete within `timeout_ms`.
         """
         async with asyncio.timeout(timeout_ms / 1_000):
             await self._loader.wait_for(offset, timeout_ms)

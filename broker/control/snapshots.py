@@ -28,7 +28,8 @@ CHUNK_BYTES = (4 * 1024, 4 * 1024 * 1024)
 """Smallest and largest chunk that is requested."""
 
 CHUNK_MS = 500
-"""If a chunk takes longer, the next one is smaller; if it takes less than a quarter, larger."""
+"""The target time per chunk. The next chunk is smaller if one takes longer, and larger if one takes
+less than a quarter of this."""
 
 CHUNK_MS_MAX = 10_000
 """After this time without a chunk, the download fails."""
@@ -121,7 +122,7 @@ async def _chunk(stream: SnapshotStream, position: int) -> pb.FetchSnapshotRespo
 
 
 def _sized(chunk_bytes: int, took_ms: int) -> int:
-    """The size of the next chunk, from that of the last one and its duration."""
+    """Choose the size of the next chunk, given the last one's size and duration."""
     low, high = CHUNK_BYTES
     if took_ms > CHUNK_MS:
         return max(low, chunk_bytes // 2)

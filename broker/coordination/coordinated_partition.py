@@ -48,16 +48,16 @@ class Entry:
     """The state of one group or transactional id."""
 
     end: Offset = LOG_START
-    """The end offset of the last records that were written for it."""
+    """The end offset of the last records that were written for this entry."""
 
 
 class CoordinatedPartition(ABC, Generic[Change]):
-    """Created when this broker becomes leader of the partition, and ended when another one does."""
+    """Exists from when this broker becomes the partition's leader until another broker does."""
 
     def __init__(
         self, partition: Partition, purgatory: Purgatory, clock: Clock, timeout_ms: int
     ) -> None:
-        """`timeout_ms`: after this long, a request is answered without knowing whether its records
+        """After `timeout_ms`, a request is answered even if it is still unknown whether its records
         were committed."""
         self.partition = partition
         self.leader_epoch: Epoch = partition.leader_epoch
@@ -83,7 +83,7 @@ class CoordinatedPartition(ABC, Generic[Change]):
         )
 
     def end(self) -> None:
-        """Another broker leads the partition: stop."""
+        """Stop, because another broker now leads the partition."""
         self._ended = True
         for task in self._tasks:
             task.cancel()
@@ -114,8 +114,8 @@ class CoordinatedPartition(ABC, Generic[Change]):
             self.replay(changes)
 
     def _encode_batch(self, changes: Sequence[Change]) -> list[NewRecord]:
-        """Encode changes, but give up as soon as they cannot fit into a batch. Each key may repeat
-        an id of 32 KB, so all of them together could take gigabytes.
+        """Encode changes, but give up as soon as they cannot fit in a batch. Each key may repeat a
+        32 KB id, so encoding all of them could take gigabytes.
 
         Raises:
             ApiError: INVALID_COMMIT_OFFSET_SIZE, as for any batch that is too large.
@@ -133,19 +133,19 @@ class CoordinatedPartition(ABC, Generic[Change]):
         return records
 
     def is_committed(self, entry: Entry) -> bool:
-        """Whether everything is committed that was written for `entry`."""
+        """Whether everything written for `entry` is committed."""
         return self.partition.high_watermark >= entry.end
 
     def respond(self, entry: Entry, response: Response) -> Response | Awaitable[Response]:
-        """Returns `response` when everything is committed that it may depend on. The awaitable
-        raises: ApiError: As `wait_until_committed`."""
+        """Return `response` once everything that it may depend on is committed. The awaitable
+        raises the same errors as `wait_until_committed`."""
         return response if self.is_committed(entry) else self.wait_until_committed(entry, response)
 
     async def wait_until_committed(self, entry: Entry, response: Response) -> Response:
-        """Wait until everything is committed that was written for `entry`. Returns `response`.
+        """Wait until everything written for `entry` is committed, and return `response`.
 
         Raises:
-            ApiError: That is not known.
+            ApiError: It is unknown whether the records were committed.
         """
         if not self.is_committed(entry):
             try:
@@ -197,7 +197,7 @@ class CoordinatedPartition(ABC, Generic[Change]):
                     raise
                 after = self.partition.skip_damage(at)
                 if after <= at:
-                    raise  # This batch is whole. The next attempt begins after a pause.
+                    raise  # The batch is intact. The next attempt starts after a pause.
                 _log.error("records lost", partition=self.partition.name, start=at, end=after)
                 at = after
                 continue
@@ -209,8 +209,8 @@ class CoordinatedPartition(ABC, Generic[Change]):
 
     @classmethod
     def _read_batches(cls, data: bytes) -> tuple[Offset, list[Change]]:
-        """Decode batches, in a thread. Returns the end offset, and the changes: only the last one
-        for each key, except for those in transactions."""
+        """Decode batches, in a thread. Returns the end offset and the changes. Outside
+        transactions, only each key's last change is kept."""
         latest: dict[bytes, Record] = {}
         changes: list[Change] = []
         end = Offset(0)
@@ -252,7 +252,7 @@ class CoordinatedPartition(ABC, Generic[Change]):
     @staticmethod
     @abstractmethod
     def read(record: Record) -> Change | None:
-        """Decode a record. None: it has a version that is not known here.
+        """Decode a record, or return None if its version is unknown.
 
         Raises:
             ValueError: No coordinator could have written it.
@@ -265,9 +265,9 @@ class CoordinatedPartition(ABC, Generic[Change]):
 
     @abstractmethod
     def replay(self, changes: Sequence[Change]) -> None:
-        """Apply changes that were written or read, in their order."""
+        """Apply changes that were just written or read, in order."""
 
     @abstractmethod
     async def on_loaded(self) -> int:
-        """Everything is read: begin to act. Requests are served when this has returned. Returns the
+        """Start acting on the loaded state. Requests are served once this returns. Returns the
         number of entries, for the log message."""

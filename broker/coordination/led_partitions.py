@@ -18,19 +18,20 @@ from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import NO_NODE, NodeId
 from klamm.common.metadata.image import MetadataImage
 
-codecs.lookup("utf-16-be")  # Otherwise Python opens its file when a client asks first.
+# Load the codec now, or Python would open its file during a client's first request.
+codecs.lookup("utf-16-be")
 
 KEYS_REMEMBERED_MAX = 10_000
-"""Keys whose partition number is cached, because every request of a member needs it."""
+"""How many keys have their partition number cached, since every request from a member needs it."""
 
 REMEMBERED_CHARACTERS_MAX = 256
-"""Of longer keys only the last one is cached, since any client could fill the memory with them. A
-request may need it for each of its partitions."""
+"""Longer keys are not cached, or any client could fill the memory with them. The most recent one is
+an exception, because a request may need it for each of its partitions."""
 
 
 def partition_of(key: str, count: int) -> int:
-    """The partition for a group or transactional id, out of `count`: Java's `String.hashCode`, made
-    positive."""
+    """Map a group id or transactional id to one of `count` partitions, using the absolute value of
+    Java's `String.hashCode`."""
     compute = _remembered if len(key) <= REMEMBERED_CHARACTERS_MAX else _last
     return compute(key, count)
 
@@ -49,7 +50,7 @@ _last = lru_cache(maxsize=1)(_partition_of)
 
 
 def coordinator_of(key: str, topic: str, image: MetadataImage) -> NodeId:
-    """The broker that coordinates `key`; NO_NODE if there is none now."""
+    """Return the broker that coordinates `key`, or NO_NODE if there currently is none."""
     found = image.topics.named(topic)
     if found is None:
         return NO_NODE
@@ -60,7 +61,7 @@ Led = TypeVar("Led", bound=CoordinatedPartition[Any])
 
 
 class LedPartitions(Generic[Led]):
-    """The led partitions of one topic."""
+    """The partitions of one topic that this broker leads."""
 
     def __init__(
         self, topic: str, replicas: ReplicaManager, make: Callable[[Partition], Led]
@@ -71,7 +72,7 @@ class LedPartitions(Generic[Led]):
         self._led: dict[int, Led] = {}
 
     def follow(self, image: MetadataImage) -> None:
-        """Start to coordinate the partitions that this broker has come to lead, and stop for those
+        """Start coordinating the partitions that this broker now leads, and stop coordinating those
         that it no longer leads."""
         topic = image.topics.named(self._topic)
         count = 0 if topic is None else len(topic.partitions)
@@ -79,8 +80,8 @@ class LedPartitions(Generic[Led]):
             self._current(index)
 
     def _current(self, index: int) -> Led | None:
-        """The state of the partition; None if this broker does not lead it. Created or ended here
-        if that has changed."""
+        """Return the partition's state, or None if this broker does not lead it. The state is
+        created or ended here if the leadership has changed."""
         known = self._led.get(index)
         if known is not None:
             if known.leads:
@@ -126,7 +127,7 @@ class LedPartitions(Generic[Led]):
         ]
 
     def close(self) -> None:
-        """End all of them: waiting requests are answered."""
+        """End all partitions, and answer their waiting requests."""
         for partition in self._led.values():
             partition.end()
         self._led.clear()

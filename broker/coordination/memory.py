@@ -21,13 +21,13 @@ LARGE_BYTES = 16 * 1024
 """A request that adds more than this may use only half of the memory."""
 
 ENTRY_BYTES = 1_000
-"""Estimated memory of a group, a member or a transactional id, without what its client sent."""
+"""The estimated size of a group, member or transactional id, excluding what its client sent."""
 
 PARTITION_BYTES = 250
-"""The same for a partition that belongs to one of them, for example with a committed offset."""
+"""The estimated size of one of their partitions, such as one with a committed offset."""
 
 COUNT_AGAIN_MS = 5_000
-"""Minimum time between two counts, since each takes time in proportion to the state."""
+"""The minimum time between two recounts, which take time proportional to the state."""
 
 
 class CoordinatorMemory:
@@ -45,13 +45,13 @@ class CoordinatorMemory:
         self._count = count
         self._clock = clock
         self._bytes_max = bytes_max
-        self._used_bytes = bytes_max  # Unknown, so the first request has it counted.
-        """Removed state is subtracted, and loaded state added, with the next count."""
+        self._used_bytes = bytes_max  # Unknown, so the first request triggers a count.
+        """Removed state and loaded state are accounted for only at the next count."""
         self._counted_ms: int | None = None
         self._refusals = RateLimitedLogger(logger(__name__))
 
     def take(self, size_bytes: int) -> None:
-        """Add state of this size.
+        """Account for new state of this size.
 
         Raises:
             ApiError: COORDINATOR_NOT_AVAILABLE: There is no room.

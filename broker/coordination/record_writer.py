@@ -21,13 +21,13 @@ from klamm.common.log.record_batch import NO_PRODUCER_EPOCH, NO_PRODUCER_ID, bui
 from klamm.common.log.records import NewRecord
 
 COMMIT_MS_MAX = 3_600_000
-"""How long to wait for a record that is appended, since it may still be committed."""
+"""How long to keep waiting for an appended record, which may still be committed."""
 
 PORTION_BYTES = 16 * 1024
-"""Size of a batch with many tombstones. It is written in a few milliseconds, and is far below the
-default of `message.max.bytes`."""
+"""The size of a batch of tombstones. It takes a few milliseconds to write, and is far below the
+default `message.max.bytes`."""
 TOMBSTONE_BYTES = 32
-"""Size of a tombstone without the names in its key, at most."""
+"""The maximum size of a tombstone, excluding the names in its key."""
 
 _ERRORS = {
     ErrorCode.NOT_COORDINATOR: ErrorCode.NOT_COORDINATOR,
@@ -39,12 +39,12 @@ _ERRORS = {
     ErrorCode.INVALID_PRODUCER_EPOCH: ErrorCode.INVALID_PRODUCER_EPOCH,
     ErrorCode.INVALID_TXN_STATE: ErrorCode.INVALID_TXN_STATE,
 }
-"""From errors of an append to those for clients. For all others, clients get
-COORDINATOR_NOT_AVAILABLE and retry."""
+"""Maps append errors to the errors that clients see. Any other error becomes
+COORDINATOR_NOT_AVAILABLE, which clients retry."""
 
 Outcome = Callable[[ErrorCode], None]
-"""Called with the result. NONE: the records are committed. Otherwise they were not written, or
-may still be committed."""
+"""Called with the result of a write. NONE means that the records are committed. Otherwise they were
+either not written, or may still be committed."""
 
 
 Answer = TypeVar("Answer")
@@ -69,7 +69,7 @@ def portions(keys: Iterable[Key], names: Callable[[Key], str]) -> Iterator[list[
 
 
 def resolve(ticket: "asyncio.Future[Answer]", answer: Answer) -> None:
-    """Set the result, unless the future was cancelled or has one."""
+    """Set the result, unless the future is already done or cancelled."""
     if not ticket.done():
         ticket.set_result(answer)
 
@@ -101,16 +101,17 @@ class RecordWriter:
         self._clock = clock
         self._loop = asyncio.get_running_loop()
         self._pending_outcomes = 0
-        """Number of callbacks for earlier writes that were not called yet."""
+        """The number of callbacks for earlier writes that are still pending."""
         self._timeout_s = timeout_ms / 1_000
         self._soon: list[_Soon] = []
 
     def write_soon(
         self, records: Sequence[NewRecord], on_appended: Callable[[Offset], None], outcome: Outcome
     ) -> None:
-        """Append records at the end of this iteration of the event loop. If they are appended,
-        `on_appended` is called with the end offset. `outcome` is called with the result. If that is
-        not known after the timeout, it is called with COORDINATOR_NOT_AVAILABLE first."""
+        """Append records at the end of this event loop iteration. If the append succeeds,
+        `on_appended` is called with the end offset. `outcome` is called with the result. If the
+        result is still unknown at the timeout, `outcome` is first called with
+        COORDINATOR_NOT_AVAILABLE."""
         if not self._soon:
             self._loop.call_soon(self.flush)
         self._soon.append(_Soon(records, on_appended, outcome))
@@ -127,7 +128,7 @@ class RecordWriter:
             end_offset = self.append([record for write in soon for record in write.records])
         except ApiError as error:
             if len(soon) > 1 and error.code is ErrorCode.INVALID_COMMIT_OFFSET_SIZE:
-                for write in soon:  # One may be too large, or only all together.
+                for write in soon:  # Either one write is too large, or only their sum is.
                     self._write_together([write])
                 return
             for write in soon:
@@ -163,7 +164,7 @@ class RecordWriter:
         Raises:
             ApiError: They were not written.
         """
-        self.flush()  # These records were submitted before.
+        self.flush()  # Those records were submitted earlier.
         producer_id, epoch = producer or (NO_PRODUCER_ID, NO_PRODUCER_EPOCH)
         batch = build_batch(
             records,
@@ -186,7 +187,7 @@ class RecordWriter:
         """Wait until everything before this offset is committed.
 
         Raises:
-            ApiError: That is unknown.
+            ApiError: It is unknown whether the records were committed.
         """
         known: asyncio.Future[ErrorCode] = self._loop.create_future()
         self.on_committed(end_offset, partial(resolve, known))
@@ -194,8 +195,8 @@ class RecordWriter:
             raise ApiError(code, "the write may not have been committed")
 
     def on_committed(self, end_offset: Offset, outcome: Outcome) -> bool:
-        """Call `outcome` when everything before this offset is committed. Callbacks are called in
-        the order of the writes. Returns whether it was called at once."""
+        """Call `outcome` once everything before this offset is committed. Callbacks run in the
+        order of the writes. Returns whether it was called immediately."""
         is_known = self._partition.high_watermark >= end_offset
         if is_known and not self._pending_outcomes:
             outcome(ErrorCode.NONE)

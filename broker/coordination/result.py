@@ -14,7 +14,7 @@ from typing import Any, Generic, NamedTuple, TypeVar
 Response = TypeVar("Response", covariant=True)
 
 Ticket = Any
-"""Stands for a request that waits for its response."""
+"""An opaque handle for a request that is waiting for its response."""
 
 
 Answers = Sequence[tuple[Ticket, object]]
@@ -27,4 +27,4 @@ class CoordinatorResult(NamedTuple, Generic[Response]):
     records: Sequence[Any]
     response: Response
     answers: Answers = ()
-    """They do not depend on the records."""
+    """Responses to other waiting requests, which do not depend on the records."""

@@ -65,7 +65,8 @@ def fetched_places(services: BrokerServices, response: FetchResponse) -> list[Pl
 
 
 def topic_name(services: BrokerServices, name: str, topic_id: Any) -> str | None:
-    """The name of a topic that a request gives by name or by id. None if the id is unknown."""
+    """Return the name of a topic that a request identifies by name or id, or None if the id is
+    unknown."""
     if topic_id == ZERO_UUID:
         return name
     known = services.image.topics.by_id.get(TopicId(topic_id))

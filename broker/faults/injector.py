@@ -60,7 +60,7 @@ Affected = list[AffectedPartition]
 
 
 class Faults:
-    """The faults in force. Replaces handlers in the table that the dispatcher uses."""
+    """The active faults. They replace handlers in the dispatcher's table."""
 
     def __init__(self, table: MutableMapping[int, Api], services: BrokerServices) -> None:
         self._table = table
@@ -81,7 +81,7 @@ class Faults:
             log.warning("fault injection is unavailable", socket=socket, reason=str(error))
 
     def apply(self, wanted: SetFaults) -> None:
-        """Replace the faults in force: wrap the handlers that need it, and restore the others."""
+        """Replace the active faults, wrapping the affected handlers and restoring the others."""
         self._cut = wanted.cut
         self._cut_changed.set()
         self._cut_changed = asyncio.Event()
@@ -112,8 +112,8 @@ class Faults:
     def _handle_and_record(
         self, api: Api, services: BrokerServices, context: RequestContext, request: Any
     ) -> Answer | Awaitable[Answer]:
-        """Handle a request, and record it when it has a response. Of the observer's requests only
-        Fetch is recorded, which shows that a test has looked at a topic."""
+        """Handle a request, and record it once it has a response. For the test's own observer, only
+        Fetch is recorded, to show that the test has looked at a topic."""
         is_fetch = api.key is ApiKey.FETCH
         if not _is_of_application(context) and not (is_fetch and context.client_id == OBSERVER):
             return api.handle(services, context, request)
@@ -160,7 +160,7 @@ class Faults:
     async def _after_cut(
         self, caller: str, handle: Callable[[], Answer | Awaitable[Answer]]
     ) -> Answer:
-        """Wait until the caller is not cut off any more, then handle the request. As after a
+        """Wait until the caller is no longer cut off, and then handle the request. As after a real
         network failure, a client that has given up by then gets no response."""
         while caller in self._cut:
             await self._cut_changed.wait()
@@ -204,8 +204,8 @@ class _FaultyApi:
     async def _handle_faulty(
         self, services: BrokerServices, context: RequestContext, request: Any
     ) -> Answer:
-        """Apply the faults of requests, the oldest first, and handle the part of the request that
-        no fault has refused."""
+        """Apply the request faults, oldest first, and handle whatever part of the request they have
+        not rejected."""
         refused: list[Any] = []
         causes: list[tuple[Any, ErrorCode]] = []
         marked: list[Place] = []
@@ -232,7 +232,7 @@ class _FaultyApi:
             answer = refused.pop(0)
         else:
             if refused and self._api.key is ApiKey.FETCH:
-                request.max_wait_ms = 0  # Clients get errors at once.
+                request.max_wait_ms = 0  # Return errors immediately.
             answer = await _wait_for_answer(self._carry_out(services, context, request))
         logs.append_markers(services, marked)
         key = context.api_key
@@ -251,7 +251,7 @@ class _FaultyApi:
     def _carry_out(
         self, services: BrokerServices, context: RequestContext, request: Any
     ) -> Answer | Awaitable[Answer]:
-        """Handle a request, and apply the faults of its response."""
+        """Handle a request, and apply the response faults."""
         faults = {
             number: (fault, self._partitions(services, context, affected, fault))
             for number, fault in self._of_responses.items()
@@ -267,8 +267,8 @@ class _FaultyApi:
         answer: Answer | Awaitable[Answer],
         faults: Mapping[int, tuple[Fault, Affected]],
     ) -> Answer:
-        """Apply the faults of responses. A response with an error is not affected, because its
-        request was not carried out. For consumers, a Fetch only counts if it has got records."""
+        """Apply the response faults. They skip a response with an error, because its request had no
+        effect. A consumer's Fetch counts only if it returned records."""
         answer = await _wait_for_answer(answer)
         if has_error(answer):
             return answer
@@ -329,8 +329,8 @@ class _FaultyApi:
 def _keep_from_being_overtaken(
     services: BrokerServices, context: RequestContext, request: ProduceRequest, code: ErrorCode
 ) -> None:
-    """A fault has refused `request` with `code`; see `broker.replica.refused_batches` and
-    `broker.api.under_way`."""
+    """Keep later batches from overtaking a request that a fault has rejected with `code`; see
+    `broker.replica.refused_batches` and `broker.api.under_way`."""
     for topic in request.topic_data:
         if name := topic_name(services, topic.name, topic.topic_id):
             for row in topic.partition_data:
@@ -348,8 +348,8 @@ def _group(request: Any) -> str:
 
 
 def _without_session(request: FetchRequest) -> FetchResponse | None:
-    """Keep a client from using a fetch session, in which requests and responses do not name all
-    partitions. Returns the response to a request that is in a session already."""
+    """Keep a client from using a fetch session, whose requests and responses would omit partitions.
+    Returns an error response if the request is already part of a session."""
     if request.session_epoch > INITIAL_EPOCH:
         return FetchResponse(error_code=ErrorCode.FETCH_SESSION_ID_NOT_FOUND)
     request.session_epoch = FINAL_EPOCH
@@ -372,14 +372,15 @@ def _places(
 
 
 def _is_of_application(context: RequestContext) -> bool:
-    """Whether an application has sent the request, and not a broker or a test's observer."""
+    """Whether the request comes from an application, rather than a broker or a test's observer."""
     return context.client_id != OBSERVER and sending_broker(context.client_id) is None
 
 
 def _divided(
     services: BrokerServices, context: RequestContext, request: Any, affects: Affects
 ) -> tuple[Any, Any]:
-    """As `matching.divided`, but `affects` gets topic names also if the request has topic ids."""
+    """Like `matching.divided`, but `affects` gets topic names even if the request uses topic
+    ids."""
 
     def named(place: Place) -> bool:
         topic = place.get("topic")

@@ -21,7 +21,7 @@ from klamm.common.faults.recorded import AffectedPartition, SharedRecords
 CONNECT_TIMEOUT_S = 10.0
 
 OnAdvance = Callable[[AdvanceTime], Awaitable[None]]
-"""Applies the time that a test has added, and returns when the work that is due is done."""
+"""Applies the time that a test has added, and returns once the resulting work is done."""
 
 OnLook = Callable[[str], Iterable[SharedRecords]]
 """Returns the unfinished records that this broker knows for a share group's id."""
@@ -34,13 +34,14 @@ class FaultLink:
     """Carries out the service's commands with the broker's callbacks, after `connect`."""
 
     def __init__(self, apply: Callable[[SetFaults], None], on_sessions: OnSessions) -> None:
-        """`apply` replaces the faults in force."""
+        """`apply` replaces the active faults."""
         self._apply = apply
         self._on_sessions = on_sessions
         self._commands: set[asyncio.Task[None]] = set()
         self._numbers = count()
         self._decisions: dict[int, asyncio.Future[bool]] = {}
-        """The requests that wait for the service, by the numbers of their `Matched` messages."""
+        """The requests that are waiting for the service, keyed by their `Matched` message
+        numbers."""
         self._advancing: asyncio.Task[None] | None = None
 
     async def connect(self, socket: str, node: str, advance: OnAdvance, look: OnLook) -> None:
@@ -71,7 +72,7 @@ class FaultLink:
         """Ask whether the fault with this number affects a request that matches it; `Matched`
         describes the arguments. If the fault holds or delays the request, this returns when the
         request may continue."""
-        if self._writer.is_closing():  # The service has ended since the request has arrived.
+        if self._writer.is_closing():  # The service has stopped since the request arrived.
             return False
         number = next(self._numbers)
         self._decisions[number] = asyncio.get_running_loop().create_future()
@@ -83,7 +84,7 @@ class FaultLink:
         self._writer.write(messages.encode(message))
 
     async def _read(self, reader: asyncio.StreamReader) -> None:
-        """Handle messages until the service ends. All faults end with it."""
+        """Handle messages until the service stops, which also ends all faults."""
         try:
             while True:
                 await self._receive(reader)

@@ -34,10 +34,10 @@ from klamm.common.log.records import CorruptBatchError, NewRecord
 from klamm.common.protocol.api import ApiKey
 
 APIS = (ApiKey.PRODUCE, ApiKey.LIST_OFFSETS, ApiKey.FETCH)
-"""The requests with which a client can see a log's offsets."""
+"""The requests through which a client can see a log's offsets."""
 
 BATCH_OFFSETS = 1_000_000_000
-"""The offsets that one empty batch takes. The number has to fit into 32 bits."""
+"""How many offsets one empty batch covers. The number has to fit in 32 bits."""
 
 REPLICATION_S = 5.0
 POLL_S = 0.002
@@ -48,12 +48,13 @@ SPLIT_RECORDS_MAX = 1_000
 """Larger batches are not changed, and batches with more records are not split."""
 
 MARKER = Marker(producer_id=2**62, epoch=0, is_commit=True, coordinator_epoch=0)
-"""The end of a transaction whose records were compacted away. No client gets this producer id."""
+"""The marker of a transaction whose records were compacted away. No client gets this producer
+id."""
 
 HEADER_NAME = "klamm-null"
 
 UNDECODABLE_VALUE = b"\xff\xff klamm: undecodable \xff"
-"""Not UTF-8, JSON or Protocol Buffers, and without the first byte of a schema registry's values."""
+"""Not valid UTF-8, JSON or Protocol Buffers, and without a schema registry's magic byte."""
 
 
 async def change(
@@ -89,8 +90,8 @@ async def change(
 
 
 def append_markers(services: BrokerServices, places: Iterable[Place]) -> None:
-    """End the logs of these partitions with the markers of an aborted and a committed transaction.
-    The aborted one has no records, which consumers with read_uncommitted would get."""
+    """Append an abort marker and a commit marker to each of these partitions. The aborted
+    transaction has no records, because read_uncommitted consumers would receive them."""
     for partition in _led(services, places):
         with suppress(ApiError):
             partition.end_transaction(MARKER._replace(is_commit=False))
@@ -98,7 +99,7 @@ def append_markers(services: BrokerServices, places: Iterable[Place]) -> None:
 
 
 def _led(services: BrokerServices, places: Iterable[Place]) -> Iterator[Partition]:
-    """The partitions that this broker leads, without those of internal topics."""
+    """Yield the partitions that this broker leads, except those of internal topics."""
     for place in places:
         if "partition" in place and not (place["topic"] or "__").startswith("__"):
             partition = services.replicas.partition(place["topic"], place["partition"])
@@ -107,7 +108,7 @@ def _led(services: BrokerServices, places: Iterable[Place]) -> Iterator[Partitio
 
 
 async def _begin_at_large_offset(partition: Partition) -> None:
-    """Fill an empty log with batches without records, and delete them."""
+    """Advance an empty log's offsets by appending empty batches and then deleting them."""
     start = Offset(PRODUCTION_LOG_START)
     if partition.log.end_offset == 0:
         for _ in range(start // BATCH_OFFSETS):
@@ -134,7 +135,7 @@ def _check(services: BrokerServices, partition: Partition, batch: memoryview) ->
 def _changed(
     partition: Partition, context: RequestContext, batch: memoryview, then: str
 ) -> memoryview:
-    """The batch to append in place of a producer's. Others may have been appended before it."""
+    """Return the batch to append in place of a producer's. Extra batches may be appended first."""
     header = peek_header(batch)
     # Other producers compute their records' offsets from the first one, so there must be no gaps.
     may_split = context.client_id == TEST_PRODUCER and header.producer_id < 0
@@ -169,7 +170,7 @@ def _changed(
 
 
 def _batch(records: Sequence[NewRecord], **producer: Any) -> memoryview:
-    """A batch that can get its offsets."""
+    """Build a batch whose offsets can still be assigned."""
     first_ms = records[0].timestamp_ms or 0
     data = build_batch(
         records, base_offset=Offset(0), leader_epoch=Epoch(0), timestamp_ms=first_ms, **producer

@@ -12,7 +12,7 @@ from broker.faults.affected import topic_name
 from klamm.common.faults.recorded import ReadStart
 
 POSITIONS_MAX = 10_000
-"""The limit for remembered fetch offsets per connection. For further partitions, every fetch is
+"""How many fetch offsets are remembered per connection. For any further partitions, every fetch is
 reported."""
 
 

@@ -20,8 +20,8 @@ def merge(results: Results, response: Any, more: Any) -> None:
 
 
 def keep_innermost_errors(results: Results | None, response: Any) -> None:
-    """Keep error codes only at the innermost level: clear them in the response itself, and in each
-    row that has rows of its own."""
+    """Keep error codes only at the innermost level, clearing them in the response itself and in
+    every row that has nested rows."""
     rows = getattr(response, results.results) if results else ()
     if results and rows:
         if hasattr(response, "error_code"):

@@ -27,10 +27,10 @@ SESSION_APIS = (*GROUP_APIS, ApiKey.INIT_PRODUCER_ID, ApiKey.END_TXN)
 """The requests that show which connection a member or a transactional producer uses."""
 
 SESSIONS_MAX = 10_000
-"""The limit for watched sessions. Further sessions end only by their timeouts."""
+"""The maximum number of watched sessions. Any others end only when they time out."""
 
 CLOSING_S = 0.5
-"""A broker may notice this much later than the test that a process has ended."""
+"""How much later than the test a broker may notice that a process has exited."""
 
 HEARTBEAT_S = 3.5
 """How long to wait for a member's next heartbeat. Most clients send one every 3 s."""
@@ -50,9 +50,10 @@ class Sessions:
     def __init__(self, services: BrokerServices) -> None:
         self._services = services
         self._closed: dict[_Session, asyncio.Event] = {}
-        """For each session: set when the connection of its latest request is closed."""
+        """For each session, an event that is set when the connection of its latest request
+        closes."""
         self._untold: dict[str, tuple[asyncio.Future[None], Rebalance]] = {}
-        """By their ids, the groups that have not yet learned of a rebalance."""
+        """The groups that have not yet learned of a rebalance, by group id."""
         self._ending: set[asyncio.Task[None]] = set()
 
     def forget(self) -> None:
@@ -79,7 +80,7 @@ class Sessions:
         return handle(services, context, request)
 
     async def carry_out(self, command: EndSessions | Rebalance) -> int:
-        """Carry out a command. Returns how many members a `Rebalance` has affected."""
+        """Carry out a command. For a `Rebalance`, returns the number of affected members."""
         if isinstance(command, Rebalance):
             return await self._rebalance(command)
         await self._end_closed()
@@ -96,7 +97,7 @@ class Sessions:
                 members += len(entry.group.members)
                 with suppress(
                     KlammError
-                ):  # It cannot be written: the group gets a new coordinator.
+                ):  # The write failed, so the group gets a new coordinator.
                     _take_partitions(partition, entry, expels=command.expels)
                 if command.fetched or command.written:
                     asking.append(asyncio.get_running_loop().create_future())
@@ -124,7 +125,7 @@ class Sessions:
             async with asyncio.timeout(CLOSING_S):
                 await closed.wait()
             if self._closed.get(session) is not closed:
-                return  # It has another connection by now.
+                return  # The session has moved to another connection.
             del self._closed[session]
             if session.transactional_id:
                 await self._services.transactions.coordinator.abort(session.transactional_id)

@@ -12,13 +12,13 @@ from klamm.common.metadata.topic_names import NAME_CHARACTERS_MAX
 from klamm.common.protocol.messages.fetch import FetchRequest
 
 EVICTION_MS = 120_000
-"""A session that was not used for this long may be removed: most clients do not end theirs."""
+"""A session may be evicted once it has been unused for this long. Most clients never end theirs."""
 
 ROWS_MAX = 200_000
-"""Limit for the partitions of all sessions together; each takes a few hundred bytes."""
+"""The maximum number of partitions across all sessions. Each takes a few hundred bytes."""
 
 CONNECTION_ROWS_MAX = 100_000
-"""The same limit for the sessions of connections, which is apart from ROWS_MAX."""
+"""The same limit for connection sessions, which do not count against ROWS_MAX."""
 
 _random = SystemRandom()
 
@@ -27,8 +27,8 @@ class FetchSessions:
     """A broker's incremental sessions, at most `max.incremental.fetch.session.cache.slots`."""
 
     def __init__(self, slots: int, draw: Callable[[int], int] = _random.randrange) -> None:
-        """`draw(n)` returns a random number below n. Session ids are random so that no client hits
-        another one's by accident."""
+        """`draw(n)` returns a random number below n. Session ids are random, so that a client does
+        not use another client's session by accident."""
         self._slots = slots
         self._draw = draw
         self._by_id: dict[int, IncrementalSession] = {}
@@ -87,7 +87,7 @@ class FetchSessions:
         )
 
     def end_poll(self, replica_id: NodeId) -> ErrorCode:
-        """Have a follower's fetch answered at once, also one that has not arrived yet. Returns
+        """Have a follower's fetch answered immediately, even if it has not arrived yet. Returns
         NONE, or FETCH_SESSION_ID_NOT_FOUND if that follower has no session."""
         for session in reversed(self._by_id.values()):
             if session.replica_id == replica_id and isinstance(session, FollowerSession):
@@ -163,8 +163,8 @@ class FetchSessions:
             self._end(oldest.session_id)
 
     def _has_room(self, rows: int, *, is_follower: bool) -> bool:
-        """Whether there is room for another session. For a follower, sessions of consumers are
-        removed if need be."""
+        """Whether there is room for another session. A follower evicts consumers' sessions if
+        necessary."""
         while len(self._by_id) >= self._slots or self._rows + rows > ROWS_MAX:
             consumers = (session for session in self._by_id.values() if session.replica_id < 0)
             oldest = next(consumers, None) if is_follower else None
@@ -181,9 +181,10 @@ class FetchSessions:
 
 
 class ConnectionSessions:
-    """The sessions of a broker's connections whose consumers ask for none.
+    """The sessions that a broker keeps per connection, for consumers that do not request one.
 
-    They take no slot of `FetchSessions`. One ends with its connection, or after EVICTION_MS.
+    They do not use the slots of `FetchSessions`. Each ends with its connection, or after
+    EVICTION_MS.
     """
 
     def __init__(self) -> None:
@@ -247,6 +248,6 @@ class ConnectionSessions:
 
 
 def _has_long_names(request: FetchRequest) -> bool:
-    """Whether a name is longer than that of any topic. No session keeps it, since ROWS_MAX would
-    then be no limit for their memory."""
+    """Whether a name is too long to be a topic's. Sessions do not store such names, because
+    ROWS_MAX would then no longer bound their memory."""
     return any(len(topic.topic) > NAME_CHARACTERS_MAX for topic in request.topics)

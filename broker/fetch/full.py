@@ -74,7 +74,7 @@ class ConnectionSession(FetchSession):
         self.valid_for = (uses_topic_ids, is_committed_only, principal)
         """A request that differs in any of these needs a new session."""
         self.is_in_use = False
-        """Whether a request has no response yet."""
+        """Whether a request is still waiting for its response."""
         self._metadata: tuple[object, object] = (None, None)
 
     def on_request(self, request: FetchRequest, now_ms: int) -> None:

@@ -32,7 +32,8 @@ from klamm.common.ids import NodeId
 from klamm.common.protocol.messages.fetch import FetchRequest, PartitionData
 
 PORTION_ROWS = 100
-"""The rows of a follower's backlog in one response, which take both brokers some 10 ms."""
+"""How many rows of a follower's backlog go into one response. They take both brokers about 10
+ms."""
 
 
 class IncrementalSession(FetchSession):
@@ -59,8 +60,8 @@ class IncrementalSession(FetchSession):
         )
         self.session_id = session_id
         self.principal = principal
-        """The user that began it. Others may not use it: it would tell them which topics that user
-        reads."""
+        """The user who opened the session. Others may not use it, because it would reveal which
+        topics that user reads."""
         self._next_epoch = INITIAL_EPOCH + 1
         self._replace_rows(request)
         self._due = dict.fromkeys(self.rows)
@@ -99,7 +100,7 @@ class IncrementalSession(FetchSession):
                     known.asked = asked
                     known.is_new = True
                     known.returned = None
-                # To the end: partitions that were left out of the last response come first.
+                # Move it to the end, so that partitions left out of the last response come first.
                 self._due.pop(key, None)
                 self._due[key] = None
 
@@ -108,7 +109,8 @@ class IncrementalSession(FetchSession):
 
     def on_read(self, row: SessionRow, data: PartitionData, *, has_all: bool) -> None:
         row.is_new = False
-        # Not before the read, because a follower's fetch can itself move the high watermark.
+        # Clear this only after the read, because a follower's fetch can itself move the high
+        # watermark.
         row.has_changed = False
 
     def on_sent(self, results: Iterable[RowResult], bytes_max: int) -> None:
@@ -185,7 +187,7 @@ class FollowerSession(IncrementalSession):
         """From a backlog, take up to PORTION_ROWS rows with uncommitted records, and the
         PORTION_ROWS that have been due longest.
 
-        The two groups come first in alternate responses, because either may fill a response.
+        The two groups take turns at going first, because either can fill a response.
         """
         if not self.has_backlog:
             return list(self._due)

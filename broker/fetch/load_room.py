@@ -33,14 +33,15 @@ class LoadRoom(Generic[Key]):
         return key in self._admitted or (not self._waiting and self._fits(size_bytes, room_bytes))
 
     def on_cold(self, key: Key, size_bytes: int, *, is_admitted: bool) -> None:
-        """A read has missed the page cache. `is_admitted` is what `admits` has returned for it."""
+        """Record that a read missed the page cache. `is_admitted` is what `admits` returned for
+        it."""
         if is_admitted:
             self._admit(key, size_bytes)
         else:
             self._waiting[key] = size_bytes
 
     def release(self, key: Key) -> None:
-        """The partition needs no load, or is no longer fetched."""
+        """Record that the partition no longer needs a load, or is no longer being fetched."""
         if self._admitted or self._waiting:
             self._admitted_bytes -= self._admitted.pop(key, 0)
             self._waiting.pop(key, None)

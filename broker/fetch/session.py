@@ -23,15 +23,15 @@ INITIAL_EPOCH = 0
 FINAL_EPOCH = -1
 """The epoch of a fetch that ends the session without beginning another."""
 END_POLL_EPOCH = -2
-"""Klamm's own, between brokers: the epoch of an empty fetch with which a follower ends its long
-poll on another connection."""
+"""A Klamm extension between brokers: the epoch of an empty fetch that a follower sends to end its
+long poll on another connection."""
 EPOCH_MAX = 2**31 - 1
 
 NO_SESSION = 0
 
 Key = tuple[bytes | str, int]
-"""The bytes of a topic's id (its name, before version 13 of Fetch) and a partition. A UUID would be
-hashed and compared in Python, for each row of each fetch."""
+"""A topic id as bytes (or the topic's name, before Fetch v13), and a partition number. A UUID would
+have to be hashed and compared in Python, for every row of every fetch."""
 
 
 RowResult = tuple[Key, PartitionData, bool]
@@ -57,8 +57,8 @@ class Watcher(Protocol):
         ...
 
     def wake(self, partition: "WatchedPartition", *, can_wait: bool = False) -> None:
-        """Called when the partition has changed. With `can_wait`, the change is no reason to end a
-        waiting fetch, and only has to be in its response."""
+        """Called when the partition has changed. With `can_wait`, the change does not end a waiting
+        fetch, and only has to appear in its response."""
         ...
 
 
@@ -89,7 +89,7 @@ class SessionRow:
     """One partition of a session. Only the session modifies it."""
 
     topic: UUID | str
-    """Its id or its name, as in the request."""
+    """The topic's id or name, whichever the request used."""
     asked: FetchPartition
     is_new: bool = True
     """The client has asked for it, and it has not been read since."""
@@ -105,8 +105,8 @@ class SessionRow:
     """High watermark and log start offset in the last response to the client. If None, the
     next response must include the row. Only incremental sessions set it."""
     quiet: PartitionData | None = None
-    """In the session of a connection: the result of the last read, if it had no records and no
-    error, and neither the partition nor the client's position has changed since."""
+    """In a connection session, the result of the last read, provided that it had no records or
+    error, and that neither the partition nor the client's position has changed since."""
 
 
 class Lifetime(Enum):
@@ -180,7 +180,7 @@ class FetchSession(ABC):
     def on_read(self, row: SessionRow, data: PartitionData, *, has_all: bool) -> None:
         """Record that `row` was read. The result may still be discarded, if the request is parked.
 
-        `has_all` says whether the client has no more records to read in this partition.
+        `has_all` says whether the client has now read all of this partition's records.
         """
 
     @abstractmethod
@@ -227,7 +227,8 @@ class FetchSession(ABC):
         return topic, partition.name.partition
 
     def _replace_rows(self, request: FetchRequest) -> None:
-        """Apply a request that has all partitions, in the order in which they get their turns."""
+        """Apply a request that lists all partitions, in the order in which they should be
+        served."""
         former = self.rows
         self.rows = {}
         for topic in request.topics:

@@ -22,7 +22,7 @@ Partitions = frozenset[Partition]
 NOTHING: Partitions = frozenset()
 
 _ID_ORDER = attrgetter("int")
-"""Sorts topic ids as they compare, but several times faster."""
+"""Sorts topic ids in their natural order, but several times faster."""
 
 
 class Subscriber(NamedTuple):
@@ -32,11 +32,12 @@ class Subscriber(NamedTuple):
     owned: Partitions
     """The partitions that the previous assignment gave it."""
     instance_id: str | None = None
-    """That of a static member."""
+    """The instance id, for a static member."""
 
 
 Assignor = Callable[[Mapping[str, Subscriber], Mapping[UUID, int]], dict[str, Partitions]]
-"""From members by id, and the number of partitions of each topic, to each member's partitions."""
+"""Takes the members by id and each topic's partition count, and returns each member's
+partitions."""
 
 
 def uniform(members: Mapping[str, Subscriber], topics: Mapping[UUID, int]) -> dict[str, Partitions]:
@@ -53,7 +54,7 @@ def uniform(members: Mapping[str, Subscriber], topics: Mapping[UUID, int]) -> di
 def _readers(
     members: Mapping[str, Subscriber], topics: Mapping[UUID, int]
 ) -> list[tuple[list[str], list[UUID]]]:
-    """Groups topics by who subscribes to them: member ids, with their topics; both sorted."""
+    """Group topics by their subscribers. Returns pairs of sorted member ids and sorted topics."""
     alike: dict[frozenset[UUID], list[str]] = {}
     for member in sorted(members):
         alike.setdefault(members[member].topics, []).append(member)
@@ -75,8 +76,8 @@ def _share_out(
     owned: Mapping[str, Partitions],
     given: dict[str, list[Partition]],
 ) -> None:
-    """Add partitions of topics with the same subscribers to the assignment, so that no member has
-    many more than another."""
+    """Distribute the partitions of topics that have the same subscribers, keeping the members
+    balanced."""
     shared = frozenset(partitions)
     keeps = {member: sorted(had & shared) for member, had in owned.items()}
     quotas = _quotas(
@@ -96,9 +97,9 @@ def _share_out(
 
 
 def _quotas(count: int, loads: Mapping[str, int], kept: Mapping[str, int]) -> dict[str, int]:
-    """How many of `count` more partitions each member gets: those with the fewest come first, until
-    all are equal. If the rest cannot be divided equally, members that had some of these partitions
-    get one more."""
+    """Decide how many of `count` more partitions each member gets. The least loaded members are
+    filled up first, until all are equal. Any remainder goes to members that already owned some of
+    these partitions."""
     rising = sorted(loads, key=lambda member: loads[member])
     total = level = left = at = 0
     for at, member in enumerate(rising, 1):
@@ -136,7 +137,7 @@ def ranges(members: Mapping[str, Subscriber], topics: Mapping[UUID, int]) -> dic
 
 
 ASSIGNORS: Mapping[str, Assignor] = {"uniform": uniform, "range": ranges}
-"""By the names that members send."""
+"""Keyed by the names that members send."""
 
 
 def shared(
@@ -162,7 +163,8 @@ def shared(
 
 
 def metadata_hash(counts: Mapping[UUID, int]) -> int:
-    """Changes when subscribed topics come, go, or get more partitions."""
+    """Return a hash that changes when a subscribed topic is created, deleted or given more
+    partitions."""
     text = ",".join(f"{topic_id}:{counts[topic_id]}" for topic_id in sorted(counts, key=_ID_ORDER))
     return int.from_bytes(blake2b(text.encode(), digest_size=8).digest(), signed=True)
 

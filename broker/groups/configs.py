@@ -24,7 +24,7 @@ class _Allowed(NamedTuple):
 
 
 def limits_of(own: Mapping[str, str], config: BrokerConfig) -> GroupLimits:
-    """The limits for a group on which these configs are set."""
+    """Return the limits for a group with these config overrides."""
     values = values_of(own, config)
     return GroupLimits(
         initial_delay_ms=config.group_initial_rebalance_delay_ms,
@@ -39,8 +39,8 @@ def limits_of(own: Mapping[str, str], config: BrokerConfig) -> GroupLimits:
 
 
 def values_of(own: Mapping[str, str], config: BrokerConfig) -> dict[str, int]:
-    """The values of all numeric keys for a group on which these configs are set. One outside of the
-    broker's present limits, which may have changed, is replaced by the nearest one within them."""
+    """Return the values of all numeric keys for a group with these config overrides. The broker's
+    bounds may have changed since a value was set, so values are clamped to the current ones."""
     values = {}
     for name, allowed in _allowed(config).items():
         values[name] = allowed.default
@@ -51,7 +51,7 @@ def values_of(own: Mapping[str, str], config: BrokerConfig) -> dict[str, int]:
 
 
 def beyond_limits(name: str, text: str, config: BrokerConfig) -> str | None:
-    """Why this broker refuses to set the value; None if it does not."""
+    """Return why this broker rejects the value, or None if it accepts it."""
     allowed = _allowed(config).get(name)
     if allowed is None:
         return None

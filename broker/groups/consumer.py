@@ -89,7 +89,7 @@ If the group's members and partitions add up to n, it gets a new assignment at m
 """
 
 DIFFERENT_NAMES_MAX = 40_000
-"""Limit for the different topics that all members name together, whether they exist or not.
+"""The maximum number of distinct topic names across all members, whether or not the topics exist.
 
 An assignment sorts them, and ConsumerGroupDescribe authorizes them, in one step.
 """

@@ -53,7 +53,7 @@ class ClassicProtocol:
 
 @dataclass(slots=True, kw_only=True)
 class ClassicMemberMetadata:
-    """What a member of the classic protocol has joined with."""
+    """The protocol metadata with which a classic member joined."""
 
     session_timeout_ms: Int32 = 0
     supported_protocols: list[ClassicProtocol] = array()
@@ -61,7 +61,7 @@ class ClassicMemberMetadata:
 
 @dataclass(slots=True, kw_only=True)
 class MemberValue:
-    """What a member says about itself."""
+    """The metadata that a member reports about itself."""
 
     instance_id: String | None = None
     rack_id: String | None = None
@@ -109,7 +109,7 @@ class CurrentValue:
 
 
 class MemberState(IntEnum):
-    """How far a member has reconciled its assignment; Kafka's numbers."""
+    """How far a member has reconciled its assignment, with Kafka's numbers."""
 
     STABLE = 0
     UNREVOKED = 1
@@ -125,18 +125,18 @@ class Current:
     epoch: int = 0
     """The member epoch: the epoch of the assignment that the member has reached."""
     previous_epoch: int = 0
-    """The member epoch before. The member may not have received the response with the present
+    """The previous member epoch. The member may not have received the response with the current
     one."""
     state: MemberState = MemberState.STABLE
     assigned: Partitions = NOTHING
     revoking: Partitions = NOTHING
-    """Partitions that it has to give up, until it confirms that."""
+    """The partitions that it must give up, until it confirms that it has."""
     since: Mapping[Partition, int] = field(default_factory=dict)
-    """For each partition that it has, the member epoch at which it got it."""
+    """For each partition that it owns, the member epoch at which it was assigned."""
 
 
 class _Converted(NamedTuple):
-    """The codec of a value that groups keep in another form."""
+    """The codec for a value that groups hold in a different form."""
 
     codec: Embedded[Any]
     from_record: Callable[[Any], object]
@@ -215,4 +215,4 @@ CODECS = {
     TARGET: _Converted(Embedded(TargetValue, 0, is_flexible=True), _target, _target_value),
     CURRENT: _Converted(Embedded(CurrentValue, 0, is_flexible=True), _current, _current_value),
 }
-"""By the version of the records' keys."""
+"""Keyed by the version of the record's key."""

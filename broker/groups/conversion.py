@@ -29,12 +29,12 @@ from klamm.common.protocol.consumer_protocol import (
 
 
 def to_consumer(group: ClassicGroup, now: Now) -> list[GroupRecord]:
-    """Records that convert the group to the consumer protocol.
+    """Return the records that convert the group to the consumer protocol.
 
     Raises:
-        ApiError: GROUP_ID_NOT_FOUND: it is not a group of consumers, but for instance of Kafka
-            Connect; or its assignor gives members data that would be lost, as that of Kafka
-            Streams does; or its subscriptions exceed ELEMENTS_READ_MAX.
+        ApiError: GROUP_ID_NOT_FOUND if it is not a consumer group (Kafka Connect's, for example),
+            if its assignor gives members data that would be lost (as Kafka Streams' does), or if
+            its subscriptions exceed ELEMENTS_READ_MAX.
     """
     epoch = group.generation if group.members else max(group.generation, FIRST_EPOCH)
     values: list[tuple[int, str, object]] = []
@@ -90,11 +90,11 @@ def to_consumer(group: ClassicGroup, now: Now) -> list[GroupRecord]:
 
 
 def to_classic(group: ConsumerGroup, now: Now) -> list[GroupRecord]:
-    """Records that convert the group to the classic protocol; all its members are classic ones.
-    They rebalance, because the group has no leader.
+    """Return the records that convert a group of only classic members to the classic protocol. The
+    members then rebalance, because the group has no leader.
 
-    The generation is the epoch that the members know, so that they can commit offsets before they
-    join again. The departure of the last other member has raised the group epoch beyond it.
+    The generation is set to the epoch that the members know, so that they can commit offsets before
+    they rejoin. The group epoch is already higher, because the last other member has left.
     """
     converted = ClassicGroup(group.group_id)
     converted.protocol_type = PROTOCOL_TYPE

@@ -27,11 +27,12 @@ from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.metadata.image import TopicsImage
 
 FIRST_EPOCH = 1
-"""That of a new consumer or share group, as in Kafka. So its first member gets epoch 2."""
+"""The epoch of a new consumer group or share group, as in Kafka. Its first member gets epoch 2."""
 
 REMOVED_CHARACTERS_MAX = 16_000
-"""A batch that removes late members ends when their member ids and group ids reach this length.
-That keeps it far below the default of `message.max.bytes`: a larger one would fail forever."""
+"""The maximum total length of the member ids and group ids in a batch that removes late members.
+This keeps the batch far below the default `message.max.bytes`; an oversized batch would fail
+forever."""
 
 NEVER_MS = 1 << 62
 
@@ -67,12 +68,12 @@ class GroupKey(NamedTuple):
 
 
 GroupRecord = tuple[GroupKey, Any]
-"""A key and its value; None deletes what the key stands for."""
+"""A key and its value. None deletes the key."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GroupLimits:
-    """Kafka's configs `group.*`, as they apply to one group."""
+    """Kafka's `group.*` configs, as they apply to one group."""
 
     initial_delay_ms: int = 3_000
     """How long the first rebalance of an empty classic group waits for more members."""
@@ -88,13 +89,13 @@ class GroupLimits:
 
 
 class Now(NamedTuple):
-    """What a decision depends on besides the group and the request. For heartbeats and offsets, the
-    time is enough."""
+    """Everything that a decision depends on, besides the group and the request. Heartbeats and
+    offset commits need only the time."""
 
     ms: int
-    """By a monotonic clock."""
+    """Monotonic time."""
     wall_ms: int = 0
-    """Since 1970."""
+    """Milliseconds since the Unix epoch."""
     topics: TopicsImage = TopicsImage()
     limits: GroupLimits = GroupLimits()
     visible: VisibleTopics = EVERYTHING
@@ -105,7 +106,8 @@ class Group(ABC, Generic[Member]):
     kind: ClassVar[str]
     """Kafka's name for this type of group."""
     record_types: ClassVar[tuple[int, ...]]
-    """Types of the records that describe it. Deleting that of the first type deletes the group."""
+    """The record types that describe this kind of group. A tombstone for the first type deletes the
+    group."""
     expires: ClassVar[bool] = True
     """Whether an empty group without committed offsets is deleted."""
 
@@ -117,7 +119,8 @@ class Group(ABC, Generic[Member]):
         """Member ids by instance id. A static member may restart within its session timeout without
         a rebalance (KIP-345)."""
         self.state_since_ms = 0
-        """Since when the group is in its state, in milliseconds since 1970; 0: not known."""
+        """When the group entered its current state, in milliseconds since the Unix epoch, or 0 if
+        unknown."""
 
     @abstractmethod
     def replay(self, key: GroupKey, value: Any) -> None:
@@ -129,8 +132,7 @@ class Group(ABC, Generic[Member]):
 
     @abstractmethod
     def resume(self, now: Now) -> None:
-        """The group was loaded or converted. Each member has its session timeout to send a
-        heartbeat."""
+        """Restart the members' session timers after the group has been loaded or converted."""
 
     @property
     def has_only_classic_members(self) -> bool:
@@ -140,12 +142,13 @@ class Group(ABC, Generic[Member]):
     # Events. They change nothing if they raise an ApiError.
 
     def on_written(self, code: ErrorCode, now: Now) -> Answers:
-        """All records of the group are committed; or, with an error code, the last ones were not
-        written, or may not be committed."""
+        """Handle the outcome of a write. NONE means that all of the group's records are committed;
+        otherwise the latest ones were not written, or may not be committed."""
         return ()
 
     def give_up(self, code: ErrorCode) -> Answers:
-        """The group was converted, or another broker coordinates it: answer waiting requests."""
+        """Answer all waiting requests, because the group was converted or has moved to another
+        broker."""
         return ()
 
     @property
@@ -155,7 +158,7 @@ class Group(ABC, Generic[Member]):
 
     @abstractmethod
     def on_time(self, now: Now) -> CoordinatorResult[None]:
-        """Remove members that were silent for too long, or do not take part in a rebalance."""
+        """Remove members that have been silent for too long, or have failed to join a rebalance."""
 
     def _first_to_remove(self, late_ids: Iterable[str]) -> list[str]:
         """Return as many of the late members as one batch can remove. The others remain due, so
@@ -184,8 +187,8 @@ class Group(ABC, Generic[Member]):
     ) -> None:
         """Check whether a member may commit offsets for these partitions.
 
-        In a transaction, a client may leave out its member id: the transaction coordinator has
-        fenced its predecessors.
+        In a transaction, a client may omit its member id, because the transaction coordinator has
+        already fenced its predecessors.
 
         Args:
             epoch: The generation or member epoch of the client.
@@ -217,7 +220,7 @@ class Group(ABC, Generic[Member]):
         """The member with this member id and instance id.
 
         Raises:
-            ApiError: UNKNOWN_MEMBER_ID, or FENCED_INSTANCE_ID: another took its place.
+            ApiError: UNKNOWN_MEMBER_ID, or FENCED_INSTANCE_ID if another member has replaced it.
         """
         if instance_id is not None:
             current = self.static.get(instance_id)

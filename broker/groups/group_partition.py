@@ -45,11 +45,11 @@ from klamm.common.turns import Turns
 _log = logger(__name__)
 
 TIMER_MS_MAX = 3_600_000
-"""The longest timer that is set for a group. If its next deadline is later, another event will set
-a timer before."""
+"""The longest timer that is set for a group. If its next deadline is further away, some other event
+will set a timer in time."""
 
 WRITE_AGAIN_MS = 1_000
-"""Time before members are removed again, if that could not be written."""
+"""How long to wait before retrying a failed write that removes members."""
 
 AnyGroup = ClassicGroup | ConsumerGroup | ShareGroup
 _KINDS: tuple[type[AnyGroup], ...] = get_args(AnyGroup)
@@ -72,7 +72,8 @@ class GroupEntry(Entry):
 
     group: AnyGroup
     offsets: dict[Place, Committed] = field(default_factory=dict)
-    """Also those of deleted topics, until their tombstones are committed; see `valid_offsets`."""
+    """Includes the offsets of deleted topics until their tombstones are committed; see
+    `valid_offsets`."""
     timer: asyncio.TimerHandle | None = None
     due_ms: int = 0
 
@@ -83,7 +84,7 @@ class GroupEntry(Entry):
         return ENTRY_BYTES + len(self.group.group_id) + self.group.size_bytes + offsets
 
     def added_bytes(self, offsets: Mapping[Place, Committed]) -> int:
-        """By how much these offsets would increase the memory."""
+        """How much memory these offsets would add."""
         added = 0
         for where, offset in offsets.items():
             known = self.offsets.get(where)
@@ -103,21 +104,23 @@ class GroupPartition(CoordinatedPartition[Change]):
         limits: Callable[[str], GroupLimits],
         timeout_ms: int,
     ) -> None:
-        """`limits` returns those of a group, with its present configs; `timeout_ms` is as in
+        """`limits` returns a group's limits under its current configs. `timeout_ms` is as in
         `CoordinatedPartition`."""
         self.groups: dict[str, GroupEntry] = {}
         self._pending = PendingOffsets()
         self._uncommitted = UncommittedChanges()
         self._metadata_offset = LOG_START
-        """The latest metadata with which an offset was stored."""
+        """The latest metadata offset with which a committed offset was stored."""
         self._replicas = replicas
         self._limits = limits
         self._deleted: set[str] = set()
-        """Groups that were deleted, while the partition is loaded. They may have offsets."""
+        """The groups found to be deleted while the partition is loading. They may still have
+        offsets."""
         super().__init__(partition, replicas.purgatory, clock, timeout_ms)
 
     def end(self) -> None:
-        """Another broker leads the partition: answer all waiting members with NOT_COORDINATOR."""
+        """Answer all waiting members with NOT_COORDINATOR, because another broker now leads the
+        partition."""
         super().end()
         for entry in self.groups.values():
             _answer(entry.group.give_up(ErrorCode.NOT_COORDINATOR))
@@ -127,7 +130,7 @@ class GroupPartition(CoordinatedPartition[Change]):
     # Groups.
 
     def entry(self, group_id: str, kind: type[AnyGroup] = ClassicGroup) -> GroupEntry:
-        """The group. It is created as one of this kind if it does not exist."""
+        """Return the group, creating it with this kind if it does not exist."""
         entry = self.groups.get(group_id)
         if entry is None:
             entry = self.groups[group_id] = GroupEntry(group=kind(group_id))
@@ -146,10 +149,10 @@ class GroupPartition(CoordinatedPartition[Change]):
         raise ApiError(ErrorCode.GROUP_ID_NOT_FOUND, f"Group {group_id} {why}.")
 
     def convert(self, entry: GroupEntry, kind: type[Kind], now: Now) -> Kind:
-        """The group as one of this kind, after converting it if necessary.
+        """Return the group, converting it to this kind if necessary.
 
         Raises:
-            ApiError: GROUP_ID_NOT_FOUND: that is not possible; or as `write`.
+            ApiError: GROUP_ID_NOT_FOUND if it cannot be converted, or any error from `write`.
         """
         conversion = _CONVERSIONS.get((type(entry.group), kind))
         if conversion is not None:
@@ -158,11 +161,12 @@ class GroupPartition(CoordinatedPartition[Change]):
 
     @property
     def time(self) -> Now:
-        """What heartbeats and commits depend on."""
+        """Return the current time, which is all that heartbeats and commits depend on."""
         return Now(self._clock.monotonic_ms())
 
     def now(self, group_id: str, visible: VisibleTopics = EVERYTHING) -> Now:
-        """What the group's decisions depend on. `visible`: the topics that the client may see."""
+        """Return the inputs for the group's decisions. `visible` is the topics that the client may
+        see."""
         clock = self._clock
         topics = self._replicas.image.topics
         return Now(clock.monotonic_ms(), clock.wall_ms(), topics, self._limits(group_id), visible)
@@ -174,11 +178,11 @@ class GroupPartition(CoordinatedPartition[Change]):
         now: Now,
         ticket: Awaitable[Response] | None = None,
     ) -> Response | Awaitable[Response]:
-        """Carry out a group's decision. Returns the response when everything is committed that it
-        may depend on; or `ticket`, if the request has to wait for others.
+        """Carry out a group's decision. Returns the response once everything that it may depend on
+        is committed, or `ticket` if the request has to wait for other members.
 
         Raises:
-            ApiError: As `write`; the awaitable as `wait_until_committed`.
+            ApiError: Any error from `write`. The awaitable raises those of `wait_until_committed`.
         """
         self.carry_out(entry, decision, now)
         if decision.response is not None:
@@ -200,7 +204,7 @@ class GroupPartition(CoordinatedPartition[Change]):
                 self._on_written(entry, error.code)
                 raise
             if entry.group.has_only_classic_members:
-                with suppress(ApiError):  # Tried again with the next event.
+                with suppress(ApiError):  # The next event retries this.
                     self.convert(entry, ClassicGroup, now)
             self._on_written(entry, ErrorCode.NONE)
             if not self.is_committed(entry):
@@ -238,7 +242,7 @@ class GroupPartition(CoordinatedPartition[Change]):
             self._wake_at(entry, now.ms + WRITE_AGAIN_MS)
 
     async def on_advanced(self) -> None:
-        """The clock was advanced: do what is due now. Returns when it is committed.
+        """Do whatever is due after a test has advanced the clock, and wait until it is committed.
 
         Raises:
             ApiError: As `wait_until_committed`.
@@ -281,8 +285,8 @@ class GroupPartition(CoordinatedPartition[Change]):
         }
 
     def changing(self, group_id: str) -> list[tuple[Place, Committed]]:
-        """The offsets that are written, but not valid yet: in an open transaction, or in records
-        that are not committed."""
+        """Return the offsets that are written but not yet in effect, because their transaction is
+        open or their records are not committed."""
         self._log.flush()
         self._replay_committed()
         changes = (*self._pending.of(group_id), *self._uncommitted.of(group_id))
@@ -298,8 +302,8 @@ class GroupPartition(CoordinatedPartition[Change]):
     # Deleted topics.
 
     def stale(self, entry: GroupEntry) -> set[Place]:
-        """Topics and partitions for which the group has only offsets of deleted topics, so that a
-        tombstone would remove nothing else."""
+        """Return the partitions for which all of the group's offsets belong to deleted topics, so
+        that a tombstone would remove nothing else."""
         image = self._replicas.image
         offsets = self._all_offsets(entry)
         needed = {place for place, offset in offsets if not offset.topic.is_deleted(image)}
@@ -308,19 +312,21 @@ class GroupPartition(CoordinatedPartition[Change]):
     def check_topics(
         self, entry: GroupEntry, offsets: Mapping[Place, Committed], image: MetadataImage
     ) -> None:
-        """Check that new offsets, for topics of `image`, would replace none of a later topic.
+        """Check that new offsets for the topics in `image` would not replace a later topic's
+        offsets.
 
         Raises:
             ApiError: COORDINATOR_LOAD_IN_PROGRESS.
         """
-        if image.provenance.offset < self._metadata_offset:  # A former coordinator was further.
+        # An earlier coordinator had newer metadata.
+        if image.provenance.offset < self._metadata_offset:
             check_not_older(offsets, self._all_offsets(entry), image)
 
     # Changing offsets.
 
     def commit(self, group_id: str, offsets: Mapping[Place, Committed], outcome: Outcome) -> None:
-        """Commit offsets. `outcome` is called with the error code; after the timeout with
-        COORDINATOR_NOT_AVAILABLE, and then with the error code all the same."""
+        """Commit offsets, and call `outcome` with the error code. If the timeout expires first,
+        `outcome` is called with COORDINATOR_NOT_AVAILABLE, and later again with the real code."""
         changes = [(TopicOffset(group_id, *place), value) for place, value in offsets.items()]
 
         def on_written(code: ErrorCode) -> None:
@@ -333,11 +339,11 @@ class GroupPartition(CoordinatedPartition[Change]):
     def delete(
         self, entry: GroupEntry, places: Iterable[Place], *, keeps_group: bool = False
     ) -> None:
-        """Delete offsets, also changing ones, and the group if nothing is left of it. That takes
-        effect when it is committed: see `wait_until_committed`.
+        """Delete offsets, including pending ones, and the group itself if nothing is left. This
+        takes effect once it is committed; see `wait_until_committed`.
 
         Raises:
-            ApiError: As `write`, except that some of many offsets may be deleted.
+            ApiError: As for `write`, except that a large deletion may have partly succeeded.
         """
         group = entry.group
         known = self.places(entry)
@@ -408,8 +414,11 @@ class GroupPartition(CoordinatedPartition[Change]):
         return known
 
     def _replay_committed(self) -> None:
-        """The high watermark decides, and not the outcome of a write: after an error, its records
-        may be committed all the same. A follower's high watermark may be that of other records."""
+        """Replay the changes below the high watermark.
+
+        The outcome of a write cannot decide this, because its records may be committed even after
+        an error. A follower's high watermark may refer to different records.
+        """
         if self.leads:
             self.replay(self._uncommitted.take(self.partition.high_watermark))
 

@@ -40,14 +40,15 @@ NO_EXPIRY = -1
 
 TOPIC_HEADER = "topic"
 _SEEN_TOPIC = struct.Struct(">16sq")
-"""The name and the value of the header that has a `SeenTopic`."""
+"""The name and the value format of the header that holds a `SeenTopic`."""
 
 KEYS_REMEMBERED_MAX = 10_000
-"""Encoded keys that are cached: a group commits offsets for the same partitions again and again."""
+"""How many encoded keys are cached. A group commits offsets for the same partitions again and
+again."""
 
 HEADERS_REMEMBERED_MAX = 256
-"""Encoded headers that are cached. Each contains a metadata offset, so it is rarely needed again
-once the metadata has changed."""
+"""How many encoded headers are cached. Each contains a metadata offset, so it is rarely needed
+again once the metadata has changed."""
 
 
 class CorruptGroupRecordError(ValueError):
@@ -67,7 +68,7 @@ class SeenTopic(NamedTuple):
 
     topic_id: TopicId
     metadata_offset: Offset
-    """The end offset of metadata that had this topic."""
+    """The end offset of a metadata image that contained this topic."""
 
     def is_deleted(self, image: MetadataImage) -> bool:
         """Whether the image proves that the topic was deleted. An older image may lack the topic
@@ -83,7 +84,7 @@ class Committed(NamedTuple):
     leader_epoch: int
     metadata: str
     commit_ms: int
-    """In milliseconds since 1970."""
+    """Milliseconds since the Unix epoch."""
     topic: SeenTopic
     expire_ms: int = NO_EXPIRY
     """When it expires, if the client has set that."""
@@ -110,7 +111,7 @@ class ClassicGroupValue:
     protocol: String | None = None
     leader: String | None = None
     current_state_timestamp: Int64 = wire("2+", default=-1)
-    """Since when the group is in this state, in milliseconds since 1970."""
+    """When the group entered this state, in milliseconds since the Unix epoch."""
     members: list[ClassicMemberValue] = array()
 
 
@@ -119,12 +120,12 @@ CODECS: Mapping[int, Any] = {
     **consumer_records.CODECS,
     **share_records.CODECS,
 }
-"""For the records of all kinds of groups, by the version of their keys."""
+"""The codecs for all kinds of groups, keyed by the version of the record's key."""
 
 OffsetChange = tuple[TopicOffset, Committed | None]
 
 Change = OffsetChange | GroupRecord
-"""A key and its value; None: deleted."""
+"""A key and its value, which is None for a deletion."""
 
 
 def encode(change: Change) -> NewRecord:
@@ -177,7 +178,7 @@ def _string(text: str) -> bytes:
 
 
 def read(key: bytes | None, value: bytes | None, headers: tuple[Header, ...] = ()) -> Change | None:
-    """Decode a record. None: it has a version that is not known here.
+    """Decode a record, or return None if its version is unknown.
 
     Raises:
         CorruptGroupRecordError: It is cut short, has invalid text, or lacks a header.
@@ -197,7 +198,7 @@ def read(key: bytes | None, value: bytes | None, headers: tuple[Header, ...] = (
 
 
 class UnknownVersionError(ValueError):
-    """A value with a version that is not known here."""
+    """A value has an unknown version."""
 
 
 class _Reader:

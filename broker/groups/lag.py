@@ -33,7 +33,7 @@ _log = logger(__name__)
 INTERVAL_S = 5.0
 
 ROWS_MAX = 10_000
-"""Limit for the rows (group and partition) that are shown. Monitoring systems have trouble with
+"""The maximum number of (group, partition) rows to export. Monitoring systems struggle with
 more."""
 
 ASK_TIMEOUT_MS = 2_000
@@ -42,7 +42,7 @@ LIST_OFFSETS_VERSION = 9
 
 
 class Log(NamedTuple):
-    """The records that consumers can read."""
+    """The range of offsets that consumers can read."""
 
     start: int
     end: int

@@ -24,7 +24,7 @@ def check_not_older(
     known: Iterable[tuple[Place, Committed]],
     image: MetadataImage,
 ) -> None:
-    """Check that new offsets, for topics of `image`, replace no known offset of a later topic.
+    """Check that new offsets for the topics in `image` would not replace a later topic's offsets.
 
     Raises:
         ApiError: COORDINATOR_LOAD_IN_PROGRESS, so that the client retries.

@@ -45,12 +45,12 @@ class UncommittedChanges:
         changes: Sequence[OffsetChange | TransactionalOffset],
         end_offset: Offset,
     ) -> None:
-        """Changes of one group were appended, in a batch that ends at `end_offset`."""
+        """Add one group's changes, which were appended in a batch that ends at `end_offset`."""
         self._writes.append(_Write(end_offset, group_id, changes))
         self._of_group.setdefault(group_id, deque()).append(changes)
 
     def add_marker(self, marker: Marker, end_offset: Offset) -> None:
-        """A marker was appended, and ends at `end_offset`."""
+        """Add a marker that was appended, and ends at `end_offset`."""
         self._writes.append(_Write(end_offset, None, (marker,)))
 
     def of(self, group_id: str) -> Iterator[OffsetChange | TransactionalOffset]:
@@ -72,8 +72,8 @@ class UncommittedChanges:
 
 
 class PendingOffsets:
-    """The offsets in open transactions, of all groups of one partition of `__consumer_offsets`. Its
-    methods must be called in the order of the log."""
+    """The offsets in open transactions, for all groups in one `__consumer_offsets` partition. Its
+    methods must be called in log order."""
 
     def __init__(self) -> None:
         self._of_producer: dict[int, dict[TopicOffset, Committed]] = {}
@@ -89,21 +89,22 @@ class PendingOffsets:
         ]
 
     def add(self, offset: TopicOffset, value: Committed, producer_id: int) -> None:
-        """An offset was written in the producer's open transaction."""
+        """Add an offset that was written in the producer's open transaction."""
         if offset in self._of_producer.get(producer_id, ()):
             self._remove(producer_id, offset)
         self._of_producer.setdefault(producer_id, {})[offset] = value
         self._of_group.setdefault(offset.group_id, {}).setdefault(offset, []).append(producer_id)
 
     def supersede(self, offset: TopicOffset) -> None:
-        """An offset was deleted, or committed without a transaction: the pending ones are void."""
+        """Drop the pending values of an offset that was deleted, or committed outside a
+        transaction."""
         if of_group := self._of_group.get(offset.group_id):
             for producer_id in list(of_group.get(offset, ())):
                 self._remove(producer_id, offset)
 
     def commit(self, producer_id: int) -> dict[TopicOffset, Committed]:
-        """The producer's transaction is committed. Returns the offsets that become valid. Those
-        that other transactions have written before them are void."""
+        """Commit the producer's transaction, and return the offsets that take effect. They
+        supersede any values that other transactions wrote earlier."""
         valid = dict(self._of_producer.get(producer_id, {}))
         for offset in valid:
             producer_ids = self._of_group[offset.group_id][offset]
@@ -112,7 +113,7 @@ class PendingOffsets:
         return valid
 
     def abort(self, producer_id: int) -> None:
-        """The producer's transaction is aborted."""
+        """Drop the offsets of the producer's aborted transaction."""
         for offset in list(self._of_producer.get(producer_id, ())):
             self._remove(producer_id, offset)
 

@@ -60,8 +60,8 @@ JOIN_EPOCH = 0
 LEAVE_EPOCH = -1
 
 SUBSCRIBED_NAMES_MAX = 40_000
-"""Limit for the topic names in all different subscriptions of a group, because a heartbeat computes
-the assignment from them in one step. Members with the same subscription count only once."""
+"""The maximum number of topic names across a group's distinct subscriptions, because a heartbeat
+computes the assignment from them in one step. Identical subscriptions count only once."""
 
 Members = Mapping[str, ShareMemberValue]
 
@@ -79,7 +79,7 @@ class ShareGroup(Group[ShareMemberValue]):
 
         # The following is not stored.
         self._sessions: dict[str, int] = {}
-        """When members are removed if they send no heartbeat."""
+        """Each member's deadline for its next heartbeat."""
         self._topics: TopicsImage | None = None
         """The image of the topics against which `topics_hash` was last checked."""
 
@@ -205,8 +205,8 @@ class ShareGroup(Group[ShareMemberValue]):
     def _follow_topics(
         self, members: Members, topics: TopicsImage, *, is_new: bool
     ) -> list[GroupRecord]:
-        """Raise the epoch if subscriptions or topics have changed, and begin to read partitions
-        that the group has not read yet: those of a topic that it knows from their beginning."""
+        """Bump the epoch if subscriptions or topics have changed, and start reading any partitions
+        that are new to the group. New partitions of a known topic are read from the beginning."""
         self._topics = topics
         counts = _counts(members, topics)
         topics_hash = metadata_hash(counts)
@@ -236,9 +236,9 @@ class ShareGroup(Group[ShareMemberValue]):
     def read_deliveries(
         self, partition: Partition, leader_epoch: int
     ) -> CoordinatorResult[DeliveriesValue]:
-        """Return the stored deliveries to the partition's leader, which begins to serve the group,
-        or does not know whether its last write was applied. This begins a new state epoch, so that
-        earlier writes that are still under way are refused.
+        """Return the stored delivery state to a partition leader that is starting to serve the
+        group, or that does not know whether its last write was applied. This starts a new state
+        epoch, so that earlier writes that are still in flight are rejected.
 
         Raises:
             ApiError: UNKNOWN_TOPIC_OR_PARTITION, FENCED_LEADER_EPOCH.
@@ -250,11 +250,11 @@ class ShareGroup(Group[ShareMemberValue]):
     def write_deliveries(
         self, partition: Partition, value: DeliveriesValue
     ) -> CoordinatorResult[bool]:
-        """A leader stores what the group has done.
+        """Store the delivery state that a partition leader has sent.
 
         Raises:
-            ApiError: As `read_deliveries`, and FENCED_STATE_EPOCH: they were altered, or read
-                again.
+            ApiError: As for `read_deliveries`, or FENCED_STATE_EPOCH if the state has since been
+                altered or read again.
         """
         known = self._deliveries(partition, value.leader_epoch)
         if value.state_epoch != known.state_epoch:
@@ -275,7 +275,7 @@ class ShareGroup(Group[ShareMemberValue]):
         return value
 
     def alter_offsets(self, offsets: Mapping[Partition, int]) -> CoordinatorResult[bool]:
-        """Continue at these offsets.
+        """Make the group resume at these offsets.
 
         Raises:
             ApiError: NON_EMPTY_GROUP.
@@ -294,7 +294,7 @@ class ShareGroup(Group[ShareMemberValue]):
         return CoordinatorResult([*records, self._record(GROUP, "", group)], response=True)
 
     def forget(self, topic_ids: Collection[UUID]) -> CoordinatorResult[bool]:
-        """Delete what is known of the deliveries of these topics."""
+        """Delete the delivery state of these topics."""
         gone = [partition for partition in self.deliveries if partition[0] in topic_ids]
         records = [self._record(DELIVERIES, key_of(partition), None) for partition in gone]
         return CoordinatorResult(records, response=True)

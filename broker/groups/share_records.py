@@ -22,7 +22,8 @@ GROUP = 11
 DELIVERIES = 100
 
 NOT_BEGUN = -1
-"""The start offset of a partition that was not read yet: `share.auto.offset.reset` decides."""
+"""The start offset of a partition that has not been read yet, which `share.auto.offset.reset` will
+determine."""
 
 
 @message
@@ -34,7 +35,7 @@ class ShareGroupValue:
 
 @message
 class ShareMemberValue:
-    """What a member says about itself."""
+    """The metadata that a member reports about itself."""
 
     rack_id: String | None = None
     client_id: String = ""
@@ -44,14 +45,15 @@ class ShareMemberValue:
 
 @message
 class DeliveriesValue:
-    """How far the group has come in a partition."""
+    """The group's progress in a partition."""
 
     state_epoch: Int32 = 0
-    """Raised when a leader reads this, and when offsets are altered: earlier writes are void."""
+    """Bumped when a leader reads this state or the offsets are altered, which invalidates earlier
+    writes."""
     leader_epoch: Int32 = -1
-    """The latest leader that has read this. Earlier ones may not write any more."""
+    """The epoch of the latest leader to read this state. Earlier leaders may no longer write it."""
     start_offset: Int64 = NOT_BEGUN
-    """Everything before is finished."""
+    """All earlier records are finished."""
     state_batches: list[StateBatch] = array()
 
 
@@ -60,7 +62,7 @@ CODECS = {
     GROUP: Embedded(ShareGroupValue, 0, is_flexible=True),
     DELIVERIES: Embedded(DeliveriesValue, 0, is_flexible=True),
 }
-"""By the version of the records' keys."""
+"""Keyed by the version of the record's key."""
 
 
 def key_of(partition: Partition) -> str:

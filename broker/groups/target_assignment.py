@@ -48,7 +48,7 @@ class AssignmentInputs:
 
     @property
     def steps(self) -> int:
-        """An upper limit for the work of `compute`, apart from that for each partition."""
+        """Return an upper bound for the work of `compute`, excluding the work per partition."""
         names = sum(
             len(names) + len(self.matches.get(pattern or "", ()))
             for names, pattern in self.subscribers
@@ -91,7 +91,7 @@ class TargetAssignments:
 
     @property
     def is_wanted(self) -> bool:
-        """Whether the group needs an assignment from the thread, and has none under way."""
+        """Whether the group needs an assignment from the thread, and none is being computed."""
         return self._wanted is not None and not self._is_computing
 
     async def compute_wanted(self) -> None:

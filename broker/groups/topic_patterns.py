@@ -17,17 +17,18 @@ PATTERN_MEMORY_MAX = 1024 * 1024
 """Memory limit for a compiled expression, in bytes."""
 
 INSTRUCTIONS_MAX = 25_000
-"""Limit for a compiled expression. `orders-.*` has 19, `.{1,249}` and a list of 150 names 2,500."""
+"""The size limit for a compiled expression. `orders-.*` has 19 instructions, while `.{1,249}` and a
+list of 150 names have about 2,500."""
 
 STEPS_AT_ONCE = 2_000_000
-"""A step takes up to 25 ns. A usual expression is compared with two thousand names in a piece."""
+"""A step takes up to 25 ns, so a typical expression is matched against 2,000 names per slice."""
 CALL_STEPS = 300
 """What each name costs besides its characters."""
 COMPILING_STEPS = 50
 """What compiling costs for each instruction."""
 
 PATTERNS_MAX = 100
-"""Limit for the different expressions of a group. Usually all members have the same one."""
+"""The maximum number of distinct expressions in a group. Usually all members use the same one."""
 
 
 class VisibleTopics(NamedTuple):
@@ -42,11 +43,12 @@ EVERYTHING = VisibleTopics(None, lambda _: True)
 
 
 class TopicPatterns:
-    """The expressions of one group. As in Kafka, the matches for the whole group are those that the
-    member sees for which they are computed.
+    """One group's regular expressions. As in Kafka, the whole group gets the matches that are
+    visible to the member whose request computed them.
 
     Matching takes 5 us or more for each topic and expression, so only new topics are matched when
-    the topics change. Call `follow`, then `match_more` until nothing is pending, then `matches`."""
+    the topics change. Call `follow`, then `match_more` until nothing is pending, then `matches`.
+    """
 
     def __init__(self) -> None:
         self._topics: Collection[str] = ()
@@ -62,7 +64,7 @@ class TopicPatterns:
 
     @property
     def is_pending(self) -> bool:
-        """Whether names are left for `match_more`."""
+        """Whether `match_more` still has names to match."""
         return bool(self._pending)
 
     def follow(self, patterns: set[str], topics: Collection[str]) -> None:
@@ -104,7 +106,7 @@ class TopicPatterns:
                 del self._pending[pattern]
 
     def matches(self, visible: VisibleTopics) -> dict[str, frozenset[str]]:
-        """For each expression, the visible topics whose whole names are known to match."""
+        """Return, for each expression, the visible topics that are known to match it in full."""
         if visible.acls is not self._acls:
             self._acls = visible.acls
             self._visible = {}
@@ -135,7 +137,8 @@ def match_some(expression: "re2._Regexp", names: list[str], steps: int) -> tuple
 
 
 def checked(pattern: str) -> "re2._Regexp":
-    """The compiled expression of a request. Those that a group has stored need no check.
+    """Compile and check an expression from a request. Expressions that a group has stored need no
+    check.
 
     Raises:
         ApiError: INVALID_REGULAR_EXPRESSION.

@@ -35,10 +35,10 @@ OPEN_APIS = frozenset({ApiKey.API_VERSIONS, ApiKey.SASL_HANDSHAKE, ApiKey.SASL_A
 """APIs that are answered before authentication."""
 
 REQUESTS_MAX = 20
-"""Limit for requests before authentication; clients need three to five."""
+"""The maximum number of requests before authentication. Clients need three to five."""
 
 REAUTHENTICATE_AFTER_MS = 1_000
-"""A client may not authenticate again earlier than this."""
+"""The minimum time before a client may reauthenticate."""
 
 FAILED_TOKEN = b'{"status":"invalid_token"}'
 """RFC 7628, section 3.2.2."""
@@ -48,7 +48,7 @@ _SCRAM = {
     "SCRAM-SHA-512": ScramMechanism.SCRAM_SHA_512,
 }
 _REFUSAL_CHARACTERS_MAX = 500
-"""The reason for refusing a token may quote it, and is kept until the client's next message."""
+"""The reason for rejecting a token may quote it, and is kept until the client's next message."""
 _FAKE_SALT_BYTES = 16
 _FAKE_ITERATIONS = 4_096
 """The same values as `kafka-configs` uses."""
@@ -63,11 +63,11 @@ class AuthenticatedUser:
     user: str
     answer: bytes = b""
     expires_ms: int | None = None
-    """When the session ends, by the wall clock; None: never."""
+    """The wall-clock time at which the session expires, or None if it never does."""
 
 
 class Authenticator:
-    """The authentication of one listener: its mechanisms, and what it verifies clients with."""
+    """One listener's SASL mechanisms, and the data with which it verifies clients."""
 
     def __init__(
         self,
@@ -93,9 +93,9 @@ class Authenticator:
         self._secret = cluster_id.encode()
 
     def credential(self, user: ScramUser) -> ScramCredential:
-        """The credential of a user. For one that does not exist, a credential that no password
-        fits. It is always the same, on all listeners and brokers, so that clients cannot find out
-        which users exist."""
+        """Return a user's credential. An unknown user gets a fake one that no password matches. The
+        fake is the same on all listeners and brokers, so that clients cannot tell which users
+        exist."""
         known = self.users().get(user)
         if known is not None:
             return known
@@ -111,9 +111,11 @@ class Authentication:
         self.principal = ""
         """The user; empty before authentication."""
         self.has_failed = False
-        """Authentication has failed: the connection is closed, and nothing more is answered."""
+        """Whether authentication has failed, in which case the connection is closed without further
+        responses."""
         self.expects_raw_message = False
-        """The next frame is a message of the mechanism, and not a request. It may be a password."""
+        """Whether the next frame is a raw SASL message, which may be a password, rather than a
+        request."""
         self.on_authenticated: Callable[[], None] = lambda: None
         """Called whenever the client has authenticated."""
         self._of = authenticator
@@ -139,7 +141,7 @@ class Authentication:
         return self._sasl.failure_delay_ms
 
     def refusal(self, api_key: int) -> str:
-        """Why a request that has arrived is not to be answered; empty if it is."""
+        """Return why a request must not be answered, or an empty string if it may be."""
         if self.has_failed:
             return "the client failed to authenticate"
         if not self.principal:
@@ -155,7 +157,7 @@ class Authentication:
         return ""
 
     def choose_mechanism(self, mechanism: str, *, is_raw: bool = False) -> None:
-        """SaslHandshake: choose a mechanism. `is_raw`: its messages will have no header.
+        """Handle SaslHandshake. `is_raw` means that the mechanism's messages will have no header.
 
         Raises:
             ApiError: ILLEGAL_SASL_STATE, UNSUPPORTED_SASL_MECHANISM.
@@ -185,8 +187,8 @@ class Authentication:
         self._token_refusal = ""
 
     async def authenticate(self, message: bytes) -> tuple[bytes, int]:
-        """SaslAuthenticate. Returns the response's bytes, and the session's remaining time in ms;
-        0: unlimited, or the mechanism needs another message.
+        """Handle SaslAuthenticate. Returns the response bytes and the session's lifetime in ms,
+        which is 0 if it is unlimited or the mechanism needs another message.
 
         Raises:
             ApiError: ILLEGAL_SASL_STATE.
@@ -197,7 +199,8 @@ class Authentication:
             raise ApiError(ErrorCode.ILLEGAL_SASL_STATE, "the client failed to authenticate")
         if not self._mechanism:
             raise ApiError(ErrorCode.ILLEGAL_SASL_STATE, "SaslHandshake must be sent first")
-        if len(message) > self._sasl.request_bytes_max:  # Only frames of strangers are that small.
+        # Only unauthenticated clients' frames are this small.
+        if len(message) > self._sasl.request_bytes_max:
             raise AuthenticationError(
                 f"a message of {len(message)} bytes exceeds "
                 f"sasl.server.max.receive.size={self._sasl.request_bytes_max}"
@@ -206,7 +209,7 @@ class Authentication:
             step = await self._step(message)
         except (ScramError, TokenError) as error:
             raise AuthenticationError(f"{self._mechanism}: {error}") from None
-        if not self._mechanism:  # Another message has ended the exchange while this one has waited.
+        if not self._mechanism:  # Another message ended the exchange while this one waited.
             raise ApiError(ErrorCode.ILLEGAL_SASL_STATE, "the client is already authenticated")
         if isinstance(step, bytes):
             return step, 0
@@ -229,8 +232,8 @@ class Authentication:
         return step.answer, min(known, default=0)
 
     def close(self) -> None:
-        """The connection has closed. Drop the callback, which refers back to this object, so that
-        the state of the login is freed without the garbage collector."""
+        """Drop the callback when the connection closes. It refers back to this object, and the
+        login state should be freed without the garbage collector."""
         self.on_authenticated = lambda: None
 
     def fail(self, **fields: object) -> None:
@@ -272,8 +275,8 @@ class Authentication:
         return AuthenticatedUser(self._scram_user, self._scram.verify(message))
 
     async def _token(self, message: bytes) -> bytes | AuthenticatedUser:
-        """OAUTHBEARER. After an invalid token, the client gets an error, has to confirm it, and
-        only then authentication has failed (RFC 7628)."""
+        """Handle OAUTHBEARER. After an invalid token, the client gets an error and has to
+        acknowledge it. Only then does authentication fail (RFC 7628)."""
         if self._token_refusal:
             raise TokenError(self._token_refusal)
         verifier = self._of.tokens

@@ -24,29 +24,28 @@ from klamm.common.protocol.errors import MalformedFrameError
 SCRATCH_BYTES = 64 * 1024
 
 FIRST_BUFFER_BYTES = 128 * 1024
-"""Initial buffer of a frame that did not arrive at once."""
+"""The initial buffer size for a frame that did not arrive in one piece."""
 
 FIRST_SHARE = 128
-"""The initial buffer is at most 1/128 of the largest frame that the client may send. That limit is
-low before authentication, so that many clients that announce a request and send nothing need little
-memory."""
+"""The initial buffer is at most 1/128 of the client's frame size limit. That limit is low before
+authentication, so clients that announce a request and then send nothing cost little memory."""
 
 UNLEASED_BYTES_MAX = 64 * 1024 * 1024
-"""Limit for the buffers of all frames that have begun without a lease."""
+"""The limit on the total buffer size of incomplete frames that have no lease."""
 
 SHORT_SCRATCH_BYTES = 4 * 1024
-"""Above that limit, so little is read of a frame before it has a lease."""
+"""Above that limit, only this much of a frame is read before it has a lease."""
 
 STRANGER_SCRATCH_BYTES = 512
-"""How much is read at once from a client that has not authenticated, unless a frame has begun. A
-whole scratch buffer can contain 16,384 empty frames, and splitting those takes 10 ms."""
+"""How much to read at a time from an unauthenticated client, between frames. A full scratch buffer
+can contain 16,384 empty frames, and splitting those takes 10 ms."""
 
 STRANGER_BYTES = 16 * 1024
-"""The buffers of a client that has not authenticated can always add up to this size. Logins are
-smaller, except for very large tokens."""
+"""The total buffer size that an unauthenticated client is always allowed. Logins are smaller,
+except for very large tokens."""
 
 STRANGERS_BYTES_MAX = 16 * 1024 * 1024
-"""They can be larger while the buffers of all such clients together are below this."""
+"""It is allowed more as long as all unauthenticated clients together stay below this."""
 
 GROWTH = 4
 """Factor by which a full buffer grows. The bytes are copied to a new buffer, which is faster than
@@ -63,15 +62,15 @@ SIZE_BYTES = _SIZE.size
 
 
 class LargeFrame(bytearray):
-    """A frame that did not arrive at once."""
+    """A frame that did not arrive in one piece."""
 
     lease: Lease | None = None
-    """For the memory of the whole frame; released together with the frame."""
+    """Covers the whole frame, and is released together with it."""
 
 
 class Scratch:
-    """What all connections of one thread share: a buffer, in which they keep nothing, and the size
-    of the frames that have begun."""
+    """The state that all of a thread's connections share: a temporary receive buffer, and the total
+    size of their incomplete frames."""
 
     __slots__ = ("buffer", "short_buffer", "stranger_buffer", "strangers_bytes", "unleased_bytes")
 
@@ -82,8 +81,8 @@ class Scratch:
         self.unleased_bytes = 0
         """Buffers of frames that have not arrived completely, and have no lease."""
         self.strangers_bytes = 0
-        """The buffers of clients that have not authenticated, including their complete frames.
-        They are not included above."""
+        """The buffers of unauthenticated clients, including their complete frames. These do not
+        count towards `unleased_bytes`."""
 
     @property
     def is_short(self) -> bool:
@@ -118,10 +117,11 @@ class FrameReader:
         self._filled = 0
         self._needs_lease = False
         self._unleased_bytes = 0
-        """What this frame adds to that of `Scratch`."""
+        """This frame's contribution to `Scratch.unleased_bytes`."""
         self._is_stranger = False
         self._login_bytes = 0
-        """The complete frames that count against the budget of strangers."""
+        """The size of the complete frames that count against the budget for unauthenticated
+        clients."""
 
     def set_limits(self, frame_bytes_max: int, *, is_stranger: bool) -> None:
         """Set the size of the largest frame, and whether the client still has to authenticate."""
@@ -134,7 +134,7 @@ class FrameReader:
 
     @property
     def is_over_budget(self) -> bool:
-        """Whether the client has not authenticated, and its frames take more than they may."""
+        """Whether the client is unauthenticated, and its frames exceed their budget."""
         return (
             self._is_stranger
             and self._login_bytes + self._unleased_bytes > STRANGER_BYTES
@@ -167,7 +167,8 @@ class FrameReader:
         self._count_unleased(0)
 
     def close(self) -> None:
-        """The connection is closed, and none of its requests is in progress."""
+        """Release the buffers, once the connection is closed and none of its requests is in
+        progress."""
         self.abandon()
         self._forget_login()
 
@@ -188,8 +189,8 @@ class FrameReader:
         return memoryview(frame)[self._filled :]
 
     def on_received(self, count: int) -> list[bytearray]:
-        """`count` bytes were written to the buffer. Returns the frames that are complete now, in
-        order.
+        """Process `count` bytes that were written to the buffer. Returns the frames that are now
+        complete, in order.
 
         Raises:
             FrameSizeError: A size is negative or over the limit; nothing can be read after it.

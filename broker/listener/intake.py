@@ -9,20 +9,21 @@ from collections import deque
 from enum import IntEnum
 
 REQUESTS_IN_FLIGHT_MAX = 32
-"""Requests of one connection that are handled at the same time. Apache Kafka handles one; with
-more, several produce requests of a client wait for replication together."""
+"""How many of a connection's requests are handled concurrently. Apache Kafka handles one at a time;
+allowing more lets a client's Produce requests wait for replication together."""
 
 UNSENT_BYTES_MAX = 1024 * 1024
-"""Limit for response bytes that the client has not received yet. Above it, no request is handled;
-so one response, of any size, may exceed it."""
+"""While more response bytes than this are unsent, no request is handled. A single response of any
+size can therefore exceed it."""
 
 ALONE = -1
-"""Stands for the API key of a request during which no other one is handled: a long one
-(`Reply.is_long`), or one with `Api.is_alone`."""
+"""The pseudo API key of a request that excludes all others: a long one (`Reply.is_long`), or one
+with `Api.is_alone`."""
 
 
 class Pause(IntEnum):
-    """Why nothing is read from a connection. An IntEnum, because sets hash it without a call."""
+    """Why a connection is not being read. An IntEnum, because sets can hash it without a Python
+    call."""
 
     ENDING = 1
     """No more requests are accepted."""
@@ -33,8 +34,8 @@ class Pause(IntEnum):
     QUEUES = 4
     """All connections together have too many queued requests."""
     FULL = 5
-    """Too many requests are in flight, the client does not receive its responses, or the next
-    request has to wait for a change."""
+    """Too many requests are in flight, the client is not reading its responses, or the next request
+    has to wait for a change."""
     BEHIND = 6
     """Requests wait for their turn."""
     INVALID = 7
@@ -49,11 +50,11 @@ class Intake:
     def __init__(self) -> None:
         self.backlog: deque[bytearray] = deque()
         self.reasons: set[Pause] = set()
-        """Those that last until somebody takes them back."""
+        """The reasons that stay in effect until they are explicitly removed."""
         self.changes = 0
         """The number of changes (`Api.is_change`) and long requests in progress."""
         self.changing = 0
-        """Their API key: it is the same for all of them. Or ALONE."""
+        """Their common API key, or ALONE."""
         self.at_eof = False
         """The client has closed its side."""
 
@@ -62,7 +63,7 @@ class Intake:
 
         Args:
             in_flight: The number of requests without a response.
-            unsent_bytes: Those of the responses.
+            unsent_bytes: The size of the unsent responses.
         """
         return (
             in_flight < REQUESTS_IN_FLIGHT_MAX
@@ -72,14 +73,15 @@ class Intake:
         )
 
     def _must_wait(self) -> bool:
-        """Whether the next request has to wait for the changes in progress. It does not if the
-        client has closed the connection: asyncio soon closes it, too."""
+        """Whether the next request has to wait for the changes in progress. It never waits once the
+        client has closed its side, because asyncio will soon close the connection."""
         if self.at_eof or not self.backlog:
             return False
         return int.from_bytes(self.backlog[0][:2]) != self.changing
 
     def pause(self, *, has_room: bool) -> Pause | None:
-        """Why nothing should be read now; None if there is no reason. `has_room`: see above.
+        """Return why reading should pause, or None if it need not. `has_room` is the result of that
+        method.
 
         Pausing costs two system calls. A client that sends one request at a time sends nothing more
         until it has the response, and needs no pause.

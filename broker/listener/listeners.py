@@ -36,28 +36,27 @@ from klamm.common.telemetry.metrics import BROKER_CONNECTIONS, BROKER_CONNECTION
 log = logger(__name__)
 
 SWEEP_INTERVAL_MS_MAX = 1_000
-"""The longest interval between two searches for idle connections; less if their timeout is
+"""The longest interval between two sweeps for idle connections. It is shorter if their timeout is
 short."""
 
 CLOSED_FOR_ROOM = 32
-"""Idle connections that are closed in one such search while too many files are open."""
+"""How many idle connections one sweep closes while too many files are open."""
 
 SPARED_S = 10.0
-"""These connections were idle for at least this time."""
+"""The minimum idle time of those connections."""
 
 LINGER_MS_MAX = 5_000
-"""How long a connection that is to be closed waits until the client has received its last
-responses."""
+"""How long a closing connection waits for the client to receive its last responses."""
 
 STRANGERS_MAX = 1_000
-"""Connections that are in their TLS handshake, or have not authenticated."""
+"""The maximum number of connections that are in their TLS handshake or have not authenticated."""
 
 HANDSHAKE_TIMEOUT_S = 10.0
 """Clients that have not completed the TLS handshake by then are disconnected."""
 
 AUTHENTICATE_S_MAX = 30.0
-"""Clients that have not authenticated by then are disconnected, because the number of connections
-is limited. Clients do not wait longer either."""
+"""Clients that have not authenticated by then are disconnected, because connections are limited.
+Real clients give up by then anyway."""
 
 REFUSAL_LOG_INTERVAL_MS = 1_000
 """Refused connections are counted and logged in one line per interval, so that a flood of
@@ -73,7 +72,8 @@ class Listeners:
         self._scratch = Scratch()
         self._strangers = Strangers(STRANGERS_MAX)
         self._strange_brokers = Strangers(STRANGERS_MAX)
-        """Those of the listener that only brokers use, which clients must not displace."""
+        """A separate budget for the listener that only brokers use, so that clients cannot displace
+        them."""
         self._queued: QueuedRequests | None = None
         self._sockets: dict[str, list[descriptors.ListeningSocket]] = {}
         self._servers: list[asyncio.Server] = []
@@ -91,7 +91,7 @@ class Listeners:
         """Open the listeners' sockets. Returns the port of each listener by its name.
 
         Raises:
-            StartError: A port is not available. Then all are closed again.
+            StartError: A port is unavailable. All sockets are closed again in that case.
         """
         config = self._config
         try:
@@ -119,7 +119,7 @@ class Listeners:
 
     @property
     def has_clients(self) -> bool:
-        """Whether somebody other than a broker is connected, and has sent a request."""
+        """Whether a client other than a broker is connected, and has sent a request."""
         return any(
             sending_broker(client_id) is None
             for connection in self._connections
@@ -136,7 +136,7 @@ class Listeners:
         `bind`.
 
         Args:
-            clock: For sessions that end.
+            clock: The clock for session expiry.
             users: Returns the SCRAM credentials in the latest metadata.
 
         Raises:
@@ -279,7 +279,7 @@ class Listeners:
         self._sweep = loop.call_later(interval_ms / 1_000, self._close_idle_connections, loop)
 
     def _close_idle_connections(self, loop: asyncio.AbstractEventLoop) -> None:
-        """Close connections that have sent no whole request for too long."""
+        """Close connections that have not sent a complete request for too long."""
         if self._sweep is not None and loop.time() - self._sweep.when() > 1:
             self._sweep_later(loop)  # This process was paused: first read what clients have sent.
             return
@@ -309,8 +309,8 @@ class Listeners:
         self._sweep_later(loop)
 
     def _close_for_room(self, now_s: float) -> None:
-        """Close the connections that were idle the longest: other clients and new partitions need
-        their descriptors. Clients connect again when they have a request."""
+        """Close the longest-idle connections, to free descriptors for other clients and new
+        partitions. Their clients reconnect when they have a request."""
         idle = (connection for connection in self._connections if connection.is_idle)
         late = nsmallest(CLOSED_FOR_ROOM, idle, key=lambda connection: connection.active_s)
         closed = [connection for connection in late if connection.active_s <= now_s - SPARED_S]

@@ -21,7 +21,8 @@ JOINED_BYTES_MAX = 64 * 1024
 """Small buffers are joined up to this size, to save system calls."""
 
 PIECE_BYTES_MAX = 256 * 1024
-"""Large buffers are passed on in pieces of this size, about that of a socket's buffer."""
+"""Large buffers are passed on in chunks of this size, which is about the size of a socket
+buffer."""
 
 FLUSH_BYTES_MAX = 4 * 1024 * 1024
 """The most that is sent in one iteration of the event loop. Otherwise a fast client with a large

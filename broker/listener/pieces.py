@@ -15,8 +15,9 @@ from klamm.common.protocol.results import Results
 PIECE_ELEMENTS_MAX = 1_000
 
 PIECE_BYTES_MAX = 128_000
-"""A larger request, other than Produce, is long even with few elements. A piece has at most so many
-characters of group ids and transactional ids: finding their coordinators takes time for each."""
+"""A request larger than this, other than Produce, counts as long even if it has few elements. It is
+also the most characters of group ids and transactional ids in one piece, because finding a
+coordinator takes time per character."""
 
 _NAMES = ("group_id", "name", "topic_name", "topic_id")
 """The fields that say which group or topic an element is about."""
@@ -24,7 +25,7 @@ _NAMES = ("group_id", "name", "topic_name", "topic_id")
 
 # Any: the class of a message depends on the API.
 def pieces(results: Results, request: Any, one_by_one: bool = False) -> Iterator[Any]:
-    """Divide a request. Yields at least one.
+    """Split a request into at least one piece.
 
     Args:
         one_by_one: Put no two elements of the outermost array into the same piece.
@@ -40,7 +41,8 @@ def pieces(results: Results, request: Any, one_by_one: bool = False) -> Iterator
 
 
 def without_repetitions(results: Results, message: Any) -> Any:
-    """A request that names each thing once. Its innermost array must have numbers or strings."""
+    """Remove repeated elements from a request. Its innermost array must contain numbers or
+    strings."""
     elements = getattr(message, results.elements)
     inner = results.inner
     if not elements:
@@ -52,7 +54,7 @@ def without_repetitions(results: Results, message: Any) -> Any:
         name = tuple(getattr(element, field, None) for field in _NAMES)
         own = getattr(element, inner.elements)
         known = getattr(merged[name], inner.elements) if name in merged else None
-        if known is None or own is None:  # Null asks for everything. The later one counts.
+        if known is None or own is None:  # Null requests everything, and the later element wins.
             merged[name] = element
         else:
             known.extend(own)
@@ -71,8 +73,8 @@ def join_results(results: Results, response: Any, more: Any) -> None:
 
 
 def _identity(element: Any) -> object:
-    """Handlers return one result for a group that is named several times, which must not have one
-    in each piece. Repeated topics can have different partitions."""
+    """Return the key by which repeated elements are merged. A repeated group gets a single result,
+    so it must not appear in several pieces. Repeated topics can have different partitions."""
     return element if isinstance(element, str) else getattr(element, "group_id", id(element))
 
 
@@ -94,7 +96,7 @@ def _divided(message: Any, results: Results) -> Iterator[Any]:
 
 
 def _weight(element: Any) -> int:
-    """For how many elements one counts: for several, if its key is long."""
+    """Return how many elements this one counts as, which is more than one if its key is long."""
     key = _identity(element)
     characters = len(key) if isinstance(key, str) else 0
     return 1 + characters * PIECE_ELEMENTS_MAX // PIECE_BYTES_MAX
@@ -110,6 +112,6 @@ def _size(message: Any, results: Results | None) -> int:
 
 
 def is_same(one: Any, other: Any, except_for: str) -> bool:
-    """Whether both are results of the same topic or group, which was divided."""
+    """Whether both results belong to the same topic or group, which was split across pieces."""
     names = (field.name for field in fields(one) if field.name != except_for)
     return all(getattr(one, name) == getattr(other, name) for name in names)

@@ -26,11 +26,11 @@ from klamm.common.security.principals import PrincipalRules
 @dataclass(frozen=True, slots=True)
 class Protection:
     context: ssl.SSLContext | None
-    """None: plain text."""
+    """None for plaintext."""
     identify: Identify | None
-    """None: clients cannot be identified."""
+    """None if clients cannot be identified."""
     renewal: Coroutine[object, object, None] | None
-    """Reloads certificates; to be run as long as the listener serves."""
+    """Reloads the certificates. Run it for as long as the listener serves."""
 
     @staticmethod
     async def load(

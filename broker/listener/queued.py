@@ -102,5 +102,6 @@ class QueuedRequests:
 
 
 def receive_s_max(size_bytes: int) -> float:
-    """How long a request of this size may take to arrive while others wait for memory."""
+    """The longest time that a request of this size may take to arrive while others wait for
+    memory."""
     return _RECEIVE_S_MAX + size_bytes / _RECEIVE_BYTES_PER_S_MIN

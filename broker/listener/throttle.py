@@ -26,14 +26,14 @@ from klamm.common.protocol.api import ApiKey
 from klamm.common.telemetry.metrics import BROKER_THROTTLED
 
 NAMED_MAX = 100
-"""Clients with metrics of their own; the others are counted together."""
+"""How many clients get their own metrics. The others are counted together."""
 
 OTHERS = Client("", "(others)")
 
 
 @dataclass(slots=True, eq=False)
 class Charge:
-    """What one request adds to the use of its client's quotas."""
+    """What one request adds to its client's quota usage."""
 
     client: Client
     api: ApiKey

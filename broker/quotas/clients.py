@@ -20,7 +20,7 @@ from klamm.common.metadata.records import QuotaEntity
 from klamm.common.persistent_map import Map
 
 CLIENTS_MAX = 10_000
-"""Clients whose limits are cached."""
+"""How many clients have their limits cached."""
 
 
 class ClientQuotas:
@@ -54,7 +54,8 @@ class ClientQuotas:
         return found
 
     def use(self, key: str, client: Client, amount: float, now_ms: int) -> int:
-        """Add to what a client has used of a quota. Returns how long it has to wait now, in ms."""
+        """Add to a client's usage of a quota. Returns how long the client now has to wait, in
+        ms."""
         limit = self.limits(client).get(key)
         if limit is None:
             return 0

@@ -32,8 +32,8 @@ class ConnectionQuotas:
             }
 
     def refused_ms(self, host: str, now_ms: int) -> int:
-        """Count a new connection of an address. Returns 0, or for how many ms the address is over
-        its limit; then the connection is not counted."""
+        """Count a new connection from an address. Returns 0, or for how many ms the address is over
+        its limit, in which case the connection is not counted."""
         if not self._limits:
             return 0
         address = normal_address(host)
@@ -47,7 +47,7 @@ class ConnectionQuotas:
         return wait_ms
 
     def turn_ms(self, now_ms: int, rate_max: float) -> int:
-        """Count a new connection of the broker. Returns for how many ms it has to wait.
+        """Count a new connection to the broker. Returns how many ms it has to wait.
 
         Args:
             rate_max: New connections per second from all clients together.

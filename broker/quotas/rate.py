@@ -30,7 +30,7 @@ class Rate:
 
     def __init__(self, windows: Windows) -> None:
         self.total = 0.0
-        """The sum of all samples, as of the last call with a time."""
+        """The sum of all samples, as of the last call that passed a time."""
         self._windows = windows
         self._samples: deque[tuple[int, float]] = deque()
         """When each sample began, in ms, and its sum."""
@@ -53,8 +53,8 @@ class Rate:
             self.total = 0.0  # Removes rounding errors.
 
     def wait_ms(self, limit: float, now_ms: int, more: float = 0.0) -> int:
-        """Returns in how many ms the rate, including `more`, is at most `limit` per second; 0 if it
-        is now."""
+        """Return how many ms it takes for the rate, including `more`, to drop to `limit` per
+        second, or 0 if it already has."""
         return throttle_ms(more - self.room(limit, now_ms), limit)
 
     def room(self, limit: float, now_ms: int) -> float:
@@ -72,7 +72,7 @@ Whose = TypeVar("Whose")
 
 
 class Rates(Generic[Whose]):
-    """The rates of many clients. If there are too many, those with the lowest use are dropped."""
+    """The rates of many clients. If there are too many, those with the lowest usage are dropped."""
 
     def __init__(self, windows: Windows) -> None:
         self._windows = windows

@@ -15,11 +15,11 @@ from dataclasses import dataclass
 from typing import Generic, NamedTuple, TypeVar
 
 PORTION_MS = 20
-"""A portion has the bytes that the rate allows in this time."""
+"""A portion is the number of bytes that the rate allows in this time."""
 
 BURST_MS = 200
-"""An unused quota is kept for this long, so that a slow link or a busy broker can make up for a
-delay."""
+"""Unused quota accumulates for up to this long, so that a slow link or a busy broker can catch up
+after a delay."""
 
 _PARTS = 1_000
 """Quotas count in thousandths of a byte: a rate times milliseconds."""
@@ -31,18 +31,20 @@ class Reservation(NamedTuple):
     """A place in the queue for a quota."""
 
     rate_changes: int
-    """How often the rate had changed. A reservation at a former rate is due at once, and free."""
+    """How often the rate had changed at the time. A reservation made at an earlier rate is free,
+    and due immediately."""
     due_at: int
-    """What the quota must have earned."""
+    """How much the quota must have earned before the reservation is due."""
     size_bytes: int
 
 
 class ReplicationQuota:
-    """One rate, shared by all throttled replicas of one side of a broker."""
+    """One rate, shared by all of a broker's throttled leaders, or by all its throttled
+    followers."""
 
     def __init__(self) -> None:
         self.rate: int | None = None
-        """Bytes per second, at least 1; None: there is no limit."""
+        """Bytes per second, at least 1, or None for no limit."""
         self._rate_changes = 0
         self._earned = 0
         self._spent = 0
@@ -50,8 +52,8 @@ class ReplicationQuota:
         self._earned_at_ms = 0
 
     def set_rate(self, rate: int | None, now_ms: int) -> None:
-        """Use another rate from now on. What was sent at the former one is forgotten: it could take
-        hours to pay off at a much lower rate."""
+        """Switch to a new rate. Whatever was sent at the old rate is forgiven, because it could
+        take hours to pay off at a much lower one."""
         rate = None if rate is None else max(1, rate)
         if rate != self.rate:
             self.rate = rate
@@ -68,8 +70,8 @@ class ReplicationQuota:
         return max(0, -(-missing // self.rate))
 
     def portion_bytes(self, max_bytes: int, now_ms: int) -> int:
-        """How much to send next: a portion, and what was left unused. At least 1, unless that is
-        more than `max_bytes`."""
+        """Return how much to send next: one portion, plus any unused quota. The result is at least
+        1, unless that exceeds `max_bytes`."""
         if self.rate is None:
             return max_bytes
         self._earn(self.rate, now_ms)
@@ -82,14 +84,14 @@ class ReplicationQuota:
             self._spent += size_bytes * _PARTS
 
     def reserve(self, size_bytes: int, now_ms: int) -> Reservation:
-        """Spend bytes that will be fetched when all earlier ones are paid for. So the fetchers of a
-        broker take turns, and none depends on another one's leader."""
+        """Reserve bytes to fetch once all earlier reservations are paid for. This makes a broker's
+        fetchers take turns, without any of them depending on another's leader."""
         reservation = Reservation(self._rate_changes, self._spent, size_bytes)
         self.spend(size_bytes, now_ms)
         return reservation
 
     def settle(self, reservation: Reservation, size_bytes: int, now_ms: int) -> None:
-        """Correct a reservation: this is what was really fetched."""
+        """Correct a reservation to the number of bytes that were actually fetched."""
         if reservation.rate_changes == self._rate_changes:
             self.spend(max(0, size_bytes - reservation.size_bytes), now_ms)
             self._earned += max(0, reservation.size_bytes - size_bytes) * _PARTS
@@ -107,8 +109,8 @@ class _Turn(Generic[Key]):
 
 
 class ThrottledPartitions(Generic[Key]):
-    """The throttled partitions of one fetcher. They take turns: one asks for a portion, and all
-    others for no bytes."""
+    """The throttled partitions of one fetcher. They take turns: one requests a portion, while all
+    others request zero bytes."""
 
     def __init__(self, quota: ReplicationQuota, max_bytes: int) -> None:
         """`max_bytes` is the most that a partition may ask for, however high the rate is."""
@@ -118,7 +120,7 @@ class ThrottledPartitions(Generic[Key]):
         self._reservation: Reservation | None = None
         self._turn: _Turn[Key] | None = None
         self._last_bytes = 0
-        """What the last turn has brought. Batches may be much larger than a portion."""
+        """How many bytes the last turn fetched. Batches can be much larger than a portion."""
 
     def __bool__(self) -> bool:
         return bool(self._queue)
@@ -129,7 +131,7 @@ class ThrottledPartitions(Generic[Key]):
         return self._turn.max_bytes if self._turn is not None and self._turn.key == key else 0
 
     def remove(self, key: Key, now_ms: int) -> None:
-        """A partition is not throttled, or is not fetched for now."""
+        """Remove a partition that is no longer throttled, or is not being fetched for now."""
         self._queue.pop(key, None)
         if not self._queue or (self._turn is not None and self._turn.key == key):
             self._end_turn(0, now_ms)
@@ -139,8 +141,8 @@ class ThrottledPartitions(Generic[Key]):
         self._end_turn(0, now_ms)
 
     def wait_ms(self, now_ms: int) -> int | None:
-        """The time until the next turn, which is reserved by this; None if no partition is
-        throttled, or one has its turn."""
+        """Reserve the next turn, and return the time until it starts. Returns None if no partition
+        is throttled, or a turn is in progress."""
         if not self._queue or self._turn is not None:
             return None
         if self._reservation is None:
@@ -158,8 +160,9 @@ class ThrottledPartitions(Generic[Key]):
         return self._turn.key
 
     def on_records(self, key: Key, size_bytes: int, now_ms: int) -> bool:
-        """Records have arrived. Returns whether they were those of a turn, which ends with them.
-        Others are free: a leader sends them because writes wait for this follower."""
+        """Record that records have arrived. Returns whether they belong to the current turn, which
+        they end. Other records are free, because a leader sends them only when writes are waiting
+        for this follower."""
         if self._turn is None or self._turn.key != key:
             return False
         self._queue[key] = self._queue.pop(key)

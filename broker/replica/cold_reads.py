@@ -37,16 +37,17 @@ THREADS = 4
 """Loads that run at a time in each lane."""
 
 MISSES_MAX = 200
-"""Loads for one read, after which the event loop waits for the disk after all. A lookup by time in
-a segment of a gigabyte needs some forty."""
+"""The most loads for one read, after which the event loop blocks on the disk instead. A timestamp
+lookup in a 1 GB segment needs about forty."""
 
 BACKGROUND_MAX = 10_000
-"""Reads that `begin` queues. Further readers are told to try again after AGAIN_S."""
+"""How many reads `begin` queues. Any further readers are told to retry after AGAIN_S."""
 AGAIN_S = 0.1
 
 HANG_MS = 9_000
-"""A disk hangs if loads are under way, and none has got a piece for this long. That is the default
-of `broker.session.timeout.ms`, after which a broker with a blocked event loop is fenced."""
+"""The disk counts as hanging if loads are running, but none has made progress for this long. This
+matches the default `broker.session.timeout.ms`, after which a broker with a blocked event loop is
+fenced."""
 
 Rehearsal = Callable[[], object]
 
@@ -55,9 +56,9 @@ class Lane(Enum):
     """Which threads load the data."""
 
     WRITES = "cold-writes"
-    """Writes wait for the read: that of an append, an in-sync follower, or a coordinator."""
+    """Reads that writes are waiting for: those of appends, in-sync followers and coordinators."""
     LOOKUPS = "cold-lookups"
-    """Lookups by time, which read little, and whose clients soon give up."""
+    """Timestamp lookups, which read little, and whose clients give up quickly."""
     REPLAYS = "cold-replays"
     """Consumers, followers that are catching up, and background work."""
 
@@ -66,8 +67,8 @@ _POOLS = {lane: ThreadPoolExecutor(THREADS, thread_name_prefix=lane.value) for l
 
 
 def miss_of(rehearse: Rehearsal) -> NotCachedError | None:
-    """What a read lacks now; None if it would not wait for the disk. That includes a read that
-    fails: the real one meets the same error, and handles it."""
+    """Return the cache miss that a read would hit now, or None if it would not wait for the disk. A
+    failing read also returns None, because the real read will hit the same error and handle it."""
     try:
         with suppress(OSError, StorageError, ApiError, CorruptBatchError), cached_only():
             rehearse()
@@ -84,10 +85,10 @@ class ColdReads:
         self._free_threads = {lane: asyncio.Semaphore(THREADS) for lane in Lane}
         self._background: dict[Hashable, asyncio.Task[bool]] = {}
         self._turned_away: dict[Callable[[bool], None], None] = {}
-        """The readers that are to try again; see BACKGROUND_MAX."""
+        """The readers that have been told to retry; see BACKGROUND_MAX."""
         self._running = 0
         self._progress_ms = 0
-        """When a load last got a piece, or began while none was running."""
+        """When a load last made progress, or started while no other was running."""
         self._was_hanging = False
 
     def is_hanging(self) -> bool:
@@ -104,16 +105,17 @@ class ColdReads:
         return is_hanging
 
     async def load(self, rehearse: Rehearsal, lane: Lane) -> bool:
-        """Load all that a read needs. It has no deadline, since a disk cannot be interrupted: the
-        caller may cancel it.
+        """Load everything that a read needs. There is no deadline, because a disk read cannot be
+        interrupted, but the caller may cancel the wait.
 
         Returns:
             Whether the read will not wait for the disk now. If the disk has returned an error, or
             after MISSES_MAX loads, the caller has to read anyway.
         """
         free_threads = self._free_threads[lane]
-        # First the thread: a miss holds a file descriptor, and thousands may be waiting. The read
-        # keeps the thread, or it would queue behind all of them again after each of its misses.
+        # Acquire the thread first, because a miss holds a file descriptor, and thousands of reads
+        # may be waiting. The read then keeps the thread, or it would queue behind all of them again
+        # after each miss.
         await free_threads.acquire()
         loading = None
         try:
@@ -155,8 +157,8 @@ class ColdReads:
     def begin(
         self, key: Hashable, rehearse: Rehearsal, lane: Lane, on_ended: Callable[[bool], None]
     ) -> None:
-        """`load` in the background, unless that is under way for this key. `on_ended` gets its
-        result."""
+        """Run `load` in the background, unless it is already running for this key. `on_ended`
+        receives its result."""
         if (key, lane) in self._background:
             return
         if lane is Lane.REPLAYS and len(self._background) >= BACKGROUND_MAX:
@@ -186,7 +188,7 @@ class ColdReads:
     ) -> None:
         del self._background[key]
         if not task.cancelled():
-            # After a bug in the rehearsal, the real read meets it, and reports it.
+            # If the rehearsal hit a bug, the real read hits it too, and reports it.
             on_ended(task.exception() is None and task.result())
 
     async def close(self) -> None:

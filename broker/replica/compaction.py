@@ -54,25 +54,24 @@ Parameters = ParamSpec("Parameters")
 Answer = TypeVar("Answer")
 
 CHUNK_BYTES = 64 * 1024
-"""Bytes that are decoded at a time: the largest unit that other users of the thread have to wait
-for."""
+"""How many bytes are decoded at a time, which bounds the wait for other users of the thread."""
 
 PAUSE_MS_MAX = 1_000
-"""After this time, a new log.cleaner.backoff.ms has an effect."""
+"""The longest time until a new log.cleaner.backoff.ms takes effect."""
 
 READS_MAX = 3
-"""Reads at the same offset. The first one may meet a damaged header, and have it repaired."""
+"""The most reads at the same offset. The first may hit a corrupt header and have it repaired."""
 
 
 class _Progress:
-    """Watches a loop that reads a log."""
+    """Detects a loop that reads a log without making progress."""
 
     def __init__(self) -> None:
         self._offset = LOG_START
         self._reads = 0
 
     def on_read(self, offset: Offset) -> None:
-        """The loop is about to read at this offset.
+        """Record that the loop is about to read at this offset.
 
         Raises:
             RuntimeError: It does not advance.
@@ -96,10 +95,10 @@ def dirty_part(
     """The part of a log that is worth compacting now; None if there is none.
 
     Args:
-        closed: All segments but the active one, the oldest first. All their records are committed,
-        and their transactions have ended.
+        closed: All segments but the active one, oldest first. All their records are committed, and
+            their transactions have ended.
         cleaned_up_to: The end offset of the last compaction.
-        now_ms: Since 1970.
+        now_ms: Milliseconds since the Unix epoch.
         config: The topic's configuration.
     """
     end = cleaned_up_to
@@ -127,8 +126,8 @@ def dirty_part(
 
 
 def _age_ms(segment: Segment, timestamp_ms: int, now_ms: int) -> int:
-    """The age of one of the segment's timestamps. If it has none, that of its file, as in Kafka.
-    Without records, it is as old as can be."""
+    """Return the age of one of the segment's timestamps. As in Kafka, a segment without timestamps
+    uses its file's age. A segment without records counts as infinitely old."""
     if timestamp_ms == NO_TIMESTAMP and segment.file.has_records:
         timestamp_ms = segment.file.modified_ms
     return now_ms + segment.added_ms - timestamp_ms
@@ -147,7 +146,8 @@ class Compaction:
 
     @property
     def last_round_age_ms(self) -> int:
-        """The time since `run` has last been through all partitions; 0 if compaction is off."""
+        """The time since `run` last completed a round of all partitions, or 0 if compaction is
+        off."""
         is_on = self._config.log_cleaner_enable
         return self._clock.monotonic_ms() - self._round_ended_ms if is_on else 0
 
@@ -171,9 +171,9 @@ class Compaction:
             waited_ms += pause_ms
 
     async def compact_all(self) -> None:
-        """Compact everything that is old enough, as if it had never been compacted: a test does not
-        want to produce more records first. Internal topics are omitted, because nobody would notice
-        it."""
+        """Compact everything that is old enough, as if it had never been compacted, so that a test
+        need not produce more records first. Internal topics are skipped, because a test would not
+        see the difference."""
         for partition in list(self._partitions):
             is_internal = partition.name.topic.startswith("__")
             if self._config.log_cleaner_enable and _is_compacted(partition) and not is_internal:
@@ -181,8 +181,8 @@ class Compaction:
                     await self.compact(partition, again=True)
 
     async def compact(self, partition: Partition, *, again: bool = False) -> None:
-        """Compact the partition, if it is worth it. Errors are logged, and the next round tries
-        again. `again`: include what was compacted before."""
+        """Compact the partition if that is worthwhile. Errors are logged, and the next round
+        retries. With `again`, the already compacted part is included."""
         async with self._compacting:
             if not partition.usable:  # It may have been deleted during the wait.
                 return
@@ -221,7 +221,7 @@ class Compaction:
             _log.warning("failed to compact log", partition=partition.name, error=error)
             partition.on_damage(error)
         except (OSError, StorageError, ApiError, CorruptBatchError) as error:
-            # The last two: the log was truncated, and perhaps filled again.
+            # The last two mean that the log was truncated, and perhaps refilled.
             if not log.is_closed:  # Otherwise its topic was deleted.
                 _log.warning("failed to compact log", partition=partition.name, error=error)
 
@@ -288,8 +288,9 @@ class Compaction:
 
 
 async def save_producers_up_to(partition: Partition, offset: Offset) -> None:
-    """Let the snapshot of the producer state cover the records before `offset`, which are about to
-    be removed. A disk error is passed to the partition: a full disk must not prevent a removal."""
+    """Make the producer state snapshot cover the records before `offset`, which are about to be
+    removed. A disk error is passed to the partition rather than raised, because a full disk must
+    not prevent a removal."""
     log = partition.log
     if partition.usable and partition.producers.has_state and log.snapshot_end < offset:
         try:
@@ -313,12 +314,12 @@ def _is_compacted(partition: Partition) -> bool:
 
 
 def _is_obsolete(partition: Partition, stamp: LogStamp) -> bool:
-    """Whether a pass has to end, because its log is gone, or was truncated or copied anew."""
+    """Whether a pass has to stop, because its log was deleted, truncated or copied afresh."""
     return not partition.usable or not stamp.is_current
 
 
 async def _next(partition: Partition, latest: LatestOffsets, end: Offset) -> bytes:
-    """The next batches before `end`; nothing, if a damaged one was skipped."""
+    """Return the next batches before `end`, or nothing if a corrupt batch was skipped."""
     try:
         return await _read_chunk(partition, latest.end, end)
     except CorruptLogError:
@@ -346,8 +347,8 @@ async def _run_at_half_speed(
 async def _rewrite(
     partition: Partition, old: Sequence[Segment], cleaner: Cleaner, stamp: LogStamp
 ) -> int:
-    """Compact some of the segments, from the first one on, into a single new one, which replaces
-    them. As many are taken as fit into one segment, so that no small files are left.
+    """Compact the first few segments into a single new one, which replaces them. It takes as many
+    as fit in one segment, so that no small files are left.
 
     Returns how many were replaced; 0 if they were deleted meanwhile, or are still needed, or if
     the log was truncated.
@@ -401,7 +402,7 @@ async def _rewrite(
 
 
 def _read_unverified(segment: Segment, offset: Offset) -> bytes:
-    """The batch that contains `offset`, and is damaged."""
+    """Read the corrupt batch that contains `offset`."""
     position = segment.indexes.position_of(offset)
     return segment.file.read(position, segment.file.batch_end(position))
 
@@ -432,7 +433,8 @@ def _finish(new: Segment, cleaner: Cleaner) -> None:
 
 
 def _inherit_age(new: Segment, old: Sequence[Segment]) -> None:
-    """Records without timestamps are as old as their file, which compaction must not renew."""
+    """Give the new file the old file's age, since records without timestamps are aged by their
+    file."""
     new.file.set_modified(max(segment.file.modified_ms for segment in old))
     new.file.sync()
 

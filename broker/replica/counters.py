@@ -6,13 +6,13 @@ from dataclasses import dataclass
 from klamm.common.ids import Offset
 
 CHANGE_BYTES = 1 << 40
-"""Stands for changes other than appended records: more than the `min.bytes` of any fetch, so that
-every waiting fetch is answered."""
+"""The byte count for any change other than an append. It exceeds any fetch's `min.bytes`, so every
+waiting fetch is answered."""
 
 
 class ReadableBytes:
-    """Counts that only grow. How much has arrived since a fetch began to wait is the difference
-    between two values."""
+    """Monotonic byte counters. The difference between two values is how much has arrived since a
+    fetch started waiting."""
 
     def __init__(self) -> None:
         self.appended = 0
@@ -26,8 +26,8 @@ class ReadableBytes:
         self._segment = Offset(0)
 
     def on_appended(self, size_bytes: int, end_offset: Offset, segment: Offset) -> None:
-        """`segment` is the base offset of the active segment. A new one is a change, because a
-        fetch in the former one has nothing more to wait for."""
+        """`segment` is the active segment's base offset. A new segment counts as a change, because
+        a fetch in the previous one has nothing more to wait for."""
         if segment != self._segment:
             self._segment = segment
             self.appended += CHANGE_BYTES
@@ -46,7 +46,7 @@ class ReadableBytes:
         self.loaded += CHANGE_BYTES
 
     def on_changed(self) -> None:
-        """Something else has changed, of which all readers have to know, such as the leader."""
+        """Record any other change that all readers need to know about, such as a new leader."""
         self.appended += CHANGE_BYTES
         self.committed = self.appended
         self._uncommitted.clear()

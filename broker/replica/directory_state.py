@@ -48,16 +48,16 @@ from klamm.common.metadata.image import PartitionImage
 
 
 class State(Enum):
-    """What is on the disk under the name of a partition, and what this broker does with it."""
+    """What is on disk under a partition's name, and how this broker is using it."""
 
     ABSENT = auto()
     """There is no directory."""
     NO_ROOM_TO_CREATE = auto()
-    """There is none, because the disk was full or too many files were open."""
+    """There is no directory, because the disk was full or too many files were open."""
     CREATION_FAILED = auto()
-    """There is none, because of another error. The next change of the topic tries again."""
+    """There is no directory, because of some other error. The topic's next change retries."""
     RENAMED = auto()
-    """There is none any more, but a thread is in a call with its path (`directory_files`)."""
+    """The directory is gone, but a thread is still using its path (`directory_files`)."""
     LOADED = auto()
     """Its log is open, but no replica uses it yet."""
     IN_USE = auto()
@@ -67,7 +67,7 @@ class State(Enum):
     NO_ROOM_TO_OPEN = auto()
     """Its log could not be opened because the disk was full. Nothing is lost."""
     OPENING = auto()
-    """A thread is trying again to open its log."""
+    """A thread is retrying to open its log."""
     UNREADABLE = auto()
     """Its log could not be opened for another reason. It is left as it is."""
     UNIDENTIFIED = auto()
@@ -104,7 +104,7 @@ class Action(Enum):
     REPORT_LOSS = auto()
     """Tell the controllers that the replica may lack records, and wait."""
     KEEP_AS_STRAY = auto()
-    """Rename it for a person to look at. Then decide again."""
+    """Rename it for an operator to inspect, and then decide again."""
     DELETE = auto()
     """Rename it, and remove it later. Then decide again."""
     FORGET = auto()
@@ -129,7 +129,7 @@ class Directory(NamedTuple):
 
 
 class Assignment(NamedTuple):
-    """A partition that the metadata assign to this broker."""
+    """A partition that the metadata assigns to this broker."""
 
     topic_id: TopicId
     partition: PartitionImage
@@ -138,7 +138,7 @@ class Assignment(NamedTuple):
 class Verdict(NamedTuple):
     action: Action
     reason: str = ""
-    """For the log: why the directory is kept as a stray, or waits for a person."""
+    """Why the directory is kept as a stray or needs an operator, for the log."""
 
 
 def decide(
@@ -154,7 +154,7 @@ def decide(
     Args:
         assignment: The partition with the directory's name; None if it does not exist, or has no
             replica on this broker.
-        is_history_followed: The metadata continue the history that the log directory has followed.
+        is_history_followed: The metadata continues the history that the log directory has followed.
         are_losses_reported: The controllers know which replicas of this broker lack records.
     """
     if directory.state in (State.OPENING, State.RENAMED):
@@ -182,7 +182,8 @@ def _check(
     """Compare the epoch of a log's last record with the metadata."""
     would_continue = last_epoch == partition.leader_epoch and partition.leader == me
     if last_epoch > partition.leader_epoch or (would_continue and not is_history_followed):
-        # Replicas compare their logs by epochs, and recovery takes a lower one for damage.
+        # Replicas compare their logs by epoch, and recovery treats a decreasing epoch as
+        # corruption.
         reason = (
             f"its log has leader epoch {last_epoch}, but the controllers have only reached "
             f"{partition.leader_epoch}: they seem to be running on an old copy of their disks"
@@ -206,8 +207,8 @@ def _decide_unassigned(state: State, is_history_followed: bool) -> Verdict:
 
 
 def _decide_before_truncation(partition: PartitionImage, me: NodeId) -> Verdict:
-    """For a log whose records are from before an unclean election, or a restore, on a disk that has
-    been away. It may have the only copy of them, and a follower would delete them."""
+    """Decide about a log that predates an unclean election or a restore, on a disk that has been
+    away. It may hold the only copy of its records, which it would delete as a follower."""
     if partition.leader == me:
         return Verdict(Action.OPEN)
     if partition.leader == NO_NODE:  # It may be elected, and so might an empty successor.
@@ -219,6 +220,6 @@ def _decide_before_truncation(partition: PartitionImage, me: NodeId) -> Verdict:
 
 
 def _can_copy(partition: PartitionImage, me: NodeId) -> bool:
-    """Whether an empty log may take this replica's place: another broker leads, and the controllers
-    know that this one lacks records until it has caught up."""
+    """Whether an empty log may replace this replica: another broker leads, and the controllers know
+    that this one is incomplete until it has caught up."""
     return me in partition.lost and partition.leader not in (NO_NODE, me)

@@ -22,8 +22,8 @@ PARTITION_BYTES = 16 * 1024
 """Added to the reserve for each partition: a block for each of its small files."""
 
 CHECKS_PER_RESERVE = 64
-"""The free space is read again after writes of the reserve divided by this number. Other brokers
-may be filling the same disk."""
+"""The free space is reread whenever the reserve divided by this number has been written, because
+other brokers may be filling the same disk."""
 
 SEGMENT_SHARE = 16
 SEGMENT_BYTES_MIN = 1024 * 1024
@@ -32,7 +32,7 @@ Only whole segments are deleted, so one that fills the disk would leave retentio
 
 
 class Priority(Enum):
-    """Who writes. The value is the share of the reserve that must stay free."""
+    """The kind of writer. The value is the share of the reserve that must stay free."""
 
     CLIENTS = 1.0
     UPKEEP = 0.5
@@ -62,7 +62,7 @@ class DiskReserve:
         self._unchecked_bytes = 0
         """Bytes that may be written before the free space is read again."""
         self._refused_bytes = 0
-        """The size of the last write of a client that was refused, until it would fit."""
+        """The size of the last rejected client write, until it would fit."""
 
     def take(self, size_bytes: int, priority: Priority) -> None:
         """Check that `size_bytes` may be written now, and count them as used.
@@ -86,8 +86,8 @@ class DiskReserve:
         """Read the free space, which other processes change, too.
 
         Raises:
-            NoSpaceError: The disk is full for clients: there is no room for the write that was
-                refused last, or for any.
+            NoSpaceError: The disk is full for clients: there is no room for the last rejected
+                write, or for any write.
         """
         free_bytes, reserve_bytes = self._measure()
         if free_bytes - reserve_bytes < max(self._refused_bytes, 1):
@@ -107,7 +107,7 @@ class DiskReserve:
         return free_bytes, min(wanted_bytes, total_bytes // RESERVE_SHARE)
 
     def _read_room(self) -> tuple[int, int]:
-        """A file system that does not tell its size counts as unlimited: writes report its
+        """A file system that does not report its size counts as unlimited. Writes will report its
         errors."""
         try:
             free_bytes, total_bytes = self._room()

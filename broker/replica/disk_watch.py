@@ -30,7 +30,8 @@ REPORT_CHECK_S = 0.01
 FAILED = frozenset(
     {errno.EIO, errno.EROFS, errno.ENODEV, errno.ENXIO, errno.ESHUTDOWN, errno.ESTALE}
 )
-"""The errors of a failed file system. A full disk and too many open files are not among them."""
+"""The errors that indicate a failed file system, as opposed to a full disk or too many open
+files."""
 
 
 class DiskWatch:
@@ -63,7 +64,7 @@ class DiskWatch:
         """
         while True:
             await asyncio.sleep(PROBE_INTERVAL_S)
-            # A single error may be that of one block.
+            # A single error may affect just one block.
             error = await self._probe() and await self._probe()
             if error is not None:
                 break

@@ -13,7 +13,7 @@ JUST_FENCED_MS = 3_000
 
 
 class JustFenced:
-    """Recently fenced brokers, as one broker has seen it in the metadata."""
+    """The recently fenced brokers, as one broker has seen them in the metadata."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock

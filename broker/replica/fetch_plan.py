@@ -37,12 +37,12 @@ from klamm.common.protocol.messages.fetch import (
 )
 
 BACKOFF_MIN_MS = 2
-"""First pause after a refusal, in milliseconds: a new leader may not know yet that it leads. For a
-partition it doubles with each refusal, up to `replica.fetch.backoff.ms`."""
+"""The first backoff after a rejection, in milliseconds, since a new leader may not know yet that it
+leads. It doubles with each rejection of a partition, up to `replica.fetch.backoff.ms`."""
 
 FLUSH_POLL_MS = 20
-"""The limit of a long poll while a log is flushed. Its replica joins the ISR only when the next
-request has told the leader that the flush has ended."""
+"""The longest poll while a log is being flushed. The replica joins the ISR only after the next
+request has told the leader that the flush is done."""
 
 Key = tuple[TopicId, int]
 
@@ -70,7 +70,8 @@ class Replica(Protocol):
 class FetchState(Enum):
     FETCHING = auto()
     FLUSHING = auto()
-    """Its log is flushed so that it can join the ISR. If writes may wait, it is fetched, too."""
+    """Its log is being flushed so that it can join the ISR. If writes may be waiting, it is still
+    fetched."""
     BACKING_OFF = auto()
     """It is not in the session."""
 
@@ -84,16 +85,17 @@ class _Followed:
     asked: FetchPosition | None = None
     """The position in the last request that had this partition."""
     leader_high_watermark: Offset | None = None
-    """The one in the last response; None before the first one on this connection."""
+    """The high watermark in the last response, or None before the first one on this connection."""
     may_be_awaited: bool = False
-    """Whether the leader may take it for in sync or caught up, so that writes wait for its rows."""
+    """Whether the leader may consider it in sync or caught up, so that writes wait for its
+    fetches."""
 
 
 @dataclass(slots=True)
 class _Session:
-    """The fetch session with the leader. Another one begins with a new connection, and when this
-    broker has a new epoch: a leader adds no replica to an ISR that has last fetched with an old
-    one."""
+    """The fetch session with the leader. A new one starts with each connection, and with each new
+    broker epoch, because a leader does not add a replica to an ISR if it last fetched with an old
+    epoch."""
 
     broker_epoch: int = -1
     session_id: int = NO_SESSION
@@ -101,13 +103,13 @@ class _Session:
     rows: dict[Key, FetchPartition] = field(default_factory=dict)
     """Partitions of the session, as they were last sent."""
     to_repeat: set[Key] = field(default_factory=set)
-    """Partitions to send even if their rows are unchanged. They stay in `rows`, because the leader
-    has to be told if they are no longer followed. For membership only."""
+    """The partitions to send even if their rows are unchanged. They stay in `rows`, because the
+    leader has to be told if they are no longer followed. Never iterated over."""
 
 
 @dataclass(slots=True)
 class Draft:
-    """A request that is being made. With thousands of partitions, that takes several steps."""
+    """A request under construction. With thousands of partitions, that takes several steps."""
 
     due: list[Key]
     """The caller passes each of these partitions to `FetchPlan.add` or `FetchPlan.leave_out`."""
@@ -131,7 +133,7 @@ class FetchPlan:
         """Partitions that may have to be added to the next request, or removed from the session."""
         self._throttle = throttle
         self._throttle_changes = throttle.changes
-        self._max_bytes = config.replica_fetch_max_bytes or 1  # 0 says that it is throttled.
+        self._max_bytes = config.replica_fetch_max_bytes or 1  # 0 would mean that it is throttled.
         self._throttled = ThrottledPartitions[Key](throttle.quota, self._max_bytes)
         self._session = _Session()
         self._first = 0
@@ -155,16 +157,17 @@ class FetchPlan:
         self._changed[key] = None
 
     def is_fetched(self, key: Key) -> bool:
-        """Whether a partition is followed, and does not back off."""
+        """Whether a partition is followed, and is not backing off."""
         followed = self._followed.get(key)
         return followed is not None and followed.state is not FetchState.BACKING_OFF
 
     def on_changed(self, key: Key) -> None:
-        """A replica has changed without a response. The next request looks at it again."""
+        """Note that a replica has changed without a response, so that the next request reconsiders
+        it."""
         self._changed[key] = None
 
     def on_flushed(self, key: Key) -> None:
-        """A flush that `add` has asked for has ended, or has failed."""
+        """Note that a flush requested by `add` has finished or failed."""
         if key in self._flushing:
             self._set_state(key, FetchState.FETCHING)
         self._changed[key] = None
@@ -203,10 +206,11 @@ class FetchPlan:
         return Draft(due)
 
     def add(self, draft: Draft, key: Key, replica: Replica, now_ms: int) -> bool:
-        """Put the row of a partition that `is_fetched` into a request, unless the leader has it.
+        """Add the row of a partition that `is_fetched` to a request, unless the leader already has
+        it.
 
         Returns:
-            Whether the caller has to have the log flushed, and to call `on_flushed` afterwards.
+            Whether the caller has to flush the log, and then call `on_flushed`.
         """
         followed = self._followed[key]
         position = replica.fetch_position()
@@ -227,7 +231,7 @@ class FetchPlan:
             unflushed_records=position.fetch_offset - replica.flushed_offset,
         )
         if self._throttle.quota.rate is not None:
-            # One that has caught up may be in the ISR before this broker's metadata say so.
+            # A replica that has caught up may be in the ISR before this broker's metadata says so.
             is_in_sync = replica.is_in_isr or _has_caught_up(followed, row)
             if not is_in_sync and self._throttle.applies_to(replica.name):
                 row.partition_max_bytes = self._throttled.max_bytes(key)
@@ -248,7 +252,7 @@ class FetchPlan:
         return begins_flush
 
     def _begins_flush(self, draft: Draft, key: Key, row: FetchPartition) -> bool:
-        """Let a replica outside the ISR become FLUSHING, if that is due. Returns whether it is."""
+        """Move a replica outside the ISR to FLUSHING, if that is due. Returns whether it was."""
         followed = self._followed[key]
         if not row.unflushed_records:
             return False
@@ -261,7 +265,7 @@ class FetchPlan:
         return True
 
     def leave_out(self, draft: Draft, key: Key) -> None:
-        """Let a request remove a partition from the session, if it is there."""
+        """Make a request remove a partition from the session, if it is in it."""
         self._session.to_repeat.discard(key)
         if self._session.rows.pop(key, None) is not None:
             topic_id, index = key
@@ -299,14 +303,14 @@ class FetchPlan:
                 self._session.to_repeat.add(key)
 
     def _all_in_turn(self) -> list[Key]:
-        """All partitions, beginning with another one each time: if responses are always full, each
-        has its turn."""
+        """Return all partitions, starting with a different one each time, so that each gets a turn
+        even if responses are always full."""
         keys = list(self._followed)
         self._first = (self._first + 1) % len(keys)
         return keys[self._first :] + keys[: self._first]
 
     def _wait_ms(self, now_ms: int) -> int:
-        if self._changed:  # While this request was made.
+        if self._changed:  # It changed while this request was being built.
             return 0
         wait_ms = self._config.replica_fetch_wait_max_ms
         if self._flushing:
@@ -324,17 +328,17 @@ class FetchPlan:
         return not self._session.rows
 
     def end_session(self) -> None:
-        """Let the next request begin a new session, with all partitions."""
+        """Make the next request start a new session, with all partitions."""
         self._session = _Session()
 
     def on_connected(self) -> None:
-        """There is a new connection, perhaps to another process of the leader."""
+        """Handle a new connection, which may be to a new leader process."""
         self.end_session()
         for followed in self._followed.values():
             followed.leader_high_watermark = None
 
     def on_response(self, session_id: int) -> None:
-        """The leader has responded without an error for the whole request."""
+        """Handle a response that has no top-level error."""
         session = self._session
         if session_id == NO_SESSION:
             self.end_session()
@@ -343,8 +347,8 @@ class FetchPlan:
             session.epoch = session.epoch + 1 if session.epoch < EPOCH_MAX else INITIAL_EPOCH + 1
 
     def on_row(self, key: Key) -> FetchPosition | None:
-        """A response has a row for a followed partition. Returns the position that it responds to;
-        None if the row has to be ignored, because the partition was followed anew meanwhile."""
+        """Handle a response's row for a followed partition. Returns the position that it answers,
+        or None if the row must be ignored because the partition has since been followed afresh."""
         followed = self._followed[key]
         if followed.asked is None:
             return None
@@ -352,7 +356,7 @@ class FetchPlan:
         return followed.asked
 
     def on_applied(self, key: Key, leader_high_watermark: Offset) -> None:
-        """A replica has applied its row of a response without an error."""
+        """Note that a replica has applied its row of a response without an error."""
         followed = self._followed[key]
         followed.leader_high_watermark = leader_high_watermark
         followed.backoff_ms = 0
@@ -360,7 +364,8 @@ class FetchPlan:
     # Replication quotas.
 
     def on_records(self, key: Key, size_bytes: int, now_ms: int) -> bool:
-        """Records have arrived for a partition. Returns whether they count against the quota."""
+        """Account for a partition's fetched records. Returns whether they count against the
+        quota."""
         return self._throttled.on_records(key, size_bytes, now_ms)
 
     def _begin_turn(self, now_ms: int) -> None:
@@ -374,7 +379,7 @@ class FetchPlan:
             self._changed[key] = None
 
     def _release(self, key: Key, now_ms: int) -> None:
-        """The partition is not throttled, or is not fetched: it must not keep others waiting."""
+        """Keep a partition that is no longer throttled or fetched from holding up the others."""
         if self._throttled:
             self._throttled.remove(key, now_ms)
 

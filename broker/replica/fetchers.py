@@ -47,7 +47,8 @@ class Fetchers:
         return sum(map(len, self._fetchers.values()))
 
     async def run(self) -> None:
-        """Run the fetchers, also those of partitions that were followed before, until cancelled."""
+        """Run the fetchers until cancelled, including those for partitions that are already
+        followed."""
         async with asyncio.TaskGroup() as tasks:
             self._tasks = tasks
             for leader in self._fetchers:
@@ -58,7 +59,7 @@ class Fetchers:
                 self._tasks = None
 
     def count_unreachable(self) -> int:
-        """The leaders of followed partitions from which nothing can be fetched."""
+        """Count the leaders of followed partitions from which nothing can be fetched."""
         count = sum(fetcher.is_unreachable for fetcher in self._fetchers.values())
         if self._without_listener:
             leaders = {leader for leader, _ in self._leader_of.values()}
@@ -75,7 +76,7 @@ class Fetchers:
         )
 
     def follow(self, partition: FollowedPartition, leader: NodeId, image: MetadataImage) -> None:
-        """Fetch a partition from `leader`; from nobody if that is NO_NODE or has no known
+        """Fetch a partition from `leader`, or stop fetching it if that is NO_NODE or has no known
         address."""
         self.unfollow(partition)
         if leader == NO_NODE:
@@ -99,7 +100,7 @@ class Fetchers:
             fetcher.on_left_isr(partition)
 
     def on_brokers(self, image: MetadataImage) -> None:
-        """Brokers have changed: a leader may have another address, or one for the first time."""
+        """Handle a change of brokers, which may have given a leader a new address, or its first."""
         for leader, fetcher in list(self._fetchers.items()):
             endpoint = self._endpoint(leader, image)
             if endpoint is None or (endpoint.host, endpoint.port) != (fetcher.host, fetcher.port):

@@ -25,9 +25,9 @@ FLUSHES_AT_ONCE = 6
 
 TRIP_LOGS_MAX = 64
 TRIP_S = 0.05
-"""Logs share a trip to a thread, which begins no further flush after this time. With a trip for
-each log, thousands of replicas would join their ISRs a few at a time, and each time would cost a
-fetch, a commit of the controllers, and a new image on every broker."""
+"""Several logs share one trip to a thread, which starts no further flush after this time. With one
+trip per log, thousands of replicas would join their ISRs a few at a time, and each group would cost
+a fetch, a controller commit, and a new image on every broker."""
 
 RETRY_S = 0.2
 """The pause after a failed flush of `FlushQueue`, so that its caller can simply ask again."""
@@ -45,7 +45,7 @@ class Flushing:
         self._since_ms = 0
 
     def on_appended(self, records: int, now_ms: int, config: TopicConfig) -> UnflushedError | None:
-        """Count records that were appended. Returns and raises as `flush_if_due`."""
+        """Count appended records. Returns and raises like `flush_if_due`."""
         if not self._records:
             self._since_ms = now_ms
         self._records += records
@@ -80,7 +80,7 @@ class Flushing:
         return due
 
     def repeat(self) -> None:
-        """The flush failed: have it repeated at the next check."""
+        """Retry a failed flush at the next check."""
         self._records = max(1, self._records)
 
 
@@ -103,14 +103,14 @@ class FlushQueue:
     def __init__(self) -> None:
         self._queue: asyncio.Queue[Log] = asyncio.Queue()
         self._waiting: dict[Log, list[_Callbacks]] = {}
-        """The logs that are in the queue or are being flushed, with all who have asked for that."""
+        """The logs that are queued or being flushed, with the callbacks of everyone who asked."""
 
     def add(self, data: Log, on_failure: OnFailure, on_ended: Callable[[], None]) -> None:
-        """Have all records flushed that a log has now.
+        """Queue a flush of all the records that a log has now.
 
         Args:
-            on_failure: Is called with the error if the flush fails.
-            on_ended: Is called after the flush; if it has failed, only after RETRY_S.
+            on_failure: Called with the error if the flush fails.
+            on_ended: Called after the flush, or RETRY_S later if it failed.
         """
         if data not in self._waiting:
             self._queue.put_nowait(data)
@@ -137,7 +137,7 @@ class FlushQueue:
                 self._on_flushed(data, count, error)
 
     def _on_flushed(self, data: Log, count: int, error: FlushError | None) -> None:
-        """Tell the first `count` callers. The others have asked during the flush, which may have
+        """Notify the first `count` callers. The others asked during the flush, which may have
         missed their records."""
         waiting = self._waiting.pop(data)
         for on_failure, on_ended in waiting[count:]:
@@ -151,8 +151,8 @@ class FlushQueue:
 
 
 def _flush_some(logs: Iterable[Log]) -> list[FlushError | None]:
-    """Flush logs in their order for TRIP_S, and at least one. Returns a result for each log that it
-    has tried: the error, or None."""
+    """Flush logs in order for TRIP_S, but at least one. Returns the error, or None, for each log
+    that was tried."""
     deadline_s = time.monotonic() + TRIP_S
     errors: list[FlushError | None] = []
     for data in logs:

@@ -88,7 +88,7 @@ def by_topic(rows: Iterable[Row]) -> Iterator[Metric]:
 
 
 class Gauges:
-    """Updates the counters by differences, so it remembers the sums of the last tick."""
+    """Updates the counters by their differences, and so remembers the previous tick's sums."""
 
     def __init__(self) -> None:
         self._shown = [0] * len(_COUNTERS)
@@ -96,8 +96,8 @@ class Gauges:
     def show(
         self, partitions: Iterable[Partition], *, is_disk_full: bool, late_before_ms: int
     ) -> None:
-        """Update the metrics. A transaction is late if it has begun before `late_before_ms`, by the
-        monotonic clock."""
+        """Update the metrics. A transaction is late if it began before the monotonic time
+        `late_before_ms`."""
         held = led = under_replicated = under_min_isr = at_min_isr = moving = 0
         damaged = 0
         late = 0
@@ -135,6 +135,6 @@ class Gauges:
         metrics.BROKER_UNDER_MIN_ISR.set(under_min_isr)
         metrics.BROKER_AT_MIN_ISR.set(at_min_isr)
         for counter, now, shown in zip(_COUNTERS, sums, self._shown, strict=True):
-            # The values of deleted partitions are missing in the sum, but a counter cannot go down.
+            # Deleted partitions drop out of the sum, but a counter cannot go down.
             counter.inc(max(0, now - shown))
         self._shown = sums

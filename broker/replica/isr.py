@@ -17,7 +17,7 @@ from klamm.common.ids import NO_EPOCH, Epoch, NodeId, TopicId
 from klamm.common.metadata.records import LogEnd
 
 BROKER_EPOCH_UNKNOWN = -1
-"""In place of a member's broker epoch: the controller does not check it."""
+"""Stands in for a member's broker epoch, and tells the controller not to check it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,7 +71,7 @@ class AlterPartition(Protocol):
 
 
 class LossReports(Protocol):
-    """Reports lost records to the active controller. The response shows only in the metadata."""
+    """Reports lost records to the active controller. The outcome shows only in the metadata."""
 
     @property
     def are_all_received(self) -> bool:
@@ -92,19 +92,18 @@ class LossReports(Protocol):
         it.
 
         Args:
-            leader_epoch: The report is about the leader of this epoch; None: about this broker's
-                own replica.
-            perhaps: It is only known that the end of the log may be missing, because it was not
-                flushed.
-            power_failure: Set if a power failure explains the loss: the replicas whose brokers were
-                active then.
-            last_epoch: In a report about the leader: the epoch of this replica's last batch.
+            leader_epoch: The epoch of the leader that the report is about, or None if it is about
+                this broker's own replica.
+            perhaps: Whether the log's end only may be missing, because it was not flushed.
+            power_failure: If a power failure explains the loss, the replicas whose brokers were
+                active at the time.
+            last_epoch: In a report about the leader, the epoch of this replica's last batch.
         """
         ...
 
     def report_end(
         self, topic_id: TopicId, partition: int, leader_epoch: Epoch, end: LogEnd
     ) -> None:
-        """Report where this broker's log ends, in a leader epoch without a leader. It does not
-        arrive before the losses that were reported earlier."""
+        """Report where this broker's log ends, during a leader epoch that has no leader. The report
+        never overtakes earlier loss reports."""
         ...

@@ -9,7 +9,8 @@ from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.fetch import FetchRequest, FetchResponse
 
 FETCH_VERSION = 17
-"""It has topic ids (13), the replica's broker epoch (15), and Klamm's `unflushed_records`."""
+"""This version has topic ids (13), the replica's broker epoch (15), and Klamm's
+`unflushed_records`."""
 
 
 class Link(Protocol):

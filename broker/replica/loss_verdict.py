@@ -92,7 +92,7 @@ from klamm.common.metadata.image import PartitionImage
 
 
 class LossVerdict(Enum):
-    """Whether a replica has all the committed records that it has had; see the table above."""
+    """Whether a replica still has all its committed records; see the table above."""
 
     COMPLETE = auto()
     PERHAPS_LOST = auto()
@@ -104,7 +104,7 @@ class LossVerdict(Enum):
 
 
 CERTAIN = frozenset({LossVerdict.LOST_BY_POWER_FAILURE, LossVerdict.LOST, LossVerdict.DAMAGED})
-"""The verdicts that records are missing."""
+"""The verdicts that say for certain that records are missing."""
 
 BY_POWER_FAILURE = frozenset(
     {LossVerdict.PERHAPS_LOST_BY_POWER_FAILURE, LossVerdict.LOST_BY_POWER_FAILURE}
@@ -121,12 +121,12 @@ class Saved(NamedTuple):
 
 
 class Evidence(NamedTuple):
-    """All that a broker knows about whether one of its replicas has lost records."""
+    """Everything that a broker knows about whether one of its replicas has lost records."""
 
     state: State
     """The state of the replica's directory."""
     is_checked: bool
-    """Whether the check of the log is over. It says which of the following fields matter."""
+    """Whether the log's check is over, which determines which of the following fields matter."""
 
     # At a check.
     end_offset: Offset = LOG_START
@@ -134,7 +134,7 @@ class Evidence(NamedTuple):
     saved: Saved | None = None
     """None if the log is neither in the checkpoint nor marked."""
     is_of_another_topic: bool = False
-    """The directory has another topic id than the partition."""
+    """The directory's topic id differs from the partition's."""
     is_loss_accepted: bool = False
     """The controllers know that the partition's records are gone, and await an unclean election."""
     is_disk_new: bool = False
@@ -144,7 +144,7 @@ class Evidence(NamedTuple):
     has_lost_power: bool = False
     """The boot id has changed since the last process, which did not shut down gracefully."""
     may_lack_writes: bool = False
-    """Likewise, or the disk is a copy of a running broker's; and that has not been reported yet."""
+    """The same, or the disk is a copy of a running broker's, and that has not been reported yet."""
 
     # After the check.
     has_failed: bool = False
@@ -182,7 +182,7 @@ class Standing(NamedTuple):
     """The replicas whose brokers may have been active when the last process ended, or when the
     disk failed."""
     may_join: bool = False
-    """The log has failed in the present leader epoch, whose leader may count on its last fetch."""
+    """The log failed in the current leader epoch, whose leader may be relying on its last fetch."""
     is_last_leader: bool = False
     """The partition has no leader, and this replica was the last one."""
 
@@ -253,7 +253,7 @@ def _judge_after_check(evidence: Evidence) -> LossVerdict:
 
 
 def report_for(evidence: Evidence, standing: Standing) -> Report | None:
-    """What to report about a replica now, by the module's last table; None if nothing."""
+    """Return what to report about a replica now, if anything, by the module's last table."""
     verdict = judge(evidence)
     if not _is_due(verdict, evidence, standing):
         return None
@@ -283,20 +283,21 @@ def _is_due(verdict: LossVerdict, evidence: Evidence, standing: Standing) -> boo
 
 
 def is_end_needed(partition: PartitionImage, *, is_active: bool, has_lost_power: bool) -> bool:
-    """Whether a broker reports the end of its log of a partition that has no leader. In an ordinary
-    start of a cluster it does not, because the reports would only delay the start. So it has to ask
-    again when it becomes active."""
+    """Whether a broker should report where its log of a leaderless partition ends. During an
+    ordinary cluster start it should not, because the reports would only slow the start down. So the
+    broker has to ask again when it becomes active."""
     return is_active or has_lost_power or not (partition.isr or partition.elr)
 
 
 def is_end_withheld(evidence: Evidence, *, is_awaited: bool) -> bool:
-    """Whether a replica that an unclean recovery awaits leaves its end unreported until its broker
-    restarts. A log that has failed may be intact then, and a damaged end is never forgotten."""
+    """Whether a replica that an unclean recovery is waiting for should withhold its log end until
+    its broker restarts. A failed log may be intact by then, whereas a report of a damaged end is
+    never forgotten."""
     return is_awaited and evidence.has_failed and not evidence.has_damaged_batch
 
 
 def is_end_damaged(evidence: Evidence) -> bool:
-    """Whether a checked replica reports the end of its log as damaged, while its partition has no
-    leader. A log that could not be created for lack of room is merely empty."""
+    """Whether a checked replica of a leaderless partition reports its log end as damaged. A log
+    that could not be created for lack of room is merely empty."""
     is_complete = judge(evidence) is LossVerdict.COMPLETE
     return not is_complete and evidence.state is not State.NO_ROOM_TO_CREATE

@@ -32,20 +32,21 @@ class OldData:
         self._log = log
         self._cold_reads = cold_reads
         self.deferred: Hashable | None = None
-        """The key of the last read that has missed the page cache, and has had no load since."""
+        """The key of the last read that missed the page cache, if no load has followed it."""
         self._wake: Callable[[], None] | None = None
-        """Set only by a load, so that other partitions are in no reference cycle."""
+        """Set only by a load, so that other partitions are not part of a reference cycle."""
         self._is_offline = False
         self._has_load_failed = False
-        """Whether data could not be loaded in a thread, so that the next read that misses the page
-        cache waits for the disk. It then meets the disk's error, if there is one."""
+        """Whether loading in a thread failed. The next read that misses the page cache then blocks
+        on the disk, and gets the disk's error, if there is one."""
         self._deadlines: dict[asyncio.Timeout, None] = {}
         """The deadlines of the requests that wait."""
 
     async def read(
         self, read: Callable[[], Result], lane: Lane = Lane.REPLAYS, timeout_s: float | None = None
     ) -> Result:
-        """Call `read`, which only reads this log. If it needs the disk, wait for a thread first.
+        """Call `read`, which must only read this log. If it needs the disk, first wait for a thread
+        to load the data.
 
         Meanwhile, records may be appended, expire or be compacted, and the role may change.
 
@@ -82,9 +83,9 @@ class OldData:
     def begin_preload(
         self, key: Hashable, rehearse: Rehearsal, lane: Lane, wake: Callable[[], None]
     ) -> bool:
-        """Load what `rehearse` reads in the background, unless that is under way for this key, and
-        then call `wake`, which wakes all readers of the log. Returns False if the caller has to
-        wait for the disk instead."""
+        """Load what `rehearse` reads in the background, unless that is already running for this
+        key, and then call `wake`, which wakes all the log's readers. Returns False if the caller
+        has to block on the disk instead."""
         if key == self.deferred:
             self.deferred = None
         if self._has_load_failed:
@@ -100,11 +101,11 @@ class OldData:
         self._wake()
 
     def is_loading(self, key: Hashable) -> bool:
-        """Whether `begin_preload` has a load for this key under way in the lane of replays."""
+        """Whether `begin_preload` is running a load for this key in the replay lane."""
         return self._cold_reads.is_under_way((self, key), Lane.REPLAYS)
 
     def fail_requests(self) -> None:
-        """End the waits of all requests, because their clients should turn to another broker."""
+        """Fail all waiting requests, because their clients should switch to another broker."""
         for deadline in self._deadlines:
             if not deadline.expired():
                 deadline.reschedule(asyncio.get_running_loop().time())

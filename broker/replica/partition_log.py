@@ -64,8 +64,8 @@ class PartitionLog:
         self.retention = Retention(data, log_start_offset)
         self.flushing = Flushing(data)
         self.is_new_copy = False
-        """Whether all batches have come from the present leader, in its leader epoch and since this
-        process began. Only then has that leader kept every tombstone and marker that they need."""
+        """Whether all batches came from the current leader, in its leader epoch, since this process
+        started. Only then has that leader kept every tombstone and marker that they need."""
         self.holds_expired = False
         """Whether compaction keeps expired tombstones or markers, since a follower lacks them."""
         self._name = name
@@ -83,8 +83,8 @@ class PartitionLog:
         """Append a batch as the leader. `headers` has only its header, with the offset.
 
         Returns:
-            The error if the batch is in the log, but could not be flushed as `flush.messages`
-            requires, and the flush has to be repeated.
+            An error if the batch is in the log, but could not be flushed as `flush.messages`
+            requires. The flush then has to be retried.
 
         Raises:
             NoSpaceError: Nothing was appended.
@@ -101,12 +101,12 @@ class PartitionLog:
         return self.flushing.on_appended(header.records_count, now_ms, self.config)
 
     def append_fetched(self, records: bytes | memoryview) -> tuple[int, UnflushedError | None]:
-        """Append what the leader has sent. Returns how many bytes that were, and the error if the
-        flush has to be repeated.
+        """Append the batches that the leader sent. Returns their size in bytes, and an error if the
+        flush has to be retried.
 
         Raises:
-            CorruptBatchError: It does not continue the log, or a checksum is wrong.
-            MissedPurgeError: The log has to be copied anew.
+            CorruptBatchError: A batch does not continue the log, or a checksum is wrong.
+            MissedPurgeError: The log has to be copied afresh.
             NoSpaceError: Nothing was appended.
             StorageError: The disk failed.
         """
@@ -131,8 +131,8 @@ class PartitionLog:
         return size_bytes, self.flushing.on_appended(count, now_ms, self.config)
 
     def _append(self, batches: memoryview, headers: list[BatchHeader] | None = None) -> None:
-        """The log begins a new segment by the timestamps of batches. But they may have none, or the
-        same one for ever, so the clock counts, too."""
+        """Append batches. The log rolls segments by batch timestamps, but those may be missing or
+        never change, so the clock counts too."""
         self.roll_if_open_for(self.log.config.segment_ms)
         self.log.append(batches, headers)
         active = self.log.active_segment
@@ -156,8 +156,8 @@ class PartitionLog:
             self.log.roll()
 
     def _begin_with(self, records: memoryview) -> None:
-        """Begin an empty log at the first batch received: the leader's log start may lie within a
-        batch, and batches are sent whole."""
+        """Start an empty log at the first batch received. The leader's log start offset may lie
+        inside a batch, and batches are sent whole."""
         header = peek_header(records)
         end = self.log.end_offset
         if header.base_offset < end < header.next_offset:
@@ -166,7 +166,7 @@ class PartitionLog:
     # Reads.
 
     def last_stable_offset(self, high_watermark: Offset) -> Offset:
-        """Every transaction that has records below it is committed or aborted."""
+        """Return the offset below which every transaction is committed or aborted."""
         first = self.producers.first_unstable
         if first is None:
             return high_watermark
@@ -194,8 +194,8 @@ class PartitionLog:
         if end is None:
             end = self.log.end_of_slice(start, len(batches.records))
             return self.producers.aborted_between(start, end)
-        # A snapshot may be older than the compaction that has removed a transaction. Without its
-        # marker, a consumer would take the producer's later records for aborted.
+        # A snapshot may predate the compaction that removed a transaction. Without its marker, a
+        # consumer would mistake the producer's later records for aborted ones.
         return [
             transaction
             for transaction in self.producers.aborted_between(start, end)
@@ -211,9 +211,9 @@ class PartitionLog:
         return end if diverges and row.fetch_offset >= self.retention.start else None
 
     def end_of_response(self, fetch_offset: Offset) -> Offset:
-        """Up to which offset a follower gets records in one response: the end of the first one's
-        leader epoch. The leader checks only the epoch of the first batch, and the follower that all
-        others have the same."""
+        """Return the offset at which one response to a follower has to stop: the end of the first
+        record's leader epoch. The leader checks only the first batch's epoch, and the follower
+        checks that all other batches have the same one."""
         epochs = self.log.epochs
         later = bisect_right(epochs.starts, fetch_offset)
         return epochs.starts[later] if later < len(epochs.starts) else epochs.end_offset
@@ -228,14 +228,15 @@ class PartitionLog:
         return self.log.epochs.end_of(epoch)
 
     def instead_of_damage(self, start: Offset, end: Offset) -> bytes:
-        """What a follower gets in place of a damaged batch, so that it can go on behind it."""
+        """Return what a follower gets in place of a corrupt batch, so that it can continue past
+        it."""
         return lost_batch(start, end, self.log.epochs.epoch_at(start))
 
     # Deletions.
 
     def make_older(self, added_since: Callable[[int], int]) -> None:
-        """Make everything older that is stored now. `added_since` returns by how much, for what was
-        stored at a time.
+        """Age everything that is currently stored. `added_since` returns how much to add, given the
+        time at which something was stored.
 
         Raises:
             StorageError.
@@ -256,8 +257,8 @@ class PartitionLog:
         return self.retention.expire(self.config, high_watermark, now_ms, by_time=by_time)
 
     def knows_producers_at(self, offset: Offset) -> bool:
-        """Whether the producer state at `offset` is known, or soon computed: if not, `prepare` has
-        to be done before a truncation. After a restart, it may take the whole log."""
+        """Whether the producer state at `offset` is known, or quick to compute. If not, call
+        `prepare` before truncating. After a restart, computing it may take the whole log."""
         is_prepared = self._preparing == offset and self._prepared is not None
         return is_prepared or self.producers.is_near(offset, self.log)
 
@@ -265,8 +266,8 @@ class PartitionLog:
         return self._preparing == offset
 
     def prepare(self, offset: Offset) -> Iterator[None]:
-        """Begin to compute the producer state at `offset`. The iterator does it, in pieces, and may
-        raise StorageError."""
+        """Start computing the producer state at `offset`. The returned iterator does the work in
+        steps, and may raise StorageError."""
         self._preparing = offset
         self._prepared = None
         return self._replay_up_to(offset, self.log.stamp)
@@ -299,7 +300,8 @@ class PartitionLog:
             CorruptLogError: The log is damaged. It and the state are both truncated, or neither is.
             StorageError: The disk failed.
         """
-        # First, because it may fail, and the partition must not go on with a part of the state.
+        # Do this first, because it may fail, and the partition must not continue with partial
+        # state.
         producers = self._prepared if self._preparing == offset else None
         if producers is None:
             producers = self.producers.truncated(offset, self.log, self._clock.monotonic_ms())
@@ -384,7 +386,7 @@ def _whole_batches(
 
 
 def log_config(config: TopicConfig) -> LogConfig:
-    # segment.jitter.ms avoids that all partitions roll their segments at the same time.
+    # segment.jitter.ms keeps all partitions from rolling their segments at the same time.
     jitter_ms = random.randint(0, min(config.segment_jitter_ms, config.segment_ms - 1))
     segment_ms = config.segment_ms - jitter_ms
     if "compact" in config.cleanup_policy:  # The active segment is never compacted.

@@ -33,21 +33,20 @@ EPOCH_MAX = 32_767
 """The largest producer epoch. Only markers have it: the producer gets a new producer id."""
 
 TRANSACTION_V2 = 2
-"""The transaction version from which on the epoch is raised at the end of every transaction."""
+"""The first transaction version in which the epoch is bumped at the end of every transaction."""
 
 NO_OFFSET = Offset(-1)
 
 REMEMBERED_BATCHES_MAX = 5
 
 PRODUCERS_MAX = 100_000
-"""Limit of producers for each partition. Beyond it, those that were idle the longest are
-removed."""
+"""The maximum number of producers per partition. Beyond it, the longest-idle ones are removed."""
 
 PRODUCERS_MIN = 1_000
-"""The same if a broker has too many producers in all partitions together."""
+"""The lowest that this limit goes when a broker has too many producers in total."""
 
 ALL_PRODUCERS_MAX = 300_000
-"""Limit of producers in all partitions of a broker together. Each takes about a kilobyte."""
+"""The maximum number of producers across all of a broker's partitions. Each takes about 1 KB."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -77,7 +76,7 @@ class Producer:
     coordinator_epoch: int = -1
     """Epoch of the transaction coordinator that wrote the last marker."""
     timestamp_ms: int = -1
-    """The largest timestamp of its last batch, in milliseconds since 1970."""
+    """The largest timestamp in its last batch, in milliseconds since the Unix epoch."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -129,8 +128,8 @@ NO_PRODUCERS: Producers = Map()
 
 
 def check(producers: Producers, batch: Incoming, *, is_new: bool = False) -> Duplicate | ErrorCode:
-    """Whether this batch may be appended. `is_new`: its producer cannot have written to this
-    partition before, in the batch's epoch.
+    """Decide whether this batch may be appended. `is_new` means that its producer cannot have
+    written to this partition before in the batch's epoch.
 
     Returns:
         NONE: It may.
@@ -184,9 +183,9 @@ def check_transaction(
     Args:
         producers: The partition's table.
         batch: The batch's producer fields.
-        verified_at: The value that `last_end` had before the coordinator confirmed that the
-            partition belongs to the open transaction; None if it was not asked. If the value has
-            changed, that transaction has ended meanwhile: the batch would begin another one, which
+        verified_at: The value of `last_end` just before the coordinator confirmed that the
+            partition belongs to the open transaction, or None if it was not asked. If the value has
+            changed, that transaction has since ended, and the batch would open another one that
             nobody would end.
     """
     if not batch.is_transactional:
@@ -274,8 +273,8 @@ def ended(producers: Producers, marker: Marker, offset: Offset, now_ms: int) -> 
 
 
 def last_seen_before(producers: Producers, start: Offset, end: Offset) -> Producers:
-    """The producers of a log that is truncated to `end` whose last batch is then before `start`, as
-    far as their remembered batches show that."""
+    """Return the producers whose last batch is before `start` once the log is truncated to `end`,
+    as far as their remembered batches show."""
     earlier: dict[int, Producer] = {}
     for producer_id, producer in producers.items():
         batches = tuple(batch for batch in producer.batches if batch.last_offset < end)
@@ -294,12 +293,12 @@ def last_seen_before(producers: Producers, start: Offset, end: Offset) -> Produc
 
 
 def adapted_limit(limit: int, count: int) -> int:
-    """The next limit of producers for each partition, so that those with the most producers lose
-    some if there are too many.
+    """Return the next per-partition producer limit. If there are too many producers in total, it
+    makes the partitions with the most producers drop some.
 
     Args:
-        limit: The present one.
-        count: The number of producers in all partitions of the broker.
+        limit: The current limit.
+        count: The number of producers in all of the broker's partitions.
     """
     if count > ALL_PRODUCERS_MAX:
         return max(PRODUCERS_MIN, limit // 2)

@@ -55,11 +55,10 @@ SAVED_TABLES_MAX = 64
 
 REPLAY_READ_BYTES = 1024 * 1024
 NEAR_RECORDS = 1_000
-"""Records that are replayed at once after a truncation."""
+"""The most records that are replayed in one step after a truncation."""
 
 PIECE_BYTES = 64 * 1024
-"""Bytes that are replayed in one iteration of the event loop. With batches of a hundred bytes, they
-take 10 ms."""
+"""How many bytes are replayed per event loop iteration. With 100-byte batches, that takes 10 ms."""
 
 SNAPSHOT_VERSION = 3
 
@@ -89,7 +88,7 @@ class ProducerStateManager:
         """For each unstable transaction that has ended: its first offset, and the offset of its
         marker."""
         self._open_since_ms: dict[Offset, int] = {}
-        """For each open transaction: its first offset, and when this process has learned of it."""
+        """For each open transaction, by first offset: when this process learned of it."""
         self._saved_tables: list[tuple[Offset, Producers]] = []
         self._since_saved = 0
 
@@ -104,8 +103,8 @@ class ProducerStateManager:
         return self._unstable[0] if self._unstable else None
 
     def has_transaction_begun_before(self, time_ms: int) -> bool:
-        """Whether a transaction has been open since before this time of the monotonic clock. One
-        that was found in the log at a start counts from then on."""
+        """Whether a transaction has been open since before this monotonic time. One that was found
+        in the log at startup counts from then."""
         return any(since_ms < time_ms for since_ms in self._open_since_ms.values())
 
     def on_high_watermark(self, high_watermark: Offset) -> None:
@@ -128,8 +127,8 @@ class ProducerStateManager:
         return found
 
     def aborted_predicate(self) -> Callable[[BatchHeader], bool]:
-        """A function that tells whether a batch belongs to an aborted transaction. It uses the
-        present state, and may be called in any thread."""
+        """Return a function that tells whether a batch belongs to an aborted transaction. It
+        captures the current state, and may be called from any thread."""
         return among_aborted(self.aborted)
 
     def take(self, header: BatchHeader, batch: bytes | memoryview, now_ms: int) -> None:
@@ -288,7 +287,7 @@ class ProducerStateManager:
         return log.log_start_offset
 
     def make_older(self, by_ms: int) -> None:
-        """Let producers have been idle for longer."""
+        """Add to every producer's idle time."""
         self.table = self.table.update(
             {
                 id_: replace(producer, seen_ms=producer.seen_ms - by_ms)
@@ -313,8 +312,8 @@ class ProducerStateManager:
         return self.snapshot_encoder(log)()
 
     def snapshot_encoder(self, log: EpochChain) -> Callable[[], bytes]:
-        """Returns a function that encodes the present state. That takes seconds for a hundred
-        thousand producers, and can be done in any thread."""
+        """Return a function that encodes the current state. Encoding takes seconds for a hundred
+        thousand producers, and can run in any thread."""
         end = {"end_offset": log.end_offset, "epoch": log.last_epoch}
         return partial(_encoded, self.table, self.aborted.copy(), end)
 
@@ -366,8 +365,9 @@ def _encoded(table: Producers, aborted: list[Aborted], end: Mapping[str, int]) -
 
 
 def _fits(log: EpochChain, end: OffsetAndEpoch) -> bool:
-    """Whether a snapshot with this end is of the log's history: its last record is in the log, or
-    just before its start. Without an epoch, nothing shows that (Raft, section 5.3)."""
+    """Whether a snapshot with this end belongs to the log's history, meaning that its last record
+    is in the log or just before the log's start. Without an epoch, this cannot be shown (Raft,
+    section 5.3)."""
     return end.epoch != NO_EPOCH and log.holds(end)
 
 

@@ -22,10 +22,10 @@ def preferred(
     """The follower that a consumer should read from; NO_NODE if it is the leader itself.
 
     Args:
-        state: The leader's.
+        state: The leader's state.
         offset: The consumer's fetch offset.
         rack: The consumer's rack.
-        start_of: The log start offset of a follower.
+        start_of: Returns a follower's log start offset.
     """
     if rack_of(state.epoch_state.me) == rack:
         return NO_NODE

@@ -27,11 +27,11 @@ from klamm.common.ids import TopicId, TopicPartition
 from klamm.common.metadata.topic_names import NAME_CHARACTERS_MAX
 
 GIVEN_UP_MS = 5_000
-"""Several times the longest pause between retries, with the defaults of the common clients."""
+"""Several times the longest retry backoff that common clients use by default."""
 
 REFUSALS_MAX = 50_000
-"""Limit for a broker. Beyond it, those of the partition that has been idle for the longest time are
-forgotten. Each takes less than a kilobyte."""
+"""The limit per broker. Beyond it, the longest-idle partition's rejections are forgotten. Each
+takes less than a kilobyte."""
 
 RETRIABLE = frozenset(
     {
@@ -58,12 +58,12 @@ RETRIABLE = frozenset(
         ErrorCode.UNKNOWN_TOPIC_OR_PARTITION,
     }
 )
-"""Errors after which some client sends the same batch again."""
+"""The errors after which at least some clients resend the same batch."""
 
 
 @dataclass(frozen=True, slots=True)
 class Successor:
-    """The earliest batch that was refused after the one that is awaited."""
+    """The earliest batch that was rejected after the awaited one."""
 
     sequence: int
     since_ms: int
@@ -71,7 +71,7 @@ class Successor:
 
 @dataclass(frozen=True, slots=True)
 class Refusal:
-    """The batch of a producer that is awaited."""
+    """The batch that the broker expects a producer to resend."""
 
     epoch: int
     sequence: int
@@ -80,7 +80,7 @@ class Refusal:
 
 
 def must_wait(refusal: Refusal, batch: Incoming, now_ms: int) -> bool:
-    """Whether the batch would overtake the refused one, which its producer has not given up."""
+    """Whether the batch would overtake a rejected one that its producer has not given up on."""
     if batch.epoch != refusal.epoch or not _follows(batch.first_sequence, refusal.sequence):
         return False
     successor = refusal.successor
@@ -90,7 +90,7 @@ def must_wait(refusal: Refusal, batch: Incoming, now_ms: int) -> bool:
 
 
 def refused(refusal: Refusal | None, batch: Incoming, now_ms: int) -> Refusal:
-    """What is awaited after the batch was refused, for whatever reason."""
+    """Return which batch is awaited after this one was rejected, for whatever reason."""
     if refusal is not None and batch.epoch < refusal.epoch:
         return refusal
     if refusal is None or not must_wait(refusal, batch, now_ms):
@@ -119,14 +119,16 @@ class RefusedBatches:
 
     def __init__(self) -> None:
         self._refusals: dict[Place, dict[int, Refusal]] = {}
-        """By producer id. The partition that was used last is the last."""
+        """Keyed by partition and then by producer id, with the most recently used partition
+        last."""
         self._count = 0
 
     def __len__(self) -> int:
         return self._count
 
     def on_refused(self, place: Place, batch: Incoming, code: ErrorCode, now_ms: int) -> None:
-        """A batch was refused with `code`, and the partition does not know its producer."""
+        """Record that a batch was rejected with `code`, and that the partition does not know its
+        producer."""
         topic, _ = place
         if code not in RETRIABLE or (isinstance(topic, str) and len(topic) > NAME_CHARACTERS_MAX):
             return
@@ -139,16 +141,16 @@ class RefusedBatches:
     def awaited(
         self, name: TopicPartition, topic_id: TopicId, batch: Incoming, now_ms: int
     ) -> int | None:
-        """The sequence number that has to be appended before this batch of a producer that the
-        partition does not know; None if there is none."""
+        """Return the sequence number that has to be appended before this batch from an unknown
+        producer, or None if there is none."""
         refusal = self._of_partition(name, topic_id).get(batch.producer_id)
         if refusal is None or not must_wait(refusal, batch, now_ms):
             return None
         return refusal.sequence
 
     def on_appended(self, name: TopicPartition, topic_id: TopicId, ids: Iterable[int]) -> None:
-        """The partition has appended or replicated batches with these producer ids. They are read
-        only if it has refusals."""
+        """Note that the partition has appended or replicated batches with these producer ids. The
+        ids are read only if the partition has rejections."""
         if self._refusals and self._of_partition(name, topic_id):
             refusals = self._take(name)
             for producer_id in ids:

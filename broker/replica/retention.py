@@ -29,12 +29,12 @@ class SegmentSummary(NamedTuple):
     end_offset: Offset
     size_bytes: int
     max_timestamp_ms: int
-    """If no record has a timestamp: when the segment was written last, as in Kafka. NO_TIMESTAMP if
-    that is not known either, or if compaction has left no records."""
+    """If no record has a timestamp, this is the segment's last write time, as in Kafka. It is
+    NO_TIMESTAMP if that is unknown too, or if compaction has left no records."""
 
 
 def summary(reader: SegmentReader, now_ms: int) -> SegmentSummary:
-    """That of one segment. `now_ms` is the present time since 1970.
+    """Summarize one segment. `now_ms` is the current time since the Unix epoch.
 
     Raises:
         StorageError.
@@ -91,12 +91,12 @@ def expired_before(
     """The offset below which segments have expired; None if none has.
 
     Args:
-        segments: The oldest first. They are examined up to the first one that is kept.
-        size_bytes: Size of all segments together.
+        segments: Oldest first. They are examined up to the first one that is kept.
+        size_bytes: The total size of all segments.
         high_watermark: Segments with records above it are kept.
-        now_ms: Since 1970.
-        retention_ms: -1: no limit.
-        retention_bytes: -1: no limit.
+        now_ms: Milliseconds since the Unix epoch.
+        retention_ms: -1 for no limit.
+        retention_bytes: -1 for no limit.
     """
     excess_bytes = size_bytes - retention_bytes
     start = None
@@ -123,8 +123,8 @@ class Retention:
         self._is_removing = False
         """Whether segments have left the log, but a crash may still bring their files back."""
         self.is_confirming = False
-        """Whether the last `expire` has kept a segment only because it is not sure of its age yet.
-        The next call goes on from there."""
+        """Whether the last `expire` kept a segment only because its age is not confirmed yet. The
+        next call continues from there."""
         self._of_followers: dict[NodeId, Offset] = {}
         self.follower_moved = asyncio.Event()
         """Set, and replaced by a new event, whenever a follower reports another log start
@@ -147,7 +147,7 @@ class Retention:
         self._start = max(self._start, start)
 
     def on_follower_start(self, broker_id: NodeId, start: Offset) -> None:
-        """A follower has reported its log start offset, as it does with each fetch."""
+        """Record a follower's log start offset, which it reports with each fetch."""
         if self._of_followers.get(broker_id) != start:
             self._of_followers[broker_id] = start
             self.follower_moved.set()
@@ -163,7 +163,7 @@ class Retention:
         return self._of_followers.get(follower, Offset(0))
 
     def begin_at(self, start: Offset) -> None:
-        """The log was emptied, and begins at this offset."""
+        """Note that the log was emptied, and now starts at this offset."""
         self._start = start
 
     def on_truncated(self) -> None:
@@ -171,7 +171,7 @@ class Retention:
         self._start = min(self._start, self._log.end_offset)
 
     def on_removed(self) -> None:
-        """The files of the segments that `expire` has returned are durably gone."""
+        """Note that the files of the segments that `expire` returned are durably gone."""
         self._is_removing = False
 
     def expire(
@@ -214,8 +214,8 @@ class Retention:
         )
 
     def _confirmed_summaries(self, now_ms: int, retention_ms: int) -> Iterator[SegmentSummary]:
-        """Those of all segments, the oldest first. One that seems to have expired counts as new
-        until its batches have confirmed that."""
+        """Yield the summaries of all segments, oldest first. A segment that appears to have expired
+        counts as new until its batches confirm its age."""
         for reader in self._log.readers():
             found = summary(reader, now_ms)
             if 0 <= retention_ms < now_ms - found.max_timestamp_ms:

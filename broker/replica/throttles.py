@@ -50,14 +50,14 @@ class _OwnPartitions:
 
 
 class Throttle:
-    """The quota of one side of a broker, and the partitions to which it applies."""
+    """A broker's leader-side or follower-side quota, and the partitions to which it applies."""
 
     def __init__(self, side: Side, me: NodeId, clock: Clock) -> None:
         self.quota = ReplicationQuota()
         self.changes = 0
         """Counts the changes of configs that may have throttled or released a partition."""
         self.image = images.EMPTY
-        """The latest one; set by the manager."""
+        """The latest image, which the manager sets."""
         self._side = side
         self._me = me
         self._clock = clock
@@ -148,7 +148,7 @@ class LeaderThrottle(Throttle):
         """
         if not (row.is_throttled or self.applies_to(partition.name)):
             return partition.read(row, at_least_one_batch)
-        # First its fetch offset, which may show that it has caught up.
+        # Apply its fetch offset first, which may show that it has caught up.
         empty = partition.read(replace(row, max_bytes=0), at_least_one_batch=False)
         if empty.is_all or empty.diverging is not None:
             return empty

@@ -10,22 +10,22 @@ from klamm.common.metadata.records import ResourceType
 from klamm.common.persistent_map import Map
 
 SHARED_MAX = 1_000
-"""Limit for the configs that are kept, for topics that are created or changed next."""
+"""How many configs are cached, for topics that are created or changed later."""
 
 
 class TopicConfigs:
     """Topics with the same settings share one TopicConfig."""
 
     def __init__(self, me: NodeId, own: TopicConfig) -> None:
-        """`own`: the defaults in the broker's properties. The cluster's dynamic ones have
+        """`own` holds the defaults from the broker's properties. Dynamic cluster defaults take
         precedence."""
         self._resources = (ResourceType.BROKER, ""), (ResourceType.BROKER, str(me))
         self._own = self._defaults = own
         self._effective: dict[Map[str, str], TopicConfig] = {}
-        """By the settings of the topic."""
+        """Keyed by the topic's overrides."""
 
     def are_defaults_among(self, changed: Collection[tuple[ResourceType, str]]) -> bool:
-        """Whether these changes of configs concern all topics."""
+        """Whether these config changes affect all topics."""
         return any(resource in changed for resource in self._resources)
 
     def take_defaults(self, image: MetadataImage) -> None:

@@ -20,8 +20,8 @@ _log = logger(__name__)
 Work = Literal["compaction", "retention"]
 
 PASSED_ON: tuple[type[Exception], ...] = (AssertionError, MemoryError, OSError, StorageError)
-"""A failed assertion stops the node (decision 18), and so does a lack of memory. Errors of the disk
-are not unexpected: callers handle them."""
+"""A failed assertion stops the node (decision 18), and so does running out of memory. Disk errors
+are expected, and callers handle them."""
 
 
 class MaintainedPartition(Protocol):
@@ -34,12 +34,12 @@ class MaintainedPartition(Protocol):
 
 
 class _InterruptedChangeError(Exception):
-    """Its cause was raised while a log was being changed."""
+    """Wraps an error that was raised while a log was being changed."""
 
 
 @contextmanager
 def guarded(partition: MaintainedPartition, work: Work) -> Iterator[None]:
-    """Handle unexpected errors of this work. Of several in a row, only the first is logged."""
+    """Handle unexpected errors in this work. Only the first of several in a row is logged."""
     try:
         yield
     except PASSED_ON:
@@ -60,7 +60,8 @@ def guarded(partition: MaintainedPartition, work: Work) -> Iterator[None]:
 
 @contextmanager
 def changing_log() -> Iterator[None]:
-    """Within `guarded`: after an error in here, files and state may no longer agree."""
+    """Mark a block, within `guarded`, in which an error can leave the files and the state
+    inconsistent."""
     try:
         yield
     except PASSED_ON:

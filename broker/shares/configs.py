@@ -28,18 +28,18 @@ class ShareConfigs(NamedTuple):
     offset_reset: str | int
     """See `klamm.common.config.group_keys.offset_reset`."""
     dead_letters_topic: str
-    """Empty: none."""
+    """Empty if there is none."""
     copies_dead_letters: bool
 
     def first_timestamp(self, now_ms: int) -> int:
-        """The timestamp for a ListOffsets request that returns where the group begins."""
+        """Return the timestamp for a ListOffsets request that finds where the group starts."""
         if isinstance(self.offset_reset, int):
             return max(0, now_ms - self.offset_reset)  # Negative timestamps have other meanings.
         return EARLIEST if self.offset_reset == "earliest" else LATEST
 
 
 def share_configs(own: Mapping[str, str], config: BrokerConfig) -> ShareConfigs:
-    """`own`: what is set on the group."""
+    """`own` holds the group's config overrides."""
 
     def string(name: str) -> str:
         key = GROUP_KEYS[name]

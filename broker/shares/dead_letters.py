@@ -42,7 +42,7 @@ from klamm.common.telemetry.logs import RetryLog, logger
 _log = logger(__name__)
 
 ATTEMPTS_MAX = 8
-"""They take 25 s, in which a broker can restart. Kafka tries for 15 s."""
+"""These attempts take 25 s, which gives a broker time to restart. Kafka tries for 15 s."""
 
 TRY_AGAIN_S = 0.2
 """Seconds before the second attempt; each later pause is twice as long."""
@@ -59,7 +59,7 @@ BATCH_BYTES_MAX = 1024 * 1024
 """Limits for a batch. Its last record can exceed the second one."""
 
 ENABLED = "errors.deadletterqueue.group.enable"
-"""The config of a topic that allows groups to write dead letters to it."""
+"""The topic config that allows groups to write dead letters to the topic."""
 
 REJECTED = "Offset rejected by client."
 TOO_OFTEN = "Offset delivery count exceeded the threshold."
@@ -68,7 +68,7 @@ _NO_COPY = NewRecord(None)
 
 
 class _ImpossibleError(Exception):
-    """The configs do not allow it."""
+    """The configs do not allow writing the dead letters."""
 
 
 class DeadLetters:
@@ -90,8 +90,8 @@ class DeadLetters:
         self._writers = asyncio.Semaphore(WRITERS_MAX)
 
     async def write(self, group_id: str, partition: Partition, runs: Sequence[Run]) -> None:
-        """Write records to the topic for dead letters. If that is not possible, log why: the group
-        goes on, as in Kafka. After a failure, they may be there twice."""
+        """Write records to the dead-letter topic. If that is impossible, log why and let the group
+        carry on, as in Kafka. After a failure, records may be written twice."""
         next_offset = runs[0].first
         attempts = 0
         where = {"group": group_id, "partition": partition.name}
@@ -148,7 +148,7 @@ class DeadLetters:
         """Send a batch to the topic `name` as a client does, so that ACLs apply.
 
         Raises:
-            ApiError, OSError: The batch may be written all the same.
+            ApiError, OSError: The batch may have been written anyway.
         """
         topic = self._replicas.image.topics.named(name)
         if topic is None:
@@ -217,8 +217,8 @@ def _refusal(code: int, message: str | None, topic: str, operation: str) -> ApiE
 async def _originals(
     partition: Partition, run_of: Mapping[int, Run], bytes_max: int
 ) -> dict[int, NewRecord]:
-    """The keys and values for the first of these offsets, and for as many more as have about
-    `bytes_max`. A record that is gone or unreadable has neither.
+    """Read the keys and values at these offsets: the first one, and more up to about `bytes_max`. A
+    deleted or unreadable record has neither.
 
     Raises:
         NoRoomError: The log cannot be read at the moment.
@@ -254,6 +254,6 @@ def _headers(group_id: str, partition: Partition, offset: int, run: Run) -> tupl
 
 
 def _size_bytes(letter: NewRecord) -> int:
-    """About as much as it takes in a batch."""
+    """Estimate a dead letter's size in a batch."""
     headers = sum(len(name) + len(value or b"") + 4 for name, value in letter.headers)
     return len(letter.key or b"") + len(letter.value or b"") + headers + 32

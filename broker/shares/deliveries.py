@@ -37,7 +37,7 @@ class State(IntEnum):
     ACKNOWLEDGED = 2
     """Only read from stored state. Accepted records are archived; see `_archived`."""
     ARCHIVING = 3
-    """It is being written to the topic for dead letters."""
+    """It is being written to the dead-letter topic."""
     ARCHIVED = 4
 
 
@@ -45,7 +45,7 @@ FINISHED = (State.ACKNOWLEDGED, State.ARCHIVED)
 
 
 class Answer(IntEnum):
-    """What a member says about a record, with Kafka's numbers."""
+    """A member's acknowledgement type for a record, with Kafka's numbers."""
 
     GAP = 0
     """There is no such record."""
@@ -64,14 +64,14 @@ class Run(NamedTuple):
     state: State = State.AVAILABLE
     deliveries: int = 0
     member: str = ""
-    """Who has acquired them."""
+    """The member that has acquired them."""
     until_ms: int = 0
     """When the lock expires."""
     is_rejected: bool = False
-    """While they are archiving: a member has rejected them."""
+    """For archiving records: whether a member rejected them."""
     fetch_size: int = 0
-    """How many records came in their last fetch before they became suspect. 0 if that is not known,
-    because it is not stored."""
+    """How many records were in their last fetch before they became suspect. This is not stored, and
+    is 0 if unknown."""
 
     @property
     def size(self) -> int:
@@ -79,7 +79,7 @@ class Run(NamedTuple):
 
 
 class Limits(NamedTuple):
-    """The configs of a group for deliveries."""
+    """A group's delivery configs."""
 
     lock_ms: int = 30_000
     deliveries_max: int = 5
@@ -100,7 +100,7 @@ class Acquired(NamedTuple):
     first: int
     last: int
     deliveries: int
-    """How often they were delivered, with this time."""
+    """Their delivery count, including this delivery."""
 
 
 class Wanted(NamedTuple):
@@ -110,7 +110,7 @@ class Wanted(NamedTuple):
     batch_size: int
     """Acquired offsets are divided into parts of about this size, which clients acknowledge."""
     is_exact: bool = False
-    """Never more than `records_max`. Otherwise the last batch is acquired as a whole."""
+    """Whether `records_max` is a strict limit. Otherwise the last batch is acquired whole."""
 
 
 class Acknowledgement(NamedTuple):
@@ -132,7 +132,7 @@ class Deliveries:
 
     def __init__(self, start: int, runs: Iterable[Run] = ()) -> None:
         self.start = start
-        """All records before are finished."""
+        """All earlier records are finished."""
         self.runs: list[Run] = _merged(sorted(run for run in runs if run.last >= start))
 
     # Acquire.
@@ -154,7 +154,7 @@ class Deliveries:
             yield offset, end - 1
 
     def next_offset(self, locks_max: int) -> int | None:
-        """The first offset that could be acquired. None: too many are in use."""
+        """Return the first offset that could be acquired, or None if too many are in flight."""
         return next((first for first, _ in self.available(locks_max)), None)
 
     def acquire(
@@ -169,9 +169,10 @@ class Deliveries:
         """Lock records for a member.
 
         Args:
-            read: The first offset that was read from the log, and the last one.
-            batches: Those that have records for the group. Other available offsets in `read` are
-                archived: the log has no records there, or only those of aborted transactions.
+            read: The first and last offsets that were read from the log.
+            batches: The batches that contain records for the group. Any other available offsets in
+                `read` are archived, because the log has either no records there or only aborted
+                ones.
         """
         first_new = self.runs[-1].last + 1 if self.runs else self.start
         locks_end = self.start + limits.locks_max
@@ -208,7 +209,7 @@ class Deliveries:
         return [part for lock in merged for part in _divided(lock, batches, wanted)]
 
     def _readable(self, read: tuple[int, int], batches: Sequence[Batch]) -> Iterator[Run]:
-        """All runs in `read`. What is available, but not in a batch, is archived."""
+        """Yield all runs in `read`, archiving available offsets that are not in a batch."""
         offset = max(read[0], self.start)
         for first, last in (*batches, (read[1] + 1, read[1])):
             for run in self._spans(offset, first - 1):
@@ -222,7 +223,7 @@ class Deliveries:
     def acknowledge(
         self, member: str, given: Iterable[Acknowledgement], limits: Limits, now_ms: int
     ) -> None:
-        """Apply what a member says about records that it has acquired.
+        """Apply a member's acknowledgements for records that it has acquired.
 
         Raises:
             ApiError: INVALID_RECORD_STATE or INVALID_REQUEST. Nothing has changed.
@@ -270,11 +271,11 @@ class Deliveries:
         self._put(after)
 
     def release(self, member: str, limits: Limits) -> bool:
-        """The member is gone. Returns whether it had acquired anything."""
+        """Release the records of a member that has left. Returns whether it had any."""
         return self._release(lambda run: run.member == member, limits)
 
     def expire(self, now_ms: int, limits: Limits) -> bool:
-        """Release what was acquired for too long. Returns whether there was anything."""
+        """Release the records whose locks have expired. Returns whether there were any."""
         return self._release(lambda run: run.until_ms <= now_ms, limits)
 
     def _release(self, is_gone: Callable[[Run], bool], limits: Limits) -> bool:
@@ -297,15 +298,15 @@ class Deliveries:
     # The log.
 
     def log_begins_at(self, offset: int) -> None:
-        """Records before this offset were deleted."""
+        """Note that the records before this offset were deleted."""
         if offset > self.start:
             self.start = offset
             self.runs = list(self._spans(offset, self.runs[-1].last)) if self.runs else []
             self._finish()
 
     def dead_letters(self, stored: Iterable[Run]) -> list[Run]:
-        """The records to write to the topic for dead letters: those that are also archiving in
-        `stored`, so that no later leader delivers them again."""
+        """Return the records to write to the dead-letter topic. Only those that are also archiving
+        in `stored` qualify, so that no later leader redelivers them."""
         return [
             span
             for run in stored
@@ -315,7 +316,7 @@ class Deliveries:
         ]
 
     def archive(self, written: Iterable[Run]) -> None:
-        """These dead letters were written."""
+        """Archive dead letters that have been written."""
         for run in self.dead_letters(written):
             self._put([_archived(run)])
         self._finish()
@@ -323,7 +324,8 @@ class Deliveries:
     # What the next leader has to know.
 
     def stored(self) -> list[Run]:
-        """The runs to store. Locks are not: the next leader delivers these records again."""
+        """Return the runs to store. Locks are not stored, so the next leader redelivers those
+        records."""
         unlocked = (
             Run(run.first, run.last, State.AVAILABLE, run.deliveries - 1)
             if run.state is State.ACQUIRED
@@ -335,7 +337,7 @@ class Deliveries:
     # Runs.
 
     def _spans(self, first: int, last: int) -> Iterator[Run]:
-        """Runs that cover these offsets completely: also those that were never delivered."""
+        """Yield runs that cover all of these offsets, including those that were never delivered."""
         for index in range(bisect_left(self.runs, first, key=_last), len(self.runs)):
             run = self.runs[index]
             if run.first > last or first > last:
@@ -375,8 +377,8 @@ class Deliveries:
 
 
 def with_reasons(stored: Iterable[Run], limits: Limits) -> Iterator[Run]:
-    """Stored runs with `is_rejected`, for which Kafka's format has no field. A dead letter that has
-    not reached the limit of deliveries must have been rejected."""
+    """Restore `is_rejected` in stored runs, since Kafka's format has no field for it. A dead letter
+    that has not reached the delivery limit must have been rejected."""
     for run in stored:
         is_rejected = run.state is State.ARCHIVING and run.deliveries < limits.deliveries_max
         yield run._replace(is_rejected=is_rejected)
@@ -385,8 +387,9 @@ def with_reasons(stored: Iterable[Run], limits: Limits) -> Iterator[Run]:
 def _chosen(offered: Sequence[Run], wanted: Wanted, limits: Limits) -> tuple[list[Run], int]:
     """The records for one fetch, from the beginning of `offered`, and their `Run.fetch_size`.
 
-    Suspect records come without others, in parts that are halved with each delivery, and the last
-    time alone. So a record that makes members crash does not use up the deliveries of others.
+    Suspect records are delivered separately from others, in groups that halve with each delivery,
+    and alone on the last attempt. That way, a record that crashes members does not use up other
+    records' delivery attempts.
     """
     if not offered:
         return [], 0
@@ -433,7 +436,7 @@ def _answered(run: Run, answer: int, limits: Limits, now_ms: int) -> Run:
 
 
 def _released(run: Run, limits: Limits) -> Run:
-    """Available again, unless it was delivered too often."""
+    """Make a run available again, unless it has been delivered too often."""
     if run.deliveries < limits.deliveries_max:
         return run._replace(state=State.AVAILABLE, member="", until_ms=0)
     if limits.has_dead_letters:

@@ -47,8 +47,8 @@ class SharePartitions:
         self._groups = groups
         self._clock = clock
         self._find_offset = find_offset
-        # A peer answers one request at a time. Acknowledgements must wait neither for dead letters,
-        # nor until the states of many partitions are loaded.
+        # A peer handles one request at a time. Acknowledgements must not wait behind dead letters,
+        # or behind loading the state of many partitions.
         self._peers = [
             Peers(config, lambda: replicas.image, connect or tcp_connector(config, purpose))
             for purpose in ("share-loads", "shares", "dead-letters")
@@ -56,7 +56,7 @@ class SharePartitions:
         read_peers, write_peers, letter_peers = self._peers
         self._of: dict[tuple[str, Place], SharePartition] = {}
         self._configs: dict[str, tuple[Mapping[str, str], ShareConfigs]] = {}
-        """What was read last, with the settings that it was read from."""
+        """Each group's last computed configs, with the settings that they came from."""
         dead_letters = DeadLetters(config, replicas, clock, letter_peers, self.configs)
         self._storage = StoredState(replicas, read_peers, write_peers)
         self._services = Services(
@@ -122,8 +122,8 @@ class SharePartitions:
         return session
 
     def end_session(self, member: Member, session: ShareSession | None = None) -> None:
-        """The member reads nothing from this broker any more: others get what it has acquired. With
-        `session`, only if it has not begun another one."""
+        """End a member's session, and release its records to other members. If `session` is given,
+        do so only if the member has not started another one."""
         group_id, member_id = member
         ended = self.sessions.end(member, session)
         for place in () if ended is None else ended.partitions:
@@ -133,7 +133,7 @@ class SharePartitions:
                 partition.end_if_idle()
 
     def forget(self, session: ShareSession, place: Place) -> None:
-        """The member reads this partition no more. It can still acknowledge what it has
+        """Remove a partition from a session. The member can still acknowledge what it has
         acquired."""
         session.partitions.pop(place, None)
         partition = self._of.get((session.member[0], place))
@@ -146,8 +146,8 @@ class SharePartitions:
             del self._of[key]
 
     def unfinished(self, group_id: str) -> Iterator[SharedRecords]:
-        """What this broker knows of the records that the group was given, and has not finished: as
-        their leader, or as the group's coordinator."""
+        """Yield what this broker knows, as partition leader or group coordinator, about records
+        that the group has received but not finished."""
         for (of_group, _), partition in self._of.items():
             if of_group == group_id:
                 yield from self._shown(group_id, partition.partition.name, partition.runs)
@@ -180,7 +180,7 @@ class SharePartitions:
                 )
 
     async def expire(self) -> None:
-        """The clock was advanced: release what was acquired for too long."""
+        """Release the records whose locks have expired, after a test has advanced the clock."""
         turns = Turns()
         for partition in list(self._of.values()):
             await turns.wait()
@@ -191,7 +191,7 @@ class SharePartitions:
         configs = self.configs(group_id)
         timestamp = configs.first_timestamp(self._clock.wall_ms())
         is_committed_only = configs.is_committed_only
-        # From before the lookup, which may miss the records that are committed while it runs.
+        # Take this before the lookup, which may miss records that are committed while it runs.
         end = partition.last_stable_offset if is_committed_only else partition.high_watermark
         found = await self._find_offset(partition, timestamp, is_committed_only)
         return end if found is None else found

@@ -56,7 +56,7 @@ class Originals:
         """`offsets` are in ascending order."""
         self.found: dict[int, NewRecord] = {}
         self.end = offsets[0]
-        """An offset before this one is in `found`, unless the log no longer has its record."""
+        """Every offset before this one is in `found`, unless the log no longer has its record."""
         self._offsets = offsets
         self._bytes_left = bytes_max
 
@@ -88,12 +88,12 @@ class Originals:
         if start >= end:
             return start, b""
         read = partition.log.read_verified
-        # The first read leaves out a batch that goes on after the last offset.
+        # The first read omits a batch that extends past the last offset.
         return start, read(start, READ_BYTES_MAX, end) or read(start, 1)
 
     def _decode(self, data: bytes) -> Iterator[bool]:
-        """Keep the wanted records of these batches. Yields True whenever others should get the
-        thread."""
+        """Keep the wanted records from these batches. Yields True whenever other work should get
+        the thread."""
         decoded = 0
         for header, batch in iter_batches(data):
             wanted = self._wanted_from(self.end)

@@ -17,7 +17,7 @@ from klamm.common.log.records import CorruptBatchError
 from klamm.common.log.verify import find_damage
 
 RECORD_BYTES_GUESS = 128
-"""The first piece has this many bytes for each record that is wanted."""
+"""The first read fetches this many bytes per wanted record."""
 
 
 class Room(NamedTuple):

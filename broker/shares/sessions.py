@@ -19,8 +19,8 @@ FINAL_EPOCH = -1
 EPOCH_MAX = 2**31 - 1
 
 PARTITIONS_MAX = 2_000
-"""Limit for the partitions of a session. A fetch may look at all of them, which takes some ten
-microseconds each."""
+"""The maximum number of partitions in a session. A fetch may examine all of them, at about 10 µs
+each."""
 
 Partition = tuple[UUID, int]
 """A topic id and a partition."""

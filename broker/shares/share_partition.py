@@ -48,23 +48,23 @@ READ_AGAIN_S = 1.0
 """Seconds before the start offset is looked up again in a log that could not be read."""
 
 _UNREADABLE = ErrorCode.CORRUPT_MESSAGE, ErrorCode.KAFKA_STORAGE_ERROR
-"""The errors of that lookup that members get, as consumers would."""
+"""The errors from that lookup that are passed on to members, as they would be to consumers."""
 
 _FINAL = {
     ErrorCode.GROUP_ID_NOT_FOUND: ErrorCode.UNKNOWN_SERVER_ERROR,
     ErrorCode.UNKNOWN_TOPIC_OR_PARTITION: ErrorCode.UNKNOWN_TOPIC_OR_PARTITION,
     ErrorCode.FENCED_LEADER_EPOCH: ErrorCode.NOT_LEADER_OR_FOLLOWER,
 }
-"""Errors of the coordinator after which it makes no sense to try again, and what members get."""
+"""The coordinator errors that are not worth retrying, and the errors that members get for them."""
 
 
 @dataclass(slots=True, kw_only=True)
 class Stored:
-    """What the coordinator keeps of the deliveries."""
+    """The delivery state that the coordinator stores."""
 
     state_epoch: int
     start: int
-    """-1: the group has not read the partition yet."""
+    """-1 if the group has not read the partition yet."""
     runs: Sequence[Run]
 
 
@@ -72,7 +72,8 @@ class Storage(Protocol):
     """The group's coordinator; see `stored_state`."""
 
     async def read(self, group_id: str, partition: Partition) -> Stored:
-        """Begins a new state epoch: no earlier write can be carried out any more.
+        """Read the state, and start a new state epoch, so that no earlier write can take effect any
+        more.
 
         Raises:
             ApiError.
@@ -83,7 +84,7 @@ class Storage(Protocol):
         """Store the state of a share partition.
 
         Raises:
-            ApiError: It may be written all the same.
+            ApiError: The state may have been written anyway.
         """
         ...
 
@@ -99,7 +100,7 @@ class Services:
     first_offset: Callable[[str, Partition], Awaitable[Offset]]
     """Where a group begins to read. It may raise `ApiError`."""
     write_dead_letters: Callable[[str, Partition, Sequence[Run]], Awaitable[None]]
-    """Returns when they are written, or cannot be."""
+    """Returns once the dead letters are written, or turn out to be unwritable."""
     is_read: Callable[[str, Partition], bool]
     """Whether a member of the group reads the partition."""
     on_end: Callable[["SharePartition"], None]
@@ -109,7 +110,8 @@ class Services:
 
 
 class SharePartition:
-    """See above. It watches the partition as a fetch session does."""
+    """One group's state for one partition. It watches the partition just as a fetch session
+    does."""
 
     replica_id = NO_NODE
     used_ms = 0
@@ -120,11 +122,12 @@ class SharePartition:
         self.partition = partition
         self.leader_epoch = partition.leader_epoch
         self.error: ApiError | None = None
-        """Why it has ended."""
+        """Why the share partition has ended."""
         self.waiting: dict[Callable[[], None], None] = {}
         """Called when there may be more records to acquire."""
         self.last_turn = 0
-        """Fetches begin with the partitions whose last turn is longest ago, so none starves."""
+        """Fetches start with the partitions that have waited longest for a turn, so that none
+        starves."""
         self._services = services
         self._deliveries: Deliveries | None = None
         self._lookup_error: ApiError | None = None
@@ -132,7 +135,7 @@ class SharePartition:
         self._change = self._stored_change = 0
         self._stored: tuple[int, list[Run]] | None = None
         self._unconfirmed: deque[tuple[int, asyncio.Future[ApiError | None]]] = deque()
-        """Who waits until a change is stored."""
+        """The callers that are waiting for a change to be stored."""
         self._is_archiving = False
         """Whether the task that writes dead letters is running."""
         self._timer: asyncio.TimerHandle | None = None
@@ -141,7 +144,7 @@ class SharePartition:
         partition.watchers[self] = None
         self._run(self._load())
 
-    # Its life.
+    # Lifecycle.
 
     def _run(self, work: Coroutine[object, object, None]) -> "asyncio.Task[None]":
         task = asyncio.create_task(work)
@@ -157,7 +160,7 @@ class SharePartition:
             self.end(ApiError(ErrorCode.UNKNOWN_SERVER_ERROR, "see the broker's log"))
 
     def wake(self, partition: WatchedPartition, *, can_wait: bool = False) -> None:
-        """The partition has changed: there are more records, or there is another leader."""
+        """Handle new records in the partition, or a new leader."""
         self.check_leader()
         self._wake()
 
@@ -173,7 +176,7 @@ class SharePartition:
             self.end(ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, why))
 
     def end(self, error: ApiError) -> None:
-        """Waiting members get the error."""
+        """End the share partition, and fail waiting members with the error."""
         if self.error is not None:
             return
         self.error = error
@@ -214,7 +217,8 @@ class SharePartition:
         self.end_if_idle()
 
     async def _first_offset(self) -> Offset:
-        """Where a new group begins. Tries until it is known, or the share partition ends."""
+        """Find where a new group starts, retrying until that is known or the share partition
+        ends."""
         retries = self._retry_log("find the start offset of a share group")
         while True:
             try:
@@ -229,7 +233,8 @@ class SharePartition:
             await asyncio.sleep(READ_AGAIN_S if is_lasting else TRY_AGAIN_S)
 
     async def _read(self) -> Stored | None:
-        """What the coordinator keeps. None: it refuses this leader, which ends."""
+        """Read the stored state from the coordinator. If the coordinator rejects this leader, end
+        the share partition and return None."""
         retries = self._retry_log("load the delivery state")
         while True:
             try:
@@ -261,8 +266,9 @@ class SharePartition:
         return self._services.limits(self.group_id)
 
     def read(self, room: Room, *, is_committed_only: bool) -> Selection | None:
-        """Records that can be acquired now. None: there are none, or too many are in use. While
-        they are loaded from the disk, the selection is empty, and `waiting` is called afterwards.
+        """Select the records that can be acquired now, or return None if there are none or too many
+        are in flight. While they are loading from disk, the selection is empty, and `waiting` is
+        called afterwards.
 
         Raises:
             ApiError: The partition cannot be read.
@@ -281,10 +287,10 @@ class SharePartition:
         if offset is None:
             return None
         if offset > self.partition.log.end_offset:
-            # Records that were finished are lost: an election was unclean.
+            # An unclean election has lost records that were already finished.
             deliveries = self._deliveries = Deliveries(self.partition.log.end_offset)
             self._on_change()
-        self.partition.leading()  # Raises an error if it follows.
+        self.partition.leading()  # Raises unless this replica is the leader.
         selection = Selection(deliveries.available(self.limits.locks_max), room)
         try:
             fill(self.partition, selection, is_committed_only=is_committed_only)
@@ -315,8 +321,8 @@ class SharePartition:
     def acknowledge(
         self, member: str, given: Iterable[Acknowledgement]
     ) -> Coroutine[object, object, None]:
-        """Apply at once what a member says about records. The result returns when it is stored; it
-        raises an ApiError if that is not known.
+        """Apply a member's acknowledgements immediately. The returned coroutine finishes once they
+        are stored, and raises an ApiError if that outcome is unknown.
 
         Raises:
             ApiError: INVALID_RECORD_STATE or INVALID_REQUEST: nothing has changed.
@@ -352,13 +358,13 @@ class SharePartition:
             raise error
 
     def release(self, member: str) -> None:
-        """The member is gone: others get what it has acquired."""
+        """Release the records of a member that has left, so that others can acquire them."""
         if self._deliveries is not None and self._deliveries.release(member, self.limits):
             self._on_change()
             self._wake()
 
     def expire(self) -> None:
-        """Release what members have acquired for too long."""
+        """Release the records whose locks have expired."""
         if self._deliveries is not None and self._deliveries.expire(self._now_ms(), self.limits):
             self._on_change()
             self._wake()
@@ -383,7 +389,7 @@ class SharePartition:
     # Storing.
 
     def _on_change(self) -> None:
-        """Store what has changed, unless only locks have."""
+        """Store the changes, unless only locks have changed."""
         assert self._deliveries is not None, "it is loaded"
         if self.error is None and self._snapshot() != self._stored:
             self._change += 1
@@ -419,9 +425,10 @@ class SharePartition:
         self.end_if_idle()
 
     async def _reads_the_same(self, uncertain: Stored) -> bool:
-        """After a write with an unknown outcome: make sure that it is not carried out later, when
-        it would undo another one. Also after one with an earlier state epoch: perhaps only because
-        a read arrived late. If the group's offsets were altered meanwhile, this ends."""
+        """Reread the stored state after a write with an unknown outcome, so that the write cannot
+        take effect later and undo another one. This is also done after a write with an outdated
+        state epoch, which may just mean that a read arrived late. If the group's offsets have been
+        altered, the share partition ends."""
         now = await self._read()
         if now is None:
             return False
@@ -435,7 +442,7 @@ class SharePartition:
         return True
 
     def _write_dead_letters(self) -> None:
-        """Begin to write the dead letters that are stored, unless that is under way."""
+        """Start writing the dead letters that are stored, unless that is already in progress."""
         if not self._is_archiving and self._dead_letters():
             self._is_archiving = True
             self._run(self._archive())

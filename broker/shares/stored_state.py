@@ -25,7 +25,7 @@ from klamm.common.protocol.messages import read_share_group_state as reading
 from klamm.common.protocol.messages import write_share_group_state as writing
 
 PARTITIONS_MAX = 100
-"""Limit for the partitions of a request, which the coordinator writes without a pause."""
+"""The maximum number of partitions per request, since the coordinator writes them in one step."""
 
 RUNS_MAX = 2_000
 """A request that has this many runs takes no further partition."""

@@ -83,7 +83,7 @@ class TransactionCoordinator:
         )
 
     def publish(self, delta: TopicsDelta, image: MetadataImage) -> None:
-        """Start to coordinate the partitions that this broker has come to lead, and stop for those
+        """Start coordinating the partitions that this broker now leads, and stop coordinating those
         that it no longer leads."""
         topics = (*delta.topics_changed.values(), *delta.topics_removed.values())
         if any(topic.name == TRANSACTIONS_TOPIC for topic in topics):
@@ -162,8 +162,8 @@ class TransactionCoordinator:
     async def _prepare_new_epoch(
         self, partition: TransactionPartition, transactional_id: str
     ) -> tuple[TransactionEntry, int]:
-        """Wait until the state may be changed. Returns it with an unused producer id, if the next
-        epoch needs one, otherwise with NO_ID."""
+        """Wait until the state may be changed. Returns the state, and an unused producer id if the
+        next epoch needs one, or else NO_ID."""
         entry = await partition.wait_until_changeable(transactional_id)
         if entry.known is not None and not state.is_last_epoch(entry.known.epoch):
             return entry, state.NO_ID
@@ -203,8 +203,8 @@ class TransactionCoordinator:
         return state.is_late(known, self._clock.wall_ms() + added_ms)
 
     async def do_what_is_due(self) -> None:
-        """The clock was advanced: abort transactions that have taken too long, and wait until they
-        are complete. Then delete transactional ids that have expired."""
+        """After a test has advanced the clock, abort timed-out transactions and wait until they
+        complete. Then delete expired transactional ids."""
         for partition in self.partitions:
             await asyncio.wait([partition.loading])
         if aborting := await self._abort_all_late():
@@ -226,7 +226,7 @@ class TransactionCoordinator:
             await partition.execute(entry, entry.change(fenced))
 
     async def abort(self, transactional_id: str) -> None:
-        """Abort the open transaction of this id, if there is one, as if it had taken too long.
+        """Abort this id's open transaction, if there is one, as if it had timed out.
 
         Raises:
             ApiError: As for requests.
@@ -262,7 +262,7 @@ class TransactionCoordinator:
     async def _in_portions(
         self,
     ) -> AsyncIterator[tuple[TransactionPartition, dict[str, Transaction]]]:
-        """All transactional ids with their present states, some hundred in each turn."""
+        """Yield all transactional ids with their current states, a few hundred per turn."""
         for partition in self.partitions.loaded():
             for portion in portions(list(partition.transactions), str):
                 await self._turns.wait()

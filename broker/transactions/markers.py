@@ -38,8 +38,8 @@ MARKERS_MAX = 1_000
 """Markers in one request."""
 
 _FINAL_CODES = (ErrorCode.NONE, ErrorCode.INVALID_PRODUCER_EPOCH)
-"""Results after which a marker is not sent again. INVALID_PRODUCER_EPOCH means that the partition
-knows a newer epoch or a later transaction of the producer: this one has ended there already."""
+"""The results after which a marker is not resent. INVALID_PRODUCER_EPOCH means that the partition
+knows a newer epoch or a later transaction of the producer, so this one has already ended there."""
 
 
 @dataclass(slots=True, eq=False)
@@ -112,7 +112,9 @@ class MarkerSender:
     async def _send_all(self, leader: NodeId) -> None:
         try:
             await self._send_waiting(leader)
-        finally:  # Not in a callback of the task: a marker that is added before it would be lost.
+        # Do this here rather than in a done callback, or a marker added before the callback would
+        # be lost.
+        finally:
             del self._sending[leader]
 
     async def _send_waiting(self, leader: NodeId) -> None:

@@ -50,7 +50,8 @@ COMPLETE = (Status.COMPLETE_COMMIT, Status.COMPLETE_ABORT)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Transaction:
-    """The open or last transaction of a transactional id. Times are milliseconds since 1970."""
+    """A transactional id's open or most recent transaction. Times are milliseconds since the Unix
+    epoch."""
 
     producer_id: int
     epoch: int
@@ -61,8 +62,8 @@ class Transaction:
     """Partitions of the open transaction."""
     began_ms: int = -1
     previous_producer_id: int = NO_ID
-    """The producer id that belongs to the epoch before the present one. NO_ID if nobody may go on
-    from there: another producer has begun, or this one has used its present epoch."""
+    """The producer id that went with the previous epoch. It is NO_ID if nobody may continue from
+    there, because another producer has started or this one has used its current epoch."""
     next_producer_id: int = NO_ID
     """The producer id to use after this transaction; NO_ID if it stays the same."""
     version: int = 0
@@ -71,15 +72,15 @@ class Transaction:
 
     @property
     def producer(self) -> ProducerEpoch:
-        """The producer id and epoch that the producer is to use."""
+        """The producer id and epoch that the producer should use."""
         if self.next_producer_id != NO_ID:
             return ProducerEpoch(self.next_producer_id, 0)
         return ProducerEpoch(self.producer_id, self.epoch)
 
     @property
     def previous_producer(self) -> ProducerEpoch | None:
-        """What the same producer had before, if it may not have received the response with its
-        present id and epoch: its request may be a retry."""
+        """The same producer's previous id and epoch, if it may have missed the response with the
+        current ones, so that its request may be a retry."""
         if self.previous_producer_id == NO_ID:
             return None
         return ProducerEpoch(self.previous_producer_id, (self.epoch or EPOCH_MAX) - 1)
@@ -109,13 +110,12 @@ def begun(
     """InitProducerId: the producer gets the next epoch.
 
     Args:
-        known: The state of the transactional id, without an open transaction; None if the id is
-            new.
-        asked: The producer id and epoch that the client had, if it sends them: it may continue
-            unless another producer has begun since (KIP-360).
+        known: The transactional id's state, without an open transaction, or None if the id is new.
+        asked: The client's previous producer id and epoch, if it sent them. It may continue unless
+            another producer has started since (KIP-360).
         timeout_ms: The coordinator aborts transactions that are open for longer.
-        new_id: An unused producer id, for a new transactional id, or if there are no epochs left.
-        now_ms: Since 1970.
+        new_id: An unused producer id, for a new transactional id or when the epochs run out.
+        now_ms: Milliseconds since the Unix epoch.
 
     Raises:
         ApiError: PRODUCER_FENCED.
@@ -200,12 +200,12 @@ def ended(
     """EndTxn: commit or abort. A retry, whose first response was lost, changes nothing.
 
     Args:
-        known: The state of the transactional id, not in PREPARED.
+        known: The transactional id's state, which must not be in PREPARED.
         producer: The producer id and epoch in the request.
-        is_commit: False: abort.
+        is_commit: True to commit, False to abort.
         version: The transaction version that the producer uses.
-        new_id: An unused producer id, if there are no epochs left; only with version 2.
-        now_ms: Since 1970.
+        new_id: An unused producer id for when the epochs run out, with version 2 only.
+        now_ms: Milliseconds since the Unix epoch.
 
     Raises:
         ApiError: As `added`; INVALID_TXN_STATE: no transaction is open, or the producer has ended
@@ -249,8 +249,8 @@ def _with_next_epoch(known: Transaction, new_id: int) -> Transaction:
 
 
 def fenced(known: Transaction, new_id: int, now_ms: int) -> Transaction:
-    """Abort an open transaction because it has timed out, or a producer begins. Its own producer
-    can go on with the next epoch, unless another one begins.
+    """Abort an open transaction because it has timed out, or because a producer is initializing.
+    Its own producer can continue with the next epoch, unless another one initializes.
 
     `new_id` is an unused producer id, if there are no epochs left.
     """
@@ -260,7 +260,7 @@ def fenced(known: Transaction, new_id: int, now_ms: int) -> Transaction:
 
 
 def completed(known: Transaction, now_ms: int) -> Transaction:
-    """All partitions have their markers."""
+    """Return the state after all partitions have received their markers."""
     is_commit = known.status is Status.PREPARE_COMMIT
     made = replace(
         known,

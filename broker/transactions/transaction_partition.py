@@ -33,7 +33,7 @@ WRITE_TIMEOUT_MS = 5_000
 """After this long, a request is answered without knowing whether its record was committed."""
 
 CHANGEABLE_TIMEOUT_S = 1.0
-"""How long a request waits for the one before it, and for markers. Then it gets
+"""How long a request waits for the previous request, and for markers. After that, it gets
 CONCURRENT_TRANSACTIONS, and its client retries."""
 
 WRITE_AGAIN_S = 1.0
@@ -53,7 +53,8 @@ class TransactionEntry(Entry):
     """Runs while a transaction is being completed."""
 
     def change(self, to: Transaction) -> CoordinatorResult[ProducerEpoch]:
-        """The decision that leads to this state. The response has what the producer is to use."""
+        """Return the decision that leads to this state. Its response holds the id and epoch that
+        the producer should use."""
         changes = [] if to is self.known else [(self.transactional_id, to)]
         return CoordinatorResult(changes, to.producer)
 
@@ -79,8 +80,8 @@ class TransactionPartition(CoordinatedPartition[Change]):
         return entry or TransactionEntry(transactional_id=transactional_id)
 
     async def wait_for_committed_entry(self, transactional_id: str) -> TransactionEntry:
-        """The state of this transactional id, when everything is committed that was written for it.
-        So no producer is refused because of another one that may be forgotten.
+        """Return this transactional id's state once everything written for it is committed. That
+        way, no producer is rejected because of another producer that may yet be forgotten.
 
         Raises:
             ApiError: As `wait_until_committed`.

@@ -39,8 +39,9 @@ _PRODUCER_ERRORS = {
     ErrorCode.COORDINATOR_NOT_AVAILABLE: ErrorCode.COORDINATOR_LOAD_IN_PROGRESS,
     ErrorCode.NOT_COORDINATOR: ErrorCode.COORDINATOR_LOAD_IN_PROGRESS,
 }
-"""Error codes of the coordinator, and what the producer gets instead. If it should only try again,
-that is COORDINATOR_LOAD_IN_PROGRESS: the others would make it look for its group's coordinator."""
+"""Maps the coordinator's error codes to those that the producer gets. A plain retry uses
+COORDINATOR_LOAD_IN_PROGRESS, because the other codes would make it look for its group's
+coordinator."""
 
 
 class Verification:
@@ -63,8 +64,8 @@ class Verification:
         which they came."""
 
     def needs_to_ask(self, producer: ProducerEpoch, partition: TopicPartition) -> bool:
-        """Whether the producer has no records yet in this partition in its open transaction. If it
-        has, the coordinator need not be asked."""
+        """Whether the producer's open transaction has no records in this partition yet. If it does,
+        the coordinator need not be asked."""
         found = self._replicas.partition(partition.topic, partition.partition)
         return found is not None and not in_transaction(found.producers.table, *producer)
 
@@ -82,11 +83,10 @@ class Verification:
         the order of the calls.
 
         Args:
-            transactional_id: The producer's.
+            transactional_id: The producer's transactional id.
             producer: The producer id and epoch in the batches.
-            partitions: Where it wants to write.
-            adds: Add the partitions to the transaction if they do not belong to it (transaction
-                version 2).
+            partitions: The partitions that it wants to write to.
+            adds: Whether to add any missing partitions to the transaction (transaction version 2).
         """
         turn = self._turns.setdefault(transactional_id, asyncio.Lock())
         async with turn:

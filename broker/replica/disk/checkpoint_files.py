@@ -32,12 +32,12 @@ HIGH_WATERMARKS = checkpoint.REPLICATION_OFFSET_CHECKPOINT
 
 _LOST_BIT = 2**62
 _PERHAPS_LOST_BIT = 2**61
-"""In the file of high watermarks, these bits of an offset stand for the marks of a log that is not
-in use. If a start could not create the file of a mark, nothing else remembers the loss."""
+"""In the high watermark file, these bits of an offset encode the marks of a log that is not in use.
+If startup could not create a mark's own file, they are the only record of the loss."""
 
 
 class Checkpoint(NamedTuple):
-    """A checkpoint that has begun, with the marks that are superfluous once it is on the disk."""
+    """A checkpoint in progress, with the marks that it makes redundant once it is on disk."""
 
     number: int
     """A later checkpoint has a higher number."""
@@ -108,14 +108,14 @@ class CheckpointFiles:
         marks = self._marks.among(high_watermarks)
         kept = {name: encode_saved(saved) for name, saved in unused.items()}
         self._next_number += 1
-        # Already now, because a truncation may lower one of them before they are written.
+        # Update them right away, because a truncation may lower one before they are written.
         self._high_watermarks.offsets = kept | high_watermarks
         self._log_starts.offsets = log_starts
         return Checkpoint(self._next_number - 1, marks)
 
     def write(self, begun: Checkpoint) -> None:
         """Write the files whose offsets have changed, and then remove the marks. The directories of
-        new partitions must have been synced before.
+        new partitions must already be synced.
 
         Raises:
             OSError.
@@ -134,10 +134,10 @@ class CheckpointFiles:
         self._marks.on_removed(written.marks)
 
     def lower_high_watermark(self, name: TopicPartition, limit: Offset) -> None:
-        """Make sure that no later start takes a truncation to `limit` for a loss of records.
+        """Make sure that no later startup mistakes a truncation to `limit` for lost records.
 
-        Before this process begins its first checkpoint, the file stays as it is: it may show losses
-        that the controllers do not know of yet. The broker fetches nothing until then.
+        The file is left alone until this process starts its first checkpoint, because it may show
+        losses that the controllers do not know about yet. The broker fetches nothing until then.
 
         Raises:
             OSError.
@@ -192,7 +192,7 @@ class CheckpointFiles:
 
 
 def decode_saved(offset: Offset) -> Saved:
-    """What an entry in the file of high watermarks says."""
+    """Decode an entry of the high watermark file."""
     return Saved(
         Offset(offset % _PERHAPS_LOST_BIT),
         is_marked_lost=bool(offset & _LOST_BIT),
@@ -201,7 +201,7 @@ def decode_saved(offset: Offset) -> Saved:
 
 
 def encode_saved(saved: Saved) -> Offset:
-    """The entry for a log in the file of high watermarks."""
+    """Encode a log's entry for the high watermark file."""
     bits = _LOST_BIT * saved.is_marked_lost | _PERHAPS_LOST_BIT * saved.is_marked_perhaps_lost
     return Offset(saved.high_watermark | bits)
 

@@ -71,12 +71,12 @@ class Checkpoints:
         """Whether `on_losses_reported` has yet to be called for that check."""
         self._on_losses_reported = on_losses_reported
         self._is_disk_new = False
-        """Whether the start has found no high watermarks. Then the broker has never run with this
-        log directory, or its contents are gone. This is reset after the first check."""
+        """Whether startup found no high watermarks, which means that the broker has never used this
+        log directory, or that its contents are gone. This is reset after the first check."""
         self._may_lack_writes = False
         """`LastUse.may_lack_writes`, until the first check is over."""
         self._saved: dict[TopicPartition, Saved] = {}
-        """What the disk said at the start about each log that no replica uses yet."""
+        """The saved state, as found at startup, of each log that no replica uses yet."""
         self._starts: Offsets = {}
         """Log start offsets that are larger than the first offset on the disk, because of
         DeleteRecords."""
@@ -91,7 +91,7 @@ class Checkpoints:
         truncation lowers the saved one."""
         self._writing = asyncio.Lock()
         self._asked = self._done = 0
-        """The number of calls of `save`, and the number of those calls that are done."""
+        """How many times `save` has been called, and how many of those calls have completed."""
 
     def load(self, logs: Mapping[TopicPartition, Stored]) -> None:
         """Read the checkpoint files, once the logs are open. This method blocks."""
@@ -104,7 +104,7 @@ class Checkpoints:
             self.on_opened(name, stored)
 
     def on_opened(self, name: TopicPartition, stored: Stored) -> None:
-        """Add the marks of a log that was opened to what is known about that log."""
+        """Record the marks of a log that has just been opened."""
         if Mark.YOUNGER in stored.marks:
             self.forget(name)
         if Mark.LOST in stored.marks:
@@ -115,7 +115,7 @@ class Checkpoints:
     def evidence(
         self, name: TopicPartition, assignment: Assignment, directory: Directory
     ) -> Evidence:
-        """The evidence for the check of a partition's log."""
+        """Gather the evidence for checking a partition's log."""
         return Evidence(
             directory.state,
             is_checked=False,
@@ -134,8 +134,8 @@ class Checkpoints:
         return self._saved.get(name, Saved(default)).high_watermark
 
     def start_of(self, name: TopicPartition) -> Offset:
-        """The partition's log start offset, if earlier records are still on the disk and no replica
-        uses its log. Otherwise the result is LOG_START."""
+        """Return the partition's log start offset if earlier records are still on disk and no
+        replica uses its log, and otherwise LOG_START."""
         return self._starts.get(name, LOG_START)
 
     def put_back_start(self, partition: Partition) -> None:
@@ -144,18 +144,18 @@ class Checkpoints:
             self._starts[partition.name] = partition.log_start_offset
 
     def forget(self, name: TopicPartition) -> None:
-        """Drop the offsets of a partition, because its log is gone, or a replica has them now."""
+        """Drop a partition's offsets, because its log is gone or a replica has taken them over."""
         self._saved.pop(name, None)
         self._starts.pop(name, None)
 
     def on_checked(self, directory_of: Callable[[TopicPartition], Directory]) -> None:
-        """Note that all logs have been checked, and that the reports of their losses are under way.
-        Checkpoints are written again once the controllers have received these reports."""
+        """Note that all logs have been checked, and their loss reports are in flight. Checkpoints
+        resume once the controllers have received those reports."""
         for name in [*self._saved, *self._starts]:
             if directory_of(name).state in NOT_CREATED:
                 self.forget(name)
                 self._files.forget_recovery_point(name)
-        # The reports are repeated until they arrive, and the disk keeps the signs until then.
+        # The reports are retried until they arrive, and the disk keeps the evidence until then.
         self._is_disk_new = False
         self._may_lack_writes = False
         self._checked_epoch = self._broker_epoch()
@@ -201,8 +201,8 @@ class Checkpoints:
     async def save_active_brokers(self) -> None:
         """Write the active brokers whenever they change, until cancelled.
 
-        If all brokers lose power, the controllers remove them from the ISRs one after the other. So
-        only the brokers can tell which replicas were in sync until then.
+        If all brokers lose power, the controllers remove them from the ISRs one by one. So only the
+        brokers can tell which replicas were in sync until that moment.
         """
         write = self._log_directory.last_use.write_active_brokers
         while True:
@@ -245,7 +245,7 @@ class Checkpoints:
 
         Returns:
             Whether the shutdown may be marked as clean. It may not if the disk failed, or if the
-            next start has to look for losses again.
+            next startup has to check for losses again.
         """
         if not (self.losses_reported.is_set() and self._losses.are_all_received):
             return False
@@ -263,13 +263,13 @@ class Checkpoints:
         return self._files.begin(high_watermarks, self._starts | starts, unused=self._saved)
 
     def _write_files(self, begun: Checkpoint) -> None:
-        self._log_directory.sync_new()  # The marks that the checkpoint removes have the topic ids.
+        self._log_directory.sync_new()  # The marks that the checkpoint removes hold the topic ids.
         self._files.write(begun)
 
     async def _write(self, current: tuple[Offsets, Offsets]) -> None:
         def write() -> None:
             self._write_files(begun)
-            # Last: the old high watermarks and a new boot id together would be a sign of damage.
+            # Write this last: old high watermarks with a new boot id would look like corruption.
             self._log_directory.last_use.write_boot_id()
 
         if self._losses.are_all_received:

@@ -24,7 +24,7 @@ Result = TypeVar("Result")
 
 
 class DirectoryFiles:
-    """Implements `Files` for one directory of a partition. Safe for threads."""
+    """Implements `Files` for one partition's directory. Thread-safe."""
 
     def __init__(self, files: Files, directory: Path) -> None:
         self._files = files
@@ -34,13 +34,13 @@ class DirectoryFiles:
         self._calls = 0
 
     def revoke(self) -> None:
-        """Let all later calls act as if the directory did not exist."""
+        """Make all later calls behave as if the directory did not exist."""
         with self._lock:
             self._is_revoked = True
 
     @property
     def is_idle(self) -> bool:
-        """Whether no call is under way."""
+        """Whether no call is in progress."""
         return not self._calls
 
     def _call(
@@ -101,7 +101,7 @@ class DirectoryFiles:
         self._call(self._files.remove_directory, path)
 
     def sync_directory(self, path: Path) -> None:
-        """It does no harm to a later directory, so nobody has to wait for it."""
+        """This cannot harm a recreated directory, so nobody has to wait for it."""
         self._files.sync_directory(path)
 
     def room(self, directory: Path) -> tuple[int, int]:

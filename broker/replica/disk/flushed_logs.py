@@ -25,7 +25,7 @@ _TAIL = b"null]}"
 class FlushedPartition(NamedTuple):
     topic_id: TopicId
     has_producers: bool
-    """If not, the snapshot of the producer state does not have to be read."""
+    """If false, the producer state snapshot need not be read."""
     log: FlushedLog
 
 

@@ -44,12 +44,12 @@ _INCARNATION_FILE = re.compile(rf"(?P<id>[0-9a-f]{{32}}){re.escape(INCARNATION_S
 NO_BROKER_EPOCH = -1
 """The broker epoch of a directory that has none."""
 DAMAGED_EPOCH = 0
-"""The broker epoch of a damaged file. It is older than any registration, so that the controllers
-take the directory for an old copy."""
+"""The broker epoch of a corrupt file. It is older than any registration, so the controllers treat
+the directory as an old copy."""
 
 
 class LastUse:
-    """The files above, of one log directory. The attributes are known after `load`."""
+    """These files for one log directory. The attributes are set by `load`."""
 
     def __init__(self, files: Files, directory: Path) -> None:
         self._files = files
@@ -57,20 +57,22 @@ class LastUse:
         self._boot_id = ""
         self._written_boot_id = ""
         self._incarnation_ids: list[UUID] = []
-        """Those of the registrations since `broker-epoch` was written, the oldest first."""
+        """The incarnation ids of the registrations since `broker-epoch` was written, oldest
+        first."""
         self._writing = threading.Lock()
         self.clean_shutdown_epoch = NO_BROKER_EPOCH
         """The broker epoch that the last process wrote when it shut down gracefully."""
         self.broker_epoch = NO_BROKER_EPOCH
         """The last broker epoch in which the directory was used, before this process."""
         self.may_lack_writes = False
-        """Whether the machine went down while the broker ran, or the directory was copied then."""
+        """Whether the machine went down, or the directory was copied, while the broker was
+        running."""
         self.has_lost_power = False
         """Whether the machine went down while the broker ran."""
         self.active_brokers: tuple[NodeId, ...] | None = None
         """The brokers that were active when the last process ended; None if that is unknown."""
         self.is_all_durable = False
-        """Whether all that the last process has written is certainly there."""
+        """Whether everything that the last process wrote is certain to be there."""
         self.is_epoch_unknown = False
         """Whether the controllers cannot compare the directory's broker epoch with their own."""
 
@@ -103,12 +105,12 @@ class LastUse:
         self.is_epoch_unknown = is_missing or self.broker_epoch == DAMAGED_EPOCH
 
     def active_among(self, broker_ids: Iterable[NodeId]) -> tuple[NodeId, ...]:
-        """Those of these brokers that may have been active when the last process ended."""
+        """Return those of these brokers that may have been active when the last process exited."""
         active = self.active_brokers
         return tuple(broker_id for broker_id in broker_ids if active is None or broker_id in active)
 
     def end_clean_shutdown(self) -> None:
-        """Remove the mark of a clean shutdown, durably. To be called before any log is written.
+        """Durably remove the clean shutdown marker. Call this before writing to any log.
 
         Raises:
             OSError: The mark may still be there.
@@ -123,12 +125,12 @@ class LastUse:
             self._files.rename(mark, self._directory / BROKER_EPOCH)  # It has the same format.
         elif self._files.exists(mark):
             self._files.remove(mark)
-        # In any case: the last start may have been killed before this sync.
+        # Sync unconditionally, because the last startup may have been killed before this sync.
         self._files.sync_directory(self._directory)
 
     def note_registration(self, incarnation_id: UUID) -> tuple[UUID, ...]:
-        """Note, durably, that this incarnation is about to register. If the disk fails, the next
-        start may be taken for one with an old copy.
+        """Durably note that this incarnation is about to register. If the disk fails, the next
+        startup may be mistaken for one from an old copy.
 
         Returns:
             The other incarnations that may have registered since `broker-epoch` was written.
@@ -155,7 +157,7 @@ class LastUse:
             self._forget_incarnations(self._incarnation_ids.copy())
 
     def write_boot_id(self) -> None:
-        """Write the present boot id, unless the file has it.
+        """Write the current boot id, unless the file already has it.
 
         Raises:
             OSError.
@@ -233,8 +235,7 @@ def _epoch_file(broker_epoch: int) -> bytes:
 
 
 def parse_epoch(data: bytes) -> int:
-    """The broker epoch in a file in the format of Kafka's `.kafka_cleanshutdown`; -1 if it has
-    none."""
+    """Parse the broker epoch from a file in Kafka's `.kafka_cleanshutdown` format, or return -1."""
     try:
         epoch = json.loads(data)["brokerEpoch"]
     except (ValueError, KeyError, TypeError, RecursionError):

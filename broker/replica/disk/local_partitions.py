@@ -165,13 +165,14 @@ class LocalPartitions:
         )
 
     def unassigned(self, topic: str, image: MetadataImage) -> list[TopicPartition]:
-        """The replicas that `image` does not assign to this broker, among those whose topic has
-        this name. They are the only ones IN_USE that `release` would rename."""
+        """Return this topic's replicas that `image` does not assign to this broker. They are the
+        only IN_USE replicas that `release` would rename."""
         partitions = self._by_topic.get(topic, {})
         current = image.topics.named(topic)
         if current is None:
             return [partition.name for partition in partitions.values()]
-        # Not by `decide`: a failover changes a few partitions of a topic that has thousands.
+        # Avoid `decide` here, because a failover changes only a few of a topic's thousands of
+        # partitions.
         return [
             partition.name
             for index, partition in partitions.items()
@@ -182,16 +183,16 @@ class LocalPartitions:
 
     @property
     def are_all_checked(self) -> bool:
-        """Whether all directories are IN_USE, so that the history of the image accounts for them.
-        One that cannot be opened now may be repaired, and has to be checked then."""
+        """Whether all directories are IN_USE, so that the image's history accounts for them. A
+        directory that cannot be opened now may be repaired later, and has to be checked then."""
         has_others = bool(self.unused(set(State) - NOT_CREATED))
         return not has_others and all(partition.has_role for partition in self)
 
     # Lost records; `loss_verdict` decides what is reported.
 
     def hand_over_offline(self, image: MetadataImage) -> None:
-        """Let other brokers lead the partitions whose directories cannot be used here. To be
-        repeated, because they may not be in sync yet."""
+        """Let other brokers lead the partitions whose directories are unusable here. Call this
+        repeatedly, because those brokers may not be in sync yet."""
         for name, assignment in self._offline(image).items():
             self._report_loss(name, assignment)
 
@@ -209,8 +210,8 @@ class LocalPartitions:
     def report_end(
         self, name: TopicPartition, assignment: Assignment, broker_epoch: Offset
     ) -> None:
-        """Tell the controllers where the log of a partition without a leader ends, unless they know
-        it. A log that is about to be opened or created is left for a later call."""
+        """Tell the controllers where a leaderless partition's log ends, unless they already know. A
+        log that is about to be opened or created is left for a later call."""
         me = self._context.me
         topic_id, image = assignment
         directory = self.directory(name)
@@ -233,8 +234,7 @@ class LocalPartitions:
     # Start and stop.
 
     def load(self, config: TopicConfig, boot_id: str) -> int:
-        """Open all logs on the disk, and return their number. To be called in a thread, before
-        everything else.
+        """Open all logs on disk, and return their number. Call this first, in a thread.
 
         Raises:
             StartError: The log directory cannot be read, or too many files are open.
@@ -278,21 +278,21 @@ class LocalPartitions:
     # Changes of state.
 
     def suspend(self) -> None:
-        """Take the roles from all replicas."""
+        """Suspend all replicas, so that none leads or follows."""
         for partition in self:
             self._unfollow(partition)
             partition.retire()
 
     def identify(self, image: MetadataImage) -> None:
-        """Let each directory without a readable topic id belong to the first topic that is seen
-        with its name. So it does not block a later topic."""
+        """Attribute each directory without a readable topic id to the first topic seen with its
+        name, so that it does not block a later topic."""
         for name in self.unused(NOT_OPENED):
             unused = self._unused[name]
             if unused.topic_id is None:
                 unused.topic_id = image.topics.by_name.get(name.topic)
 
     def release(self, name: TopicPartition, image: MetadataImage, log: LogLine = _log.info) -> None:
-        """Free a name, if `image` requires that its directory is deleted or kept as a stray."""
+        """Free a name, if `image` requires its directory to be deleted or kept as a stray."""
         verdict = self.decide(name, image)
         if verdict.action is Action.FORGET:
             self._unused.pop(name, None)
@@ -302,11 +302,11 @@ class LocalPartitions:
     def obtain(
         self, name: TopicPartition, assignment: Assignment, config_of: Callable[[str], TopicConfig]
     ) -> Partition | None:
-        """The replica for an assignment, which gets the log on the disk or a new one if necessary.
-        The caller must give it a role. None if its directory cannot be used yet."""
+        """Return the replica for an assignment, opening or creating its log if necessary, or None
+        if its directory cannot be used yet. The caller must give it a role."""
         partition = self._in_use.get(name)
         if partition and partition.has_role and partition.topic_id == assignment.topic_id:
-            return partition  # As `decide` would say, which takes longer than a change of leader.
+            return partition  # `decide` would say the same, but takes longer than a leader change.
         verdict = self._decide(name, assignment)
         if verdict.action in RELEASING:
             self._rename(name, verdict, _log.info)
@@ -407,8 +407,7 @@ class LocalPartitions:
                 self._unused[name] = _Unused(State.RENAMED)
 
     def free_names(self) -> list[TopicPartition]:
-        """Let the names become ABSENT that are RENAMED, and that no thread uses any more. Returns
-        them."""
+        """Turn RENAMED names that no thread uses any more into ABSENT ones, and return them."""
         names = [
             name for name in self.unused([State.RENAMED]) if self._log_directory.is_name_free(name)
         ]

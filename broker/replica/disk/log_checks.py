@@ -61,7 +61,7 @@ class LogChecks:
         self._checkpoints.on_checked(self._directory_of)
 
     def check(self, name: TopicPartition, assignment: Assignment) -> None:
-        """Judge a log by what was saved before the start, and report its loss if that matters."""
+        """Judge a log by what was saved before startup, and report any loss that matters."""
         topic_id, image = assignment
         evidence = self._checkpoints.evidence(name, assignment, self._directory_of(name))
         if loss_verdict.judge(evidence) is LossVerdict.DAMAGED:
@@ -71,7 +71,7 @@ class LogChecks:
         self._context.report_loss(name, topic_id, evidence, standing)
 
     def take_damage(self, name: TopicPartition, topic_id: TopicId) -> bool:
-        """Whether the check has found a log DAMAGED. From now on, the caller remembers that."""
+        """Whether the check found a log DAMAGED. The caller takes over remembering that."""
         is_damaged = (name, topic_id) in self._found_damaged
         self._found_damaged.discard((name, topic_id))
         return is_damaged

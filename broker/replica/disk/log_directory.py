@@ -77,7 +77,8 @@ FLUSHED_LOGS = "flushed-logs"
 DELETE_SUFFIX = "-delete"
 
 TOPIC_CHARACTERS_KEPT = 200
-"""How much of a topic's name is in directory names with a suffix: file systems allow 255 bytes."""
+"""How much of a topic's name is kept in directory names with a suffix. File systems allow 255
+bytes."""
 
 _UNREADABLE = "'A partition whose files cannot be read' in docs/how-to/manage-partitions.md"
 
@@ -123,9 +124,9 @@ class LogDirectory:
         self._directory = directory
         self._clock = clock
         self._files_of: dict[TopicPartition, DirectoryFiles] = {}
-        """Logs and threads reach the directory of each partition through these objects."""
+        """Logs and threads access each partition's directory through these objects."""
         self._revoked: list[tuple[TopicPartition, DirectoryFiles]] = []
-        """The same objects for renamed directories, as long as a call may be under way."""
+        """The same objects for renamed directories, for as long as a call may be in progress."""
         self._unsynced: list[Path] = []
         self._has_sync_failed = False
         """Whether the last attempt to sync the directories in `_unsynced` has failed."""
@@ -137,10 +138,10 @@ class LogDirectory:
         self._flushed: dict[str, bytes] = {}
         """The lines of `flushed-logs`, by directory."""
         self._flushed_written: tuple[bytes, ...] | None = ()
-        """The lines on the disk; None if they are not known. A start that fails before it has read
-        the file has nothing to write."""
+        """The lines on disk, or None if they are unknown. A startup that fails before reading the
+        file has nothing to write."""
         self.missing: frozenset[TopicPartition] = frozenset()
-        """The logs that had flushed records, and whose directories `load` has not found."""
+        """The logs that had flushed records, but whose directories `load` did not find."""
         self._opening: tuple[int, int] | None = None
         """While `load` runs: how many directories it has opened, and how many there are."""
         self._checked_bytes = 0
@@ -150,7 +151,7 @@ class LogDirectory:
 
     @property
     def progress(self) -> str:
-        """How far `load` has come, as a phrase for people; empty before and after it."""
+        """Describe the progress of `load` for people. Empty before and after it."""
         if (opening := self._opening) is None:
             return ""
         opened, total = opening
@@ -173,8 +174,8 @@ class LogDirectory:
     ) -> dict[TopicPartition, Stored]:
         """Open all partitions. After a crash, incomplete batches at the end of logs are cut off.
 
-        `boot_id` identifies this boot of the machine. If the last process had the same boot id, no
-        record that it has written can be missing.
+        `boot_id` identifies this boot of the machine. If the last process had the same boot id,
+        none of the records that it wrote can be missing.
 
         Partitions that were being deleted are removed. `on_unopened` is called for each directory
         whose log cannot be opened.
@@ -257,7 +258,7 @@ class LogDirectory:
             return Unopened(topic_id, error)
 
     def _remove_left(self, path: Path) -> None:
-        """Delete what the last process has left of a deleted partition."""
+        """Delete what the last process left behind of a deleted partition."""
         try:
             self.remove(path)
         except OSError as error:  # The next start tries it again.
@@ -279,8 +280,8 @@ class LogDirectory:
         return topic_id
 
     def _restore_topic_id(self, name: TopicPartition) -> TopicId | None:
-        """Write `partition.metadata` again if a power failure has lost the file before it was
-        synced. Returns the topic id, or None if the file is missing or damaged for another reason.
+        """Rewrite `partition.metadata` if a power failure lost it before it was synced. Returns the
+        topic id, or None if the file is missing or corrupt for another reason.
 
         Raises:
             OSError.
@@ -317,8 +318,8 @@ class LogDirectory:
         return stored
 
     def _rewrite_unflushed(self, name: TopicPartition, stored: Stored, config: TopicConfig) -> None:
-        """Write again what the last process is not known to have flushed. If its fsync has failed,
-        the page cache has that data, but no later fsync would write it.
+        """Rewrite whatever the last process is not known to have flushed. If its fsync failed, the
+        page cache still has that data, but no later fsync would write it.
 
         Raises:
             OSError, StorageError.
@@ -327,11 +328,11 @@ class LogDirectory:
             rewrite_whole(self._files_in(name), self._path(name) / PARTITION_METADATA)
         stored.log.rewrite_end(self.checkpoint_files.recovery_point(name))
         if stored.log.rewritten_records >= config.flush_messages:
-            stored.log.flush()  # Before a leader commits them, and not on the event loop.
+            stored.log.flush()  # Flush before a leader commits them, and while off the event loop.
 
     def _accept_end(self, name: TopicPartition, stored: Stored) -> None:
-        """Lower the saved offsets that are beyond the end of a log that was just opened. Otherwise
-        they would apply to the new records that get these offsets.
+        """Lower any saved offsets that are past the end of a newly opened log. Otherwise they would
+        apply to the new records that get those offsets.
 
         Raises:
             OSError.
@@ -365,8 +366,8 @@ class LogDirectory:
             raise
 
     def _mark_cut(self, name: TopicPartition, topic_id: TopicId, cut: Cut) -> None:
-        """Mark a log from which recovery is about to cut data, because nothing else would show
-        afterwards that the data was there."""
+        """Mark a log that recovery is about to truncate, because nothing else would show afterwards
+        that the data was there."""
         if cut.bytes_cut:
             self._marks.add(name, topic_id, Mark.PERHAPS_LOST if cut.unfinished else Mark.LOST)
 
@@ -406,8 +407,8 @@ class LogDirectory:
     def create(self, name: TopicPartition, topic_id: TopicId, config: TopicConfig) -> Stored:
         """Create an empty partition.
 
-        Nothing is flushed here, because syncing some hundred partitions would block the event loop
-        for seconds; `sync_new` does that later, in a thread. Until then, `Mark.YOUNGER` has the
+        Nothing is flushed here, because syncing a few hundred partitions would block the event loop
+        for seconds. `sync_new` does that later, in a thread. Until then, `Mark.YOUNGER` holds the
         topic id.
 
         Raises:
@@ -428,7 +429,8 @@ class LogDirectory:
                 self.strays.add(path, _short_name(name), "a new partition requires a name")
         try:
             self._files.make_directory(path)
-            self._marks.add(name, topic_id, Mark.YOUNGER)  # First: nothing may survive without it.
+            # This comes first, so that no other file survives without it.
+            self._marks.add(name, topic_id, Mark.YOUNGER)
             file = self._files.open(path / PARTITION_METADATA)
             try:
                 file.append(_metadata(name, topic_id))
@@ -444,9 +446,8 @@ class LogDirectory:
         return made
 
     def _is_leftover(self, name: TopicPartition) -> bool:
-        """Whether a directory has only what a crash leaves of a creation or a removal: neither a
-        topic id nor records, nor anybody else's files. A directory that cannot be read is no
-        leftover."""
+        """Whether a directory contains only the debris of a crash during its creation or removal:
+        no topic id, no records, and no foreign files. An unreadable directory does not count."""
         try:
             is_own = all(map(_OWN_FILE.fullmatch, self._files.list(self._path(name))))
             return is_own and self._identify(name) is None
@@ -538,7 +539,7 @@ class LogDirectory:
             OSError.
         """
         with unless_disk_is_full():
-            # A recovery point without any directory would show that a later topic's log is lost.
+            # A recovery point without a directory would make a later topic's log look lost.
             self.checkpoint_files.write_recovery_points()
         self._remove_tree(path)
 
@@ -547,8 +548,8 @@ class LogDirectory:
         return data.saved_version == data.version and str(name) in self._flushed
 
     def note_flushed(self, name: TopicPartition, stored: Stored) -> None:
-        """Note that everything about a partition is on the disk, for `write_flushed_logs`. The
-        caller must make sure that no other thread uses the partition's log.
+        """Note that all of a partition's state is on disk, for `write_flushed_logs`. The caller
+        must make sure that no other thread is using the partition's log.
 
         Raises:
             OSError.
@@ -556,14 +557,15 @@ class LogDirectory:
         stored.log.saved_version = stored.log.version
         self._flushed.pop(str(name), None)
         state = stored.log.flushed()
-        # The next start has to find damage again, and marks.
+        # The next startup has to rediscover any damage or marks.
         if state is not None and stored.log.damaged_from is None and name not in self._marks:
             row = FlushedPartition(stored.topic_id, stored.producers.has_state, state)
             self._flushed[str(name)] = flushed_logs.encode_line(str(name), row)
 
     def write_flushed_logs(self) -> None:
         """Write `flushed-logs` if it has changed."""
-        lines = tuple(self._flushed.values())  # At once: the event loop may change it.
+        # Copy it in one step, because the event loop may change it.
+        lines = tuple(self._flushed.values())
         self.sync_new()
         with self._writing:
             if lines != self._flushed_written:
@@ -721,15 +723,16 @@ def write_producers(log: Log, snapshot: bytes, *, durably: bool = True) -> None:
     """Write a snapshot of the producer state beside a log; see `ProducerStateManager.snapshot`.
 
     Do not call this for a damaged log. Its producer state may lack a transaction marker, and the
-    snapshot would seem to fit the log again after the log's repair.
+    snapshot would appear to match the log again once the log is repaired.
     """
     path = log.directory / PRODUCERS_SNAPSHOT
     checkpoint.write_atomically(log.files, path, snapshot, durably=durably)
 
 
 def producers_saver(log: Log, producers: ProducerStateManager) -> Callable[[], Offset]:
-    """Take the present producer state. Returns a function for a thread, which flushes the log,
-    writes the snapshot, and returns and raises as `Log.checkpoint`, or raises OSError."""
+    """Capture the current producer state, and return a function to run in a thread. That function
+    flushes the log and writes the snapshot. It returns and raises like `Log.checkpoint`, and can
+    also raise OSError."""
     encode = producers.snapshot_encoder(log.epochs)
     end_offset = log.end_offset
     stamp = log.stamp
@@ -750,7 +753,7 @@ def producers_saver(log: Log, producers: ProducerStateManager) -> Callable[[], O
 
 
 def _loss_of(log: Log) -> Mark | None:
-    """The mark for a log that was just opened; None if it is whole."""
+    """Return the mark for a newly opened log, or None if it is intact."""
     if log.recovery.lost_something:
         return Mark.LOST
     return None if log.damaged_from is None else Mark.PERHAPS_LOST
@@ -761,8 +764,9 @@ def _short_name(name: TopicPartition) -> str:
 
 
 def _metadata(name: TopicPartition, topic_id: TopicId) -> bytes:
-    """The content of `partition.metadata`: Kafka's two lines, the partition, and a checksum. The
-    file has two copies, because nothing else says to which topic the log belongs."""
+    """Return the contents of `partition.metadata`: Kafka's two lines, the partition number, and a
+    checksum. The file holds two copies, because nothing else says which topic the log belongs
+    to."""
     text = f"version: 0\ntopic_id: {format_uuid(topic_id)}\npartition: {name.partition}\n"
     return 2 * encode_lines(text.encode())
 

@@ -48,7 +48,8 @@ class Marks:
     def __init__(
         self, files: Files, directory: Path, files_in: Callable[[TopicPartition], Files]
     ) -> None:
-        """`files_in` returns the files through which a thread reaches a partition's directory."""
+        """`files_in` returns the `Files` through which a thread accesses a partition's
+        directory."""
         self._files = files
         self._directory = directory
         self._files_in = files_in
@@ -59,7 +60,7 @@ class Marks:
         return name in self._marks
 
     def find(self, name: TopicPartition, topic_id: TopicId) -> None:
-        """Look for the marks that an earlier process has left in a partition's directory.
+        """Look for marks that an earlier process left in a partition's directory.
 
         Raises:
             OSError.
@@ -81,7 +82,7 @@ class Marks:
         """
         path = self._path(name, topic_id, mark)
         self._files.open(path).close()
-        if mark is Mark.LOST:  # After a power failure, each log is perhaps lost in any case.
+        if mark is Mark.LOST:  # After a power failure, every log counts as perhaps lost anyway.
             self._files.sync_directory(path.parent)
         self._note(name, path)
 
@@ -109,7 +110,7 @@ class Marks:
 
 
 def younger_topic_ids(entries: Iterable[str]) -> list[TopicId]:
-    """The topic ids of the marks `Mark.YOUNGER` among the names of a directory's files."""
+    """Return the topic ids of the `Mark.YOUNGER` marks among a directory's file names."""
     matches = map(_YOUNGER_NAME.fullmatch, entries)
     return [TopicId(UUID(hex=match["id"])) for match in matches if match is not None]
 

@@ -32,7 +32,7 @@ class OffsetFile:
         self._written = self.offsets.copy()
 
     def write(self) -> None:
-        """Write `offsets` durably, unless the file has them.
+        """Write `offsets` durably, unless the file already has them.
 
         Raises:
             OSError.
@@ -57,7 +57,8 @@ class OffsetFile:
                 self._write()
 
     def _write(self) -> None:
-        offsets = self.offsets.copy()  # At once: the event loop may change them.
+        # Copy them in one step, because the event loop may change them.
+        offsets = self.offsets.copy()
         if offsets != self._written:
             checkpoint.write_beside(self._files, self._path, checkpoint.encode_offsets(offsets))
             self._written = None  # After an error, the file may have the old or the new ones.

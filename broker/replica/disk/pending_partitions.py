@@ -15,7 +15,7 @@ from collections.abc import Iterable
 from klamm.common.ids import TopicPartition
 
 MADE_AT_ONCE = 100
-"""New partitions of one decision that are created immediately, which takes some 50 ms."""
+"""How many of a decision's new partitions are created immediately, which takes about 50 ms."""
 
 
 class PendingPartitions:

@@ -8,11 +8,11 @@ Item = TypeVar("Item")
 Result = TypeVar("Result")
 
 THREADS_MAX = 16
-"""How many partitions are flushed in parallel. Disks handle many syncs at once better than one
-after the other."""
+"""How many partitions are flushed in parallel. Disks handle concurrent syncs better than sequential
+ones."""
 
 
 def side_by_side(work: Callable[[Item], Result], items: Iterable[Item]) -> list[Result]:
-    """Call `work` for each item, in threads. The first error is raised after all have ended."""
+    """Call `work` for each item, in threads. The first error is raised once all have finished."""
     with ThreadPoolExecutor(THREADS_MAX, thread_name_prefix="partitions") as threads:
         return list(threads.map(work, items))

@@ -37,8 +37,8 @@ ASSIGNMENTS_SUFFIX = ".assignments"
 STRAY_SUFFIX = "-stray"
 
 NO_ASSIGNMENTS = AssignmentCount(leadership_id=0, decisions=0)
-"""The count of metadata that have never assigned a replica. It has a file like any other, so that
-a missing file is always a lost one."""
+"""The count for metadata that has never assigned a replica. It gets a file like any other count, so
+that a missing file always means a lost one."""
 
 ADVICE = "see 'Stray partitions' in docs/how-to/back-up-and-recover.md"
 
@@ -62,13 +62,13 @@ class FollowedHistory:
         self._adopted_id: UUID | None = None
         """The history that this process has adopted last."""
         self._mixed_id: UUID | None = None
-        """A history that has gone back while this process followed it. The image may have records
-        of both branches, so only the next start can check the partitions against it."""
+        """A history that was rolled back while this process followed it. The image may contain
+        records from both branches, so only the next startup can check the partitions against it."""
 
     @property
     def is_followed(self) -> bool:
-        """Whether the last image continues the history that this directory has followed, so that
-        it proves deletions."""
+        """Whether the last image continues the history that this directory has followed, and so can
+        prove deletions."""
         return self._id is not None
 
     def load(self, entries: Iterable[str]) -> None:
@@ -131,8 +131,8 @@ class FollowedHistory:
         self._try_to_forget()
 
     def _store_count(self) -> None:
-        """Let only the latest count have a file. A name needs no sync of its own: it is durable as
-        soon as that of a new partition beside it is."""
+        """Make sure that only the latest count has a file. The name needs no separate sync, because
+        it becomes durable together with any new partition beside it."""
         directory = self._path.parent
         latest = [_count_file(each) for each in self._seen]
         former = [name for name in self._count_files if name not in latest]
@@ -176,7 +176,7 @@ class FollowedHistory:
         data = encode_lines(f"{format_uuid(history_id)}\n".encode())
         try:
             self._store_count()
-            # After a power failure, a stray must not have its former name beside the new id.
+            # After a power failure, a stray must not reappear under its old name beside the new id.
             self._files.sync_directory(self._path.parent)
             checkpoint.write_atomically(self._files, self._path, data)
         except OSError as error:
@@ -203,7 +203,7 @@ def _parse_count_file(name: str) -> AssignmentCount:
 
 
 class Strays:
-    """The directories that were set aside for a person to look at."""
+    """The directories that were set aside for an operator to inspect."""
 
     def __init__(self, files: Files, directory: Path) -> None:
         self._files = files
@@ -221,12 +221,13 @@ class Strays:
             )
 
     def keep_start(self, source: Path, partition: TopicPartition, log_start_offset: Offset) -> str:
-        """Write the log start offset into a directory that is to become a stray, durably, so that
-        nobody brings its deleted records back.
+        """Durably write the log start offset into a directory that is about to become a stray, so
+        that nobody restores its deleted records.
 
         Returns:
-            The label for `add`. If the disk is full or the directory is unusable, that has the
-            offset instead: a rename needs no space, and the partition's name must become free.
+            The label for `add`. If the disk is full or the directory is unusable, the label holds
+            the offset instead, because a rename needs no space and the partition's name must be
+            freed.
         """
         if log_start_offset == LOG_START:
             return ""
