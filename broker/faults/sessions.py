@@ -95,9 +95,7 @@ class Sessions:
                 if not _is_meant(entry, command, topics):
                     continue
                 members += len(entry.group.members)
-                with suppress(
-                    KlammError
-                ):  # The write failed, so the group gets a new coordinator.
+                with suppress(KlammError):  # The write failed, so the group gets a new coordinator.
                     _take_partitions(partition, entry, expels=command.expels)
                 if command.fetched or command.written:
                     asking.append(asyncio.get_running_loop().create_future())

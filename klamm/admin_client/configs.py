@@ -24,7 +24,7 @@ from klamm.common.protocol.messages.incremental_alter_configs import (
 from klamm.common.protocol.messages.list_config_resources import ListConfigResourcesRequest
 
 RESOURCES_PER_REQUEST = 1_000
-"""The most that Klamm accepts."""
+"""The most that Klamm accepts in one request."""
 
 Config = DescribeConfigsResourceResult
 
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
 
 class ResourceType(IntEnum):
-    """What has configs."""
+    """The kinds of resource that have configs."""
 
     TOPIC = 2
     BROKER = 4
@@ -45,7 +45,7 @@ class ResourceType(IntEnum):
 class Resource(NamedTuple):
     type: ResourceType
     name: str
-    """Of the type BROKER: an id, or "" for the default of all brokers."""
+    """For a BROKER resource, its id, or "" for the cluster-wide default."""
 
 
 class ConfigSource(IntEnum):
@@ -89,7 +89,7 @@ async def names(client: KafkaClient, kind: ResourceType) -> list[str]:
     request = ListConfigResourcesRequest(resource_types=[kind])
     answer = await client.any(ApiKey.LIST_CONFIG_RESOURCES, request)
     check(answer)
-    # Until version 4.1, Apache Kafka lists only client metrics, whatever it is asked for.
+    # Before version 4.1, Apache Kafka lists only client metrics, whatever it is asked for.
     return sorted(row.resource_name for row in answer.config_resources if row.resource_type == kind)
 
 
@@ -110,7 +110,7 @@ async def describe(
 async def describe_brokers(
     client: KafkaClient, keys: list[str] | None = None
 ) -> dict[int, list[Config]]:
-    """These configs, or all, of each available broker."""
+    """Return the given configs, or all of them, for each available broker."""
 
     def request(broker_id: int) -> DescribeConfigsRequest:
         own = DescribeConfigsResource(
@@ -138,7 +138,7 @@ async def is_klamm(client: KafkaClient) -> bool:
 async def describe_topics(
     client: KafkaClient, topics: Iterable[str], keys: list[str] | None = None
 ) -> dict[str, list[Config]]:
-    """These configs, or all, of each topic, in the broker's order."""
+    """Return the given configs, or all of them, for each topic, in the broker's order."""
     found = {}
     for chunk in _chunks(topics):
         resources = [
@@ -164,7 +164,8 @@ async def alter(client: KafkaClient, resource: Resource, changes: Iterable[Chang
 async def set_on_topics(
     client: KafkaClient, values: Mapping[str, Mapping[str, str | None]]
 ) -> None:
-    """Set configs of topics, or remove them (None). After a refusal, others may have changed."""
+    """Set topic configs, or remove those whose value is None. If one topic is rejected, others may
+    still have changed."""
     for chunk in _chunks(values):
         changes = {Resource(ResourceType.TOPIC, name): changes_to(values[name]) for name in chunk}
         response = await client.any(ApiKey.INCREMENTAL_ALTER_CONFIGS, _alter_request(changes))
@@ -205,7 +206,7 @@ def _chunks(topics: Iterable[str]) -> list[list[str]]:
 
 # Any: the class of the response depends on the key, see the codec.
 async def _ask(client: KafkaClient, resource: Resource, key: ApiKey, request: object) -> Any:
-    """The response of any broker; for the configs of one broker, the response of that broker."""
+    """Send a request to any broker, or to the broker whose configs it concerns."""
     of_one_broker = resource.type in (ResourceType.BROKER, ResourceType.BROKER_LOGGER)
     if not of_one_broker or not resource.name.isdecimal():
         return await client.any(key, request)

@@ -101,7 +101,8 @@ class ControllerApi(Protocol):
 
 
 def bootstrap_servers_of(brokers: "Iterable[metadata.Broker]", security_protocol: str) -> str:
-    """host:port,… of all listeners of these brokers that have this security protocol."""
+    """Return the comma-separated host:port of these brokers' listeners with this security
+    protocol."""
     # Containers have a listener for their network, and another one for the host.
     return ",".join(
         format_address(endpoint.host, endpoint.port)

@@ -16,19 +16,19 @@ class ElectionType(IntEnum):
     PREFERRED = 0
     """The first replica becomes the leader, if it is in sync."""
     UNCLEAN = 1
-    """Partitions without a leader get one that may lack records."""
+    """A leaderless partition gets a leader that may be missing records."""
 
 
 async def elect(
     client: KafkaClient, kind: ElectionType, partitions: Iterable[TopicPartition] | None = None
 ) -> dict[TopicPartition, ApiError | None]:
-    """Elect leaders, and return the result of each partition: None if it has a new leader,
-    ELECTION_NOT_NEEDED if it has the right one. Raises the errors of `KafkaClient.any`.
+    """Elect leaders, and return each partition's result: None if it has a new leader, or
+    ELECTION_NOT_NEEDED if it already has the right one. Raises the errors of `KafkaClient.any`.
 
     Args:
         client: The cluster.
         kind: Which replicas may become the leader.
-        partitions: All by default. The result then lacks those that need no election.
+        partitions: By default, all of them. The result then omits those that need no election.
     """
     topics: dict[str, list[int]] = {}
     for topic, partition in partitions or ():

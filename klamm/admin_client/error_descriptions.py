@@ -17,7 +17,7 @@ class ErrorDescription(NamedTuple):
 
 
 def describe(code: int) -> ErrorDescription:
-    """The description of an error code; that of UNKNOWN_SERVER_ERROR if it is unknown."""
+    """Return an error code's description, or that of UNKNOWN_SERVER_ERROR for an unknown code."""
     return _all().get(code, _all()[ErrorCode.UNKNOWN_SERVER_ERROR])
 
 

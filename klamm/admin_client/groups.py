@@ -70,7 +70,7 @@ class Member(NamedTuple):
     is_upgraded: bool | None = None
     """Whether it uses the consumer protocol. None: the broker does not say."""
     topics: tuple[str, ...] = ()
-    """The subscribed topics. Brokers leave them out while a classic group rebalances."""
+    """The subscribed topics. Brokers omit them while a classic group rebalances."""
     pattern: str = ""
     """A regular expression for more subscribed topics. Only in the consumer protocol."""
 
@@ -99,7 +99,7 @@ class Position(NamedTuple):
     partition: int
     committed: int | None
     leader_epoch: int | None
-    """That of the last consumed record, if the client has committed it."""
+    """The leader epoch of the last consumed record, if the client committed it."""
     start: int | None
     end: int | None
     member: Member | None
@@ -111,13 +111,14 @@ class Position(NamedTuple):
 
     @property
     def unread(self) -> int:
-        """The number of records after the committed offset, or else all. Deleted ones are not
-        counted: no member can read them."""
+        """The number of records after the committed offset, or of all records if there is none.
+        Deleted records are not counted, because no member can read them."""
         return max(0, (self.end or 0) - max(self.committed or 0, self.start or 0))
 
 
 def snake_case(state: str) -> str:
-    """A group's state as Klamm's interfaces have it: "preparing_rebalancing", as in librdkafka."""
+    """Convert a group's state to the form that Klamm and librdkafka use, such as
+    "preparing_rebalancing"."""
     return re.sub(r"\B(?=[A-Z])", "_", state).lower().replace("rebalance", "rebalancing")
 
 
@@ -128,8 +129,8 @@ async def list_groups(
     *,
     protocols: Container[str] | None = (consumer_protocol.PROTOCOL_TYPE, ""),
 ) -> list[ListedGroup]:
-    """All consumer groups by name, or only those in these states and of these types. With other
-    protocol types in `protocols`: the groups that have them; None: groups of all kinds."""
+    """List consumer groups by name, optionally only those in these states and of these types.
+    `protocols` selects other protocol types, and None selects groups of all kinds."""
     request = ListGroupsRequest(states_filter=list(states), types_filter=list(types))
     while True:
         found = []
@@ -240,8 +241,8 @@ async def fetch_offsets(client: KafkaClient, name: str) -> dict[Place, Committed
 async def progress(
     client: KafkaClient, name: str, *, waits: bool = True
 ) -> tuple[Group, list[Position]]:
-    """A group, and a position for each committed or assigned partition. `waits`: while partitions
-    have no leader. Otherwise, these have neither start nor end.
+    """Return a group, and a position for each of its committed or assigned partitions. With
+    `waits`, wait for leaderless partitions; otherwise they have no start or end offset.
 
     Raises:
         ApiError: GROUP_ID_NOT_FOUND, or an error in one of the partitions.
@@ -286,8 +287,8 @@ async def backlog(client: KafkaClient, name: str) -> tuple[Group, int]:
 
 
 async def _has_only_markers(client: KafkaClient, position: Position) -> bool:
-    """Whether nothing but transaction markers follows a committed offset. Most consumers never
-    commit the offset after such a marker, because they do not get it."""
+    """Whether only transaction markers follow a committed offset. Most consumers never commit past
+    such a marker, because they never see it."""
     if position.committed is None or not 0 < position.unread <= MARKERS_MAX:
         return False
     start = {position.partition: position.committed}
@@ -298,8 +299,8 @@ async def _has_only_markers(client: KafkaClient, position: Position) -> bool:
 def topics_to_read(group: Group, *, committed: set[str], existing: set[str]) -> set[str]:
     """The existing topics that a group reads, or all of them if that is unknown.
 
-    It is unknown while a classic group rebalances, and for a group without members and offsets, as
-    between the first two JoinGroup requests of its first member.
+    It is unknown while a classic group rebalances, and for a group with no members or offsets, such
+    as between its first member's first two JoinGroup requests.
 
     Args:
         committed: The topics in which the group has committed offsets.
@@ -367,7 +368,7 @@ async def delete_offsets(
 async def _ask(
     client: KafkaClient, name: str, key: ApiKey, request: object, result: Callable[[Any], Any]
 ) -> Any:
-    """What the group's coordinator says."""
+    """Send a request to the group's coordinator."""
     kind = CoordinatorType.GROUP
     return await client.coordinate(kind, name, key, request, result, version_max=VERSION_WITH_NAMES)
 
@@ -377,6 +378,6 @@ def _first_group(answer: Any) -> Any:
 
 
 def _worst_partition(answer: Any) -> Any:
-    """One with an error if there is one."""
+    """Return a partition with an error, if there is one."""
     rows = list(by_place(answer.topics).values())
     return next((row for row in rows if row.error_code), rows[0])

@@ -91,7 +91,7 @@ class Tolerance:
     brokers: int | None = None
     """None if unknown."""
     bring_back: tuple[str, ...] = ()
-    """The names of the missing nodes that neither of the other two answers names."""
+    """The names of the missing nodes that the other two answers do not mention."""
 
 
 @dataclass(frozen=True, slots=True)

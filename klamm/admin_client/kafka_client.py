@@ -66,11 +66,11 @@ RETRY_PAUSE_S = 0.05
 """The pause before a retry, and between two attempts to connect."""
 
 CONNECT_S = 0.5
-"""How long a broker has to respond on a new connection, if another broker could take its place. It
-grows by half each time that it is exceeded, so that a slow broker is reached, too."""
+"""How long a broker has to respond on a new connection, if another broker could take its place. The
+limit grows by half each time it is exceeded, so that even a slow broker is eventually reached."""
 
 EXPLAIN_S = 1.0
-"""How long to ask after a timeout whether the quorum has lost its majority."""
+"""How long to spend, after a timeout, asking whether the quorum has lost its majority."""
 
 DESCRIBE_QUORUM = DescribeQuorumRequest(
     topics=[RequestTopicData(topic_name=METADATA_TOPIC, partitions=[RequestPartitionData()])]
@@ -112,7 +112,7 @@ _QUERIES = (
     "METADATA",
     "API_",
 )
-"""How the names of APIs begin that change nothing."""
+"""The name prefixes of the APIs that change nothing."""
 
 _RETRIABLE = frozenset(
     {
@@ -131,7 +131,7 @@ _LEADER_CHANGES = frozenset(
         ErrorCode.OFFSET_NOT_AVAILABLE,
     }
 )
-"""Errors of a broker that does not know yet that it is the leader, or no longer is."""
+"""The errors from a broker that does not know yet that it is the leader, or no longer is."""
 
 
 class _SlowBrokerError(UnreachableError):
@@ -172,15 +172,15 @@ class KafkaClient:
         """Call `work` with a client of these brokers.
 
         Args:
-            servers: host:port,… of one or more brokers.
-            timeout_s: For everything together.
+            servers: The comma-separated host:port of one or more brokers.
+            timeout_s: The timeout for the whole call.
             security: How to connect.
-            work: Sends requests.
-            client_id: What the brokers see.
-            on_refusal: Wait for the brokers if none of them can be reached, and call this once with
-                the reason. Without it, fail.
-            identity: Use only brokers of this cluster. Ids that it lacks are learned from the first
-                of the `servers` that responds. With None, brokers are not checked.
+            work: Sends the requests.
+            client_id: The client id that the brokers see.
+            on_refusal: If given, wait for the brokers when none can be reached, and call this once
+                with the reason. Otherwise fail.
+            identity: Use only this cluster's brokers. Any ids that it lacks are learned from the
+                first of the `servers` to respond. With None, brokers are not checked.
 
         Raises:
             StartError: `servers` is invalid.
@@ -229,11 +229,11 @@ class KafkaClient:
         self.identity = ANY_CLUSTER if identity is None else identity
         """The cluster's identity, as far as it is known."""
         self.obstacle = ""
-        """Why the last request has to be repeated."""
+        """Why the last request has to be retried."""
         self._coordinators: dict[tuple[CoordinatorType, str], Coordinator] = {}
         self._has_sent_change = False
         self._connect_s: dict[Address, float] = {}
-        """The limit for the next connection, for brokers that have exceeded CONNECT_S."""
+        """The limit for the next connection to each broker that has exceeded CONNECT_S."""
         self._links: dict[Address, KafkaLink] = {}
         self._versions: dict[Address, Mapping[int, int]] = {}
         """The highest version of each API that a broker supports."""
@@ -257,7 +257,7 @@ class KafkaClient:
         version_max: int = VERSION_MAX,
         replaceable: bool = False,
     ) -> Any:
-        """The response of one broker, in the highest version that both support.
+        """Send a request to one broker, in the highest version that both sides support.
 
         Args:
             address: The broker.
@@ -299,8 +299,8 @@ class KafkaClient:
         return response
 
     async def any(self, key: ApiKey, request: object) -> Any:
-        """The response of the first bootstrap server that responds. One that is connected already
-        is asked first. Raises the errors of `ask`."""
+        """Send a request to the first bootstrap server that responds, starting with one that is
+        already connected. Raises the errors of `ask`."""
         began_s = time.monotonic()
         while True:
             refusals: dict[Address, KlammError] = {}
@@ -324,9 +324,10 @@ class KafkaClient:
             await self._wait_to_retry(began_s)
 
     async def ask_all(self, key: ApiKey, request: Callable[[int], object]) -> dict[int, Any]:
-        """The response of each broker, by its id. `request` makes the request for a broker's id.
+        """Send a request to every broker, and return the responses by broker id. `request` builds
+        the request for a given id.
 
-        A broker that has just failed is waited for until the controllers have fenced it. Raises the
+        If a broker has just failed, this waits until the controllers have fenced it. Raises the
         errors of `any`.
         """
         began_s = time.monotonic()
@@ -348,15 +349,16 @@ class KafkaClient:
         return {broker.broker_id: (broker.host, broker.port) for broker in answer.brokers}
 
     async def metadata(self, topics: Iterable[str] | None = None) -> MetadataResponse:
-        """The brokers, and these topics or all. Raises the errors of `any`."""
+        """Return the brokers, and either these topics or all of them. Raises the errors of
+        `any`."""
         named = None if topics is None else [MetadataRequestTopic(name=name) for name in topics]
         request = MetadataRequest(topics=named, allow_auto_topic_creation=False)
         answer: MetadataResponse = await self.any(ApiKey.METADATA, request)
         return answer
 
     async def partitions(self, *topics: str) -> list[Place]:
-        """All partitions of these topics. Raises the errors of `any`; ApiError also if there is no
-        such topic."""
+        """Return all partitions of these topics. Raises the errors of `any`, and ApiError if a
+        topic does not exist."""
         answer = await self.metadata(topics)
         for topic in answer.topics:
             check(topic)
@@ -372,18 +374,18 @@ class KafkaClient:
         waits: bool = True,
         version_max: int = VERSION_MAX,
     ) -> dict[Place, Any]:
-        """What the leaders say about these partitions: for each, its row in the response, which may
-        have an error code.
+        """Send a request to the leaders of these partitions. Returns each partition's row of the
+        response, which may have an error code.
 
         Args:
             key: The API.
-            partitions: Of any topics.
-            request: Makes the request for partitions of one leader.
-            result: Finds the part with topics in the response.
-            waits: Repeat the request while partitions have no leader. Otherwise, omit these.
+            partitions: The partitions, which may belong to any topics.
+            request: Builds the request for one leader's partitions.
+            result: Finds the part of the response that lists the topics.
+            waits: Whether to retry while partitions have no leader. Otherwise they are omitted.
             version_max: The highest version of the request that may be used.
 
-        Raises the errors of `any`; ApiError also if there is no such topic or partition.
+        Raises the errors of `any`, and ApiError if a topic or partition does not exist.
         """
         found: dict[Place, Any] = {}
         left = set(partitions)
@@ -463,18 +465,18 @@ class KafkaClient:
         *,
         version_max: int = VERSION_MAX,
     ) -> Any:
-        """What the coordinator of a group or a transactional id says. Repeats the request while
-        there is no coordinator, or it is loading.
+        """Send a request to the coordinator of a group or transactional id, retrying while there is
+        no coordinator or it is loading.
 
         Args:
-            kind: Of the coordinator.
-            name: The group's or transaction's id.
+            kind: The kind of coordinator.
+            name: The group id or transactional id.
             key: The API.
             request: The request.
-            result: Finds the part with the error code in the response. That part is returned.
+            result: Finds the part of the response that has the error code. That part is returned.
             version_max: The highest version of the request that may be used.
 
-        Raises the errors of `any`. ApiError also stands for the error code.
+        Raises the errors of `any`, and ApiError if the response has an error code.
         """
         began_s = time.monotonic()
         while True:
@@ -496,7 +498,7 @@ class KafkaClient:
             await self._wait_to_retry(began_s)
 
     async def _wait_to_retry(self, began_s: float) -> None:
-        """Pause before a retry. `began_s`: the `time.monotonic` of the first attempt.
+        """Pause before a retry. `began_s` is the `time.monotonic` of the first attempt.
 
         Raises:
             UnreachableError: The timeout has passed.
@@ -540,8 +542,9 @@ class KafkaClient:
         return UnreachableError(why + _SEE_STATUS)
 
     async def _explained(self, why: str) -> str:
-        """The message of a timeout, with what to do if the quorum has lost its majority."""
-        # Other connections, because brokers respond in order, and the request may still be waiting.
+        """Build a timeout's message, with advice if the quorum has lost its majority."""
+        # Use new connections, because brokers respond in order and the request may still be
+        # waiting.
         servers = ",".join(format_address(*server) for server in self._servers)
         other = KafkaClient(servers, EXPLAIN_S, self._security, client_id=self._client_id)
         with closing(other), suppress(KlammError, TimeoutError):
@@ -583,7 +586,8 @@ class KafkaClient:
         return link
 
     async def _check_identity(self, address: Address, link: KafkaLink) -> None:
-        """Ask the broker on a new connection for its cluster. Apache Kafka states no cluster uid.
+        """Check which cluster the broker on a new connection belongs to. Apache Kafka reports no
+        cluster uid.
 
         Raises:
             WrongClusterError: It belongs to another cluster.
@@ -634,7 +638,7 @@ def error_of(code: int, message: str | None = None) -> ApiError:
 
 
 def _check_outcome_known(part: object) -> None:
-    """Look at the error codes in all parts of the response to a change.
+    """Check the error codes in every part of the response to a change.
 
     Raises:
         CommitUnknownError: One of them leaves open whether the change was made.
@@ -655,4 +659,4 @@ def _text(address: Address) -> str:
 
 
 def _ignore(_reason: str) -> None:
-    """Takes the place of `on_refusal` after its first call."""
+    """Replaces `on_refusal` after its first call."""

@@ -24,8 +24,8 @@ PARTITIONER = "murmur2_random"
 """Hashes keys as Java's producer does. librdkafka's default, CRC32, chooses other partitions."""
 
 BATCH_BYTES = 16_384
-"""Java's `batch.size`. With librdkafka's, 1 MB, a topic that has a lower `max.message.bytes`
-refuses whole batches of small records."""
+"""Java's `batch.size`. With librdkafka's default of 1 MB, a topic with a lower `max.message.bytes`
+would reject whole batches of small records."""
 
 BY_DURATION = "by_duration:"
 
@@ -53,13 +53,13 @@ _CONSUMER_DEFAULTS = {
     # Java's consumer fetches as soon as there is room. librdkafka would pause for a second.
     "fetch.queue.backoff.ms": "10",
 }
-"""Java's defaults, where librdkafka has others."""
+"""Java's defaults, where librdkafka's differ."""
 
 _RENAMED = {
     "buffer.memory": "queue.buffering.max.kbytes",
     "fetch.max.wait.ms": "fetch.wait.max.ms",
     "max.request.size": "message.max.bytes",
-    # librdkafka's key of this name only limits the age of its cache.
+    # librdkafka's key with this name only limits the age of its cache.
     "metadata.max.age.ms": "topic.metadata.refresh.interval.ms",
     "receive.buffer.bytes": "socket.receive.buffer.bytes",
     "send.buffer.bytes": "socket.send.buffer.bytes",
@@ -84,8 +84,8 @@ _RANGES = {
     "socket.timeout.ms": (10, 300_000),
     "topic.metadata.refresh.interval.ms": (100, 3_600_000),
 }
-"""librdkafka's limits, where Java allows more. The nearest value takes the place of another, such
-as 1 for `batch.size=0`, and 0 for the buffer size -1: both leave it to the operating system."""
+"""librdkafka's limits, where Java allows a wider range. Values are clamped: `batch.size=0` becomes
+1, and the buffer size -1 becomes 0, which also leaves the size to the operating system."""
 
 _IN_ANY_CASE = ("group.protocol", "metadata.recovery.strategy")
 _ASSIGNORS = {
@@ -108,7 +108,7 @@ _OF_CALLER = (
     "partitioner.class",
     "partitioner.ignore.keys",
 )
-"""Keys that are left out, because the commands implement them."""
+"""Keys that are omitted, because the commands implement them."""
 
 _SESSION_TIMEOUT_MS = "45000"
 _TRANSACTION_TIMEOUT_MS = "60000"
@@ -117,8 +117,8 @@ _MESSAGE_BYTES = 1_000_000
 
 
 def producer_settings(given: Iterable[Given], warn: Warn) -> dict[str, Any]:
-    """Convert a configuration for `KafkaProducer`. As there, the producer is idempotent unless
-    other settings exclude that.
+    """Convert a `KafkaProducer` configuration. As in Java, the producer is idempotent unless other
+    settings rule that out.
 
     Raises:
         StartError: A value is invalid, or a certificate cannot be read.
@@ -128,7 +128,7 @@ def producer_settings(given: Iterable[Given], warn: Warn) -> dict[str, Any]:
 
 
 def producer_settings_of(properties: Mapping[str, str], warn: Warn | None = None) -> dict[str, Any]:
-    """The same for properties that are not about the connection.
+    """Like `producer_settings`, for properties that do not concern the connection.
 
     Raises:
         StartError.
@@ -179,7 +179,8 @@ def consumer_settings(given: Iterable[Given], warn: Warn) -> dict[str, Any]:
 
 
 def share_consumer_settings(given: Iterable[Given], warn: Warn) -> dict[str, Any]:
-    """The same for `KafkaShareConsumer`. librdkafka's cannot create topics."""
+    """Like `consumer_settings`, for `KafkaShareConsumer`. librdkafka's share consumer cannot create
+    topics."""
     properties, security = _split(given, warn)
     every = {**_COMMON_DEFAULTS, **properties}
     every["socket.timeout.ms"] = every.pop("request.timeout.ms")
@@ -224,7 +225,7 @@ def _assignors(classes: str, warn: Warn) -> str:
 
 
 def _split(given: Iterable[Given], warn: Warn) -> tuple[dict[str, str], dict[str, str]]:
-    """The properties to convert, and librdkafka's settings for security."""
+    """Split properties into those to convert, and librdkafka's security settings."""
     rows = list(given)
     of_security = [row for row in rows if row.key.startswith(_OF_SECURITY)]
     properties = {

@@ -27,7 +27,7 @@ CLIENT_REPLICA_ID = -1
 
 
 class Timestamp(IntEnum):
-    """Timestamps with a meaning, for `find`."""
+    """The special timestamps that `find` accepts."""
 
     LATEST = -1
     EARLIEST = -2
@@ -40,13 +40,13 @@ class Timestamp(IntEnum):
 async def find_with_errors(
     client: KafkaClient, partitions: Iterable[Place], timestamp: int, *, waits: bool = True
 ) -> dict[Place, int | ApiError]:
-    """The offset in each partition of the first record that is not older than a timestamp.
+    """Find the offset of each partition's first record at or after a timestamp.
 
     Args:
         client: The cluster.
-        partitions: Of any topics.
-        timestamp: In milliseconds since the Unix epoch, or a `Timestamp`.
-        waits: Wait for leaders. Otherwise, partitions without a leader are omitted, too.
+        partitions: The partitions, which may belong to any topics.
+        timestamp: Milliseconds since the Unix epoch, or a `Timestamp`.
+        waits: Whether to wait for leaders. Otherwise leaderless partitions are omitted too.
 
     Returns:
         For each partition its offset, or why it has none. Partitions without such a record are
@@ -126,7 +126,7 @@ async def delete_records(
 
 
 async def clamp(client: KafkaClient, wanted: Mapping[Place, int]) -> dict[Place, int]:
-    """These offsets, or the nearest ones in the log."""
+    """Clamp these offsets to the range of each partition's log."""
     starts = await find(client, wanted, Timestamp.EARLIEST)
     ends = await find(client, wanted, Timestamp.LATEST)
     return {place: min(max(offset, starts[place]), ends[place]) for place, offset in wanted.items()}
@@ -135,8 +135,8 @@ async def clamp(client: KafkaClient, wanted: Mapping[Place, int]) -> dict[Place,
 async def at_time(
     client: KafkaClient, partitions: Collection[Place], time_ms: int
 ) -> tuple[dict[Place, int], list[Place]]:
-    """The offsets of the first records since a time, or else the end of the log; and the partitions
-    without such a record."""
+    """Return the offset of each partition's first record at or after a time, or else its log end
+    offset, along with the partitions that have no such record."""
     found = await find(client, partitions, time_ms)
     without = sorted(set(partitions) - found.keys())
     return found | await find(client, without, Timestamp.LATEST), without

@@ -33,7 +33,7 @@ from klamm.common.prose import listed
 
 POLL_S = 0.1
 TOPIC_TRIES = 10
-"""Attempts to find a topic. A broker may not know yet that it was created."""
+"""How many times to look for a topic, since a broker may not know yet that it was created."""
 CHECKED_ADDRESSES_MAX = 5
 """How many advertised addresses to check after a failure."""
 METADATA_TIMEOUT_S = 5.0
@@ -76,9 +76,8 @@ class Produced:
 
 
 class Producer(cimpl.Producer):  # A test may have replaced `confluent_kafka.Producer` by a mock.
-    """The producer of the `klamm` commands, the fixture and the REST API. It chooses the same
-    partition for a key as Java's producer, has batches of the same size, and waits while its queue
-    is full."""
+    """The producer for the `klamm` commands, the fixture and the REST API. It matches Java's
+    producer in its choice of partition and its batch size, and waits while its queue is full."""
 
     def __init__(self, config: dict[str, Any]) -> None:
         super().__init__({"partitioner": PARTITIONER, "batch.size": BATCH_BYTES, **config})
@@ -110,9 +109,9 @@ class Producer(cimpl.Producer):  # A test may have replaced `confluent_kafka.Pro
         timeout_s: float,
         **shared: Any,
     ) -> Produced:
-        """Send pairs of key and value, or records of a log, then wait at most `timeout_s` for their
-        acknowledgements. Stops at the first record that librdkafka refuses. `shared` has further
-        arguments of `produce` for all records."""
+        """Send key-value pairs or log records, and then wait up to `timeout_s` for their
+        acknowledgements. Stops at the first record that librdkafka rejects. `shared` holds further
+        `produce` arguments for all records."""
         produced = Produced()
         try:
             try:
@@ -155,7 +154,7 @@ def _fields(record: tuple[str | bytes | None, str | bytes | None] | Record) -> d
         "value": record.value,
         # confluent-kafka can only send UTF-8 names, and crashes on a surrogate escape.
         "headers": [(printable_name(name), value) for name, value in record.headers],
-        "timestamp": max(record.timestamp_ms, 0),  # For 0, librdkafka takes the current time.
+        "timestamp": max(record.timestamp_ms, 0),  # For 0, librdkafka uses the current time.
     }
 
 
@@ -182,7 +181,7 @@ def failure(
 ) -> KlammError:
     """Convert a client's error into one for the user.
 
-    With `client`, it is also checked whether the advertised addresses are the reason.
+    With `client`, also check whether the advertised addresses are to blame.
     """
     is_silence = error.code() in _GONE or error.code() == KafkaError._MSG_TIMED_OUT  # noqa: SLF001
     if client is not None and is_silence and (lost := _lost_addresses(client)):
@@ -210,7 +209,8 @@ def failure(
 
 
 def _lost_addresses(client: AdminClient | Consumer | Producer) -> str:
-    """The advertised addresses with their errors if none can be reached; else an empty string."""
+    """Describe the advertised addresses and their errors if none can be reached, or else return an
+    empty string."""
     try:
         brokers = client.list_topics(timeout=METADATA_TIMEOUT_S).brokers.values()
     except KafkaException:
@@ -281,7 +281,7 @@ def produce(
 
 
 class _Progress:
-    """Tells a consumer that has read everything from one that cannot read."""
+    """Distinguishes a consumer that has read everything from one that cannot read."""
 
     def __init__(self) -> None:
         self._unread: set[int] | None = None
@@ -334,8 +334,8 @@ def consume(
         idle_s: End when all partitions are read, and no record has come for this time. None: never.
 
     Raises:
-        UnreachableError: No broker responds. Or, with `idle_s`: no record has come for either time,
-            although the end of some partition was not reached.
+        UnreachableError: No broker responds. Or, with `idle_s`, no record has arrived within either
+            timeout, although some partition has not been read to its end.
         CommandError: There is no such topic or partition.
     """
     own_settings = {

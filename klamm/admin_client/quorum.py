@@ -29,7 +29,7 @@ class Quorum(NamedTuple):
     cluster_id: str
     state: PartitionData
     listeners: dict[int, list[Listener]]
-    """Those of controllers, by node id. Empty if the brokers do not know them."""
+    """The controllers' listeners, by node id. Empty if the brokers do not know them."""
 
     @property
     def leader(self) -> ReplicaState:
@@ -40,8 +40,8 @@ class Quorum(NamedTuple):
 
 
 async def describe(client: Client) -> Quorum:
-    """Raises the errors of `KafkaClient.any`; ApiError also if the quorum has no leader, or the
-    user may not see it."""
+    """Describe the quorum. Raises the errors of `KafkaClient.any`, and ApiError if the quorum has
+    no leader or the user may not see it."""
     cluster = await client.any(ApiKey.DESCRIBE_CLUSTER, DescribeClusterRequest())
     check(cluster)
     answer = await client.any(ApiKey.DESCRIBE_QUORUM, DESCRIBE_QUORUM)
@@ -74,7 +74,7 @@ async def add_voter(
 
 
 async def remove_voter(client: Client, node_id: int, directory_id: UUID) -> None:
-    """Let a voter continue as an observer. Raises the errors of `KafkaClient.any`, and ApiError."""
+    """Demote a voter to an observer. Raises the errors of `KafkaClient.any`, and ApiError."""
     request = RemoveRaftVoterRequest(
         cluster_id=None, voter_id=node_id, voter_directory_id=directory_id
     )

@@ -22,8 +22,8 @@ from klamm.common.protocol.messages.describe_client_quotas import (
 )
 
 Entity = Mapping[str, str | None]
-"""Whose quotas these are: the name for each of `user` and `client-id`, or for `ip`. None stands for
-all that have no quotas of their own."""
+"""Who a quota applies to: a name for `user` and `client-id`, or for `ip`. None is the default, for
+all that have no quota of their own."""
 
 
 class Match(IntEnum):
@@ -41,9 +41,9 @@ async def describe(
 
     Args:
         client: The cluster.
-        entity: Names that the entities must have.
-        any_name: Types for which they must have a name.
-        strict: They may have names of no other type.
+        entity: The names that the entities must have.
+        any_name: The types for which they must have some name.
+        strict: Whether to exclude entities that have names of any other type.
     """
     components = [
         ComponentData(

@@ -46,8 +46,8 @@ _REQUEST_TIMEOUT_MS = round(TIMEOUT_S * 1_000) + 1_000
 """Longer, so that TIMEOUT_S applies."""
 
 _HTTP2_GREETING = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\4\0\0\0\0\0"
-"""The beginning of an HTTP/2 connection without settings (RFC 9113, 3.4). A broker takes it for a
-request that is too large."""
+"""The start of an HTTP/2 connection without settings (RFC 9113, 3.4). To a broker, it looks like an
+oversized request."""
 
 _FRAME_HEAD_BYTES = 9
 _SETTINGS = b"\4"
@@ -109,11 +109,11 @@ def controllers_of(
 
 
 async def check_quorum(security: LinkSecurity, bootstrap_servers: str) -> None:
-    """Check that a broker finds an active controller. Ignores all other errors: the user may lack
-    the right to describe the quorum.
+    """Check that a broker can find an active controller. All other errors are ignored, because the
+    user may not be allowed to describe the quorum.
 
     Raises:
-        UnreachableError: It finds none. The message is the broker's.
+        UnreachableError: The broker finds none. The message is the broker's.
     """
     with closing(KafkaClient(bootstrap_servers, QUORUM_TIMEOUT_S, security)) as client:
         try:
@@ -133,7 +133,7 @@ def _check_has_leader(response: DescribeQuorumResponse) -> None:
 
 
 async def check_listening(addresses: Sequence[str]) -> None:
-    """Fail soon if nothing listens, instead of after a long timeout.
+    """Fail early if nothing is listening, rather than after a long timeout.
 
     Raises:
         UnreachableError: No address accepts connections.
@@ -237,10 +237,10 @@ async def check_access(security: LinkSecurity, addresses: Sequence[str]) -> None
 
 
 async def _check_not_controller(security: LinkSecurity, address: str) -> None:
-    """Check that an address at which no broker responds is not that of a controller.
+    """Check that an address where no broker responds does not belong to a controller.
 
     Raises:
-        UnreachableError: It is.
+        UnreachableError: It does.
     """
     if security.tls is None and await _is_grpc_server(address):
         raise UnreachableError(

@@ -57,7 +57,7 @@ class LogDirs(NamedTuple):
     future: str | None = None
     """The directory to which the replica is being moved."""
     size_bytes: int = 0
-    """Of the replica in the current directory."""
+    """The size of the replica in its current directory."""
 
 
 async def ongoing(client: KafkaClient) -> dict[TopicPartition, OngoingPartitionReassignment]:
@@ -78,7 +78,7 @@ async def alter(
     *,
     allow_replication_factor_change: bool = True,
 ) -> dict[TopicPartition, ApiError]:
-    """Start to move partitions to these brokers, or cancel that (None). Returns the refusals."""
+    """Start moving partitions to these brokers, or cancel a move (None). Returns the rejections."""
     topics: dict[str, list[ReassignablePartition]] = {}
     for (topic, index), replicas in wanted.items():
         brokers = None if replicas is None else list(replicas)
@@ -105,11 +105,11 @@ def propose(
     """Spread partitions evenly over brokers, and the replicas of each over their racks.
 
     Args:
-        current: The partitions. Each keeps its replication factor.
-        brokers: Those that may have replicas.
-        racks: The rack of each broker.
-        start: Where to begin in the list of brokers. Vary it, so that the first broker does not get
-            a replica of each small topic.
+        current: The partitions, each of which keeps its replication factor.
+        brokers: The brokers that may hold replicas.
+        racks: Each broker's rack.
+        start: Where to start in the list of brokers. Vary it, so that the first broker does not get
+            a replica of every small topic.
 
     Raises:
         ApiError: There are too few brokers.
@@ -172,8 +172,8 @@ async def log_dirs(client: KafkaClient, replicas: Iterable[Replica]) -> dict[Rep
 async def move_log_dirs(
     client: KafkaClient, wanted: Mapping[Replica, str]
 ) -> dict[Replica, ApiError]:
-    """Start to move replicas to other directories of their brokers. Returns the refusals; that of a
-    replica that is not there yet is REPLICA_NOT_AVAILABLE."""
+    """Start moving replicas to other directories on their brokers. Returns the rejections. A
+    replica that does not exist yet gets REPLICA_NOT_AVAILABLE."""
     addresses = await client.brokers()
     refused: dict[Replica, ApiError] = {}
     for replica, path in wanted.items():
@@ -193,7 +193,7 @@ class Move(NamedTuple):
     sources: frozenset[int]
     """The brokers with a complete replica."""
     destinations: frozenset[int]
-    """The brokers that get one."""
+    """The brokers that are getting a replica."""
 
 
 async def ongoing_copies(client: KafkaClient) -> dict[TopicPartition, Move]:
@@ -235,7 +235,7 @@ async def limit_log_dir_moves(
 
 
 async def remove_limits(client: KafkaClient, topics: Iterable[str], brokers: Iterable[int]) -> None:
-    """Remove the limits of the two functions above."""
+    """Remove the limits that `limit_moves` and `limit_log_dir_moves` set."""
     for broker in brokers:
         resource = Resource(ResourceType.BROKER, str(broker))
         await _set(client, resource, dict.fromkeys((*BROKER_RATES, LOG_DIR_RATE)))

@@ -23,10 +23,10 @@ from klamm.common.protocol.messages.fetch import (
 )
 
 PARTITION_BYTES_MAX = 1024 * 1024
-"""Limit for the batches of a partition in one response; a larger batch is returned alone."""
+"""The most bytes per partition in one response. A larger batch is returned on its own."""
 
 FETCHED_BYTES_MAX = 50 * 1024 * 1024
-"""A read that has this many bytes does not ask again for the partitions that were left out."""
+"""Once a read has this many bytes, it does not ask again for the partitions that were left out."""
 
 DECOMPRESSED_BYTES_MAX = 64 * 1024 * 1024
 
@@ -45,11 +45,11 @@ class StoredRecord(NamedTuple):
 class Fetched(NamedTuple):
     records: deque[Record]
     end: int
-    """The offset after them. There may be others before it, which are not for consumers."""
+    """The offset after the records. It may also skip records that are not meant for consumers."""
 
 
 async def positions_at(client: KafkaClient, topic: str, timestamp: int) -> Positions:
-    """In each partition the first offset that is not older than a timestamp, or the end.
+    """Return each partition's first offset at or after a timestamp, or else its end offset.
 
     Args:
         client: The cluster.
@@ -77,9 +77,9 @@ async def read(
     Args:
         client: The cluster.
         topic: The topic's name.
-        positions: Where to begin in each partition. Others are not read. If the record there was
-            deleted, the first one is meant.
-        limit: The largest number of records to return.
+        positions: Where to start in each partition; other partitions are not read. If that record
+            has been deleted, reading starts at the first remaining one.
+        limit: The maximum number of records to return.
 
     Returns:
         The records, and the positions after them.
@@ -173,7 +173,7 @@ async def _fetch(
     if lost:
         first = await positions_at(client, topic, Timestamp.EARLIEST)
         again = {index: first[index] for index in lost if first[index] > positions[index]}
-        if again:  # Else they are behind the end: there is nothing yet.
+        if again:  # Otherwise they are past the end, and there is nothing to read yet.
             fetched |= await _fetch(client, topic, again)
     return fetched
 

@@ -17,7 +17,7 @@ from klamm.common.faults.fault import OBSERVER
 from klamm.common.identity import ANY_CLUSTER, Identity
 
 TIMEOUT_S = 10.0
-"""For each request of a check, unless the user has chosen a timeout."""
+"""The timeout for each request of a check, unless the user has chosen one."""
 
 SILENCE_S = 3.0
 """How much longer than the first broker the others may take, when all are checked in advance."""

@@ -42,7 +42,7 @@ TYPE = "share"
 
 
 class Start(NamedTuple):
-    """Where a share group is in a partition: all earlier records are done."""
+    """A share group's position in a partition. All earlier records are finished."""
 
     offset: int
     leader_epoch: int
@@ -105,7 +105,8 @@ async def offsets(client: KafkaClient, name: str) -> dict[Place, Start | None]:
 
 
 async def reset(client: KafkaClient, name: str, to: Mapping[Place, int]) -> None:
-    """Let the group start at these offsets. It must have no members; if there is none, it is made.
+    """Make the group start at these offsets. It must have no members, and is created if it does not
+    exist.
 
     Raises:
         ApiError: Also if one of the partitions has an error.
@@ -133,8 +134,8 @@ async def reset(client: KafkaClient, name: str, to: Mapping[Place, int]) -> None
 async def delete_offsets(
     client: KafkaClient, name: str, topics: Iterable[str]
 ) -> dict[str, ApiError | None]:
-    """Let the group forget topics, and return the error of each topic that has one. The group must
-    have no members."""
+    """Delete the group's offsets for these topics, and return each topic's error, if any. The group
+    must have no members."""
     request = DeleteShareGroupOffsetsRequest(
         group_id=name,
         topics=[DeleteShareGroupOffsetsRequestTopic(topic_name=topic) for topic in topics],
@@ -154,5 +155,5 @@ async def _ask(
     request: object,
     result: Callable[[Any], Any] = lambda answer: answer,
 ) -> Any:
-    """What the group's coordinator says."""
+    """Send a request to the group's coordinator."""
     return await client.coordinate(CoordinatorType.GROUP, name, key, request, result)

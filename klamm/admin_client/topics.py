@@ -42,7 +42,7 @@ TIMEOUT_MS = 30_000
 """How long a broker may take for a change."""
 
 CREATION_S = 3.0
-"""How long to wait for a topic that brokers may create by themselves."""
+"""How long to wait for a topic that the brokers may auto-create."""
 
 PARTITIONS_A_RESPONSE = 2_000
 
@@ -65,7 +65,7 @@ async def partitions_for_producer(client: KafkaClient, topic: str) -> list[int]:
     end_s = time.monotonic() + CREATION_S
     while True:
         (found,) = (await client.any(ApiKey.METADATA, request)).topics
-        # Apache Kafka has the first of these errors also while it creates the topic.
+        # Apache Kafka also returns the first of these errors while it is creating the topic.
         coming = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, ErrorCode.LEADER_NOT_AVAILABLE
         if found.error_code not in coming or time.monotonic() >= end_s:
             check(found)
@@ -78,8 +78,8 @@ async def describe(
 ) -> list[Topic]:
     """Topics with all of their partitions, in the order of their names.
 
-    Apache Kafka supports the API from version 3.9 on. For others, the partitions have no eligible
-    leader replicas: None.
+    Apache Kafka supports this API from version 3.9. With older brokers, the partitions' eligible
+    leader replicas are None.
     """
     if not topics:
         return []
@@ -97,7 +97,7 @@ async def describe(
             return await _describe_by_metadata(client, topics)
         for topic in answer.topics:
             check(topic)
-            # A topic that continues from the page before is there again.
+            # A topic that continues from the previous page appears again.
             found.setdefault(topic.name, topic)
             if found[topic.name] is not topic:
                 found[topic.name].partitions += topic.partitions

@@ -49,7 +49,7 @@ class Listed(NamedTuple):
 
 
 class Hanging(NamedTuple):
-    """An open transaction of which no coordinator knows."""
+    """An open transaction that no coordinator knows about."""
 
     place: Place
     producer: ProducerState
@@ -129,7 +129,7 @@ async def terminate(client: KafkaClient, transactional_id: str) -> None:
 async def producers(
     client: KafkaClient, partitions: Collection[Place], broker: Address | None = None
 ) -> dict[Place, list[ProducerState]]:
-    """The producers that each partition remembers.
+    """Return the producers that each partition remembers.
 
     Args:
         client: The cluster.
@@ -217,8 +217,8 @@ async def hanging(
     ]
     if not old:
         return []
-    # A coordinator knows the partitions of an open transaction, and after its end those that have
-    # no marker yet.
+    # A coordinator knows an open transaction's partitions, and after it ends, those that have no
+    # marker yet.
     known = set()
     producer_ids = {transaction.producer.producer_id for transaction in old}
     for listed in await list_transactions(client, producer_ids=producer_ids):

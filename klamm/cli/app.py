@@ -180,7 +180,7 @@ def run(arguments: Sequence[str] | None = None, network: Network | None = None) 
     except KeyboardInterrupt:
         return INTERRUPTED
     except BrokenPipeError:
-        # The reader of the output has ended, as `head` does. Python would print an error at exit.
+        # The reader of the output has exited, as `head` does. Python would print an error at exit.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         return FAILED
     except OSError as error:

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from klamm.common.metadata.backup import Backup
 
 BACKUP_S_MAX = 3_600.0
-"""For the whole backup. `--timeout` limits the pause between chunks."""
+"""The timeout for the whole backup. `--timeout` limits the pause between chunks."""
 
 Progress = Callable[[int, int], None]
 """Called with the number of records and bytes so far."""

@@ -64,7 +64,7 @@ def alter_configs(
 
 
 def create_partitions(connection: Connection, name: str, count: int, offset: int) -> None:
-    """Give a topic `count` partitions in all, if it is unchanged since `offset`."""
+    """Give a topic `count` partitions in total, if it is unchanged since `offset`."""
     from klamm.common.controller_client.item_errors import check_items
     from klamm.v1 import admin_pb2 as admin
 
@@ -94,7 +94,8 @@ def delete(connection: Connection, names: Sequence[str], offset: int, *, if_exis
 
 
 def reassign(connection: Connection, moves: Sequence[Move], offset: int) -> None:
-    """Start the moves of topics that are unchanged since `offset`. One without replicas cancels."""
+    """Start the moves for topics that are unchanged since `offset`. A move without replicas is a
+    cancellation."""
     from klamm.common.controller_client.item_errors import check_items
     from klamm.v1 import admin_pb2 as admin
     from klamm.v1.records_pb2 import BrokerList

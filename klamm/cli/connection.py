@@ -31,7 +31,8 @@ if TYPE_CHECKING:
 Answer = TypeVar("Answer")
 
 DISPLAY_TIMEOUT_S = 4.0
-"""Longer than an election. People who ask for the state want to know if there is no leader."""
+"""Longer than an election. Someone who asks for the state wants to be told if there is no
+leader."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -68,8 +69,8 @@ class Connection:
         )
 
     def for_display(self) -> "Connection":
-        """This connection with DISPLAY_TIMEOUT_S, unless the user has chosen a timeout, or the
-        controllers are found through a broker, which limits its wait for a leader itself."""
+        """Return this connection with DISPLAY_TIMEOUT_S, unless the user has chosen a timeout, or
+        the controllers are found through a broker, which limits its own wait for a leader."""
         if self.without_majority is WithoutMajority.WAIT or not self.target.controllers:
             return self
         return replace(self, timeout_s=DISPLAY_TIMEOUT_S)
@@ -101,7 +102,7 @@ class Connection:
             status = await ask_each()
             has_waited = False
             while status.state is not QuorumState.LEADER and time.monotonic() < deadline_s:
-                # Controllers that have just started say so, too, until they have connected.
+                # Controllers that have just started say the same until they have connected.
                 is_certain = has_waited or not status.electable
                 is_hopeless = status.state is QuorumState.NO_MAJORITY and is_certain
                 if is_hopeless and self.without_majority is WithoutMajority.FAIL:

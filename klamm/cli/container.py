@@ -20,8 +20,8 @@ if TYPE_CHECKING:  # Kafka's messages take a moment to import.
 
 
 def controllers(environment: Mapping[str, str]) -> tuple[str, ...]:
-    """host:port of the controllers of the container's node, or else of those that the variables
-    name; empty if there are none."""
+    """Return the host:port of the container node's controllers, or else of those named in the
+    environment. Empty if there are none."""
     with suppress(OSError):
         if _is_trusted(controllers_file().lstat().st_uid):
             return tuple(controllers_file().read_text().split(","))
@@ -53,8 +53,8 @@ def own_broker(security: LinkSecurity, timeout_s: float) -> "Brokers | None":
 
 
 def _is_trusted(owner: int) -> bool:
-    """Whether this is the caller, root, or the user of a container's first process. Any user can
-    create a file in the temporary directory, and would then get the caller's requests.
+    """Whether the owner is the caller, root, or the user of a container's first process. Any user
+    can create a file in the temporary directory, and would then receive the caller's requests.
 
     Raises:
         OSError: It is another user, and there is no /proc.

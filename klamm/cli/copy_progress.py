@@ -14,7 +14,7 @@ WINDOW_S = 60.0
 
 
 class Sizes(NamedTuple):
-    """Of a partition and of its new replica, in bytes."""
+    """The sizes of a partition and of its new replica, in bytes."""
 
     total: int
     copied: int
@@ -24,7 +24,7 @@ class _Sample(NamedTuple):
     time_s: float
     left_bytes: int
     fetched_bytes: int
-    """All that the replicas have gained so far, also if retention has deleted it since."""
+    """Everything that the replicas have copied so far, even if retention has since deleted it."""
 
 
 class CopyProgress:

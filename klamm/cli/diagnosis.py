@@ -36,8 +36,8 @@ async def quorum_status(
     directory: Path | None,
     request: "DescribeQuorumRequest | None" = None,
 ) -> QuorumStatus:
-    """Ask each controller about itself. `directory`: of a local cluster; else None. `request`: what
-    the descriptions are to include.
+    """Ask each controller about itself. `directory` is a local cluster's directory, or None.
+    `request` selects what the descriptions include.
 
     Raises:
         WrongClusterError: The addresses lead to another cluster, or to different ones.
@@ -102,7 +102,7 @@ def error_of(status: QuorumStatus, directory: Path | None) -> UnreachableError:
 
 
 def _advice(status: QuorumStatus) -> str:
-    """What to do; empty if a controller's own reason has said it."""
+    """Say what to do, or nothing if a controller's own reason already does."""
     match status.state:
         case QuorumState.NO_RESPONSE:
             return (
@@ -145,7 +145,8 @@ def _local_advice(status: QuorumStatus, directory: Path) -> str:
 async def check_majority(
     network: Network, addresses: Sequence[str], directory: Path | None, timeout_s: float
 ) -> None:
-    """Wait for a leader that a majority confirms, but only until that is known to be missing.
+    """Wait for a leader that a majority confirms, but stop as soon as the majority is known to be
+    missing.
 
     Raises:
         NoMajorityError: The quorum has no majority.
@@ -168,7 +169,7 @@ async def check_majority(
 
 
 def check_brokers_not_down(directory: Path) -> None:
-    """Fail at once if all brokers of a local cluster are down.
+    """Fail immediately if all of a local cluster's brokers are down.
 
     Raises:
         UnreachableError: They are, and nobody has started one by hand.
@@ -187,8 +188,8 @@ def check_brokers_not_down(directory: Path) -> None:
 
 
 async def check_not_down(network: Network, addresses: Sequence[str], directory: Path) -> None:
-    """Fail at once if too many controllers of a local cluster are down. Pauses and cuts do not
-    count: a user who has set a timeout may wait for their end.
+    """Fail immediately if too many of a local cluster's controllers are down. Pauses and cuts do
+    not count, because a user who has set a timeout may be waiting for them to end.
 
     Raises:
         UnreachableError: There is no majority, and nobody has started the controllers elsewhere.

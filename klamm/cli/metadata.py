@@ -104,7 +104,7 @@ def dump(
 
 
 def _image(at: int | None, timeout_ms: int) -> Callable[[ControllerApi], Awaitable[dict[str, Any]]]:
-    """Get the metadata of the cluster; `at`: before this offset."""
+    """Get the cluster's metadata, as it was before the offset `at` if that is given."""
 
     async def question(controllers: ControllerApi) -> dict[str, Any]:
         from klamm.v1 import metadata_pb2 as metadata

@@ -18,7 +18,7 @@ class Broker(NamedTuple):
     broker_id: int
     rack: str = ""
     load: int = 0
-    """Its replicas of all topics. Decides between otherwise equal brokers."""
+    """Its number of replicas across all topics, which breaks ties between brokers."""
 
 
 class Partition(NamedTuple):
@@ -38,7 +38,7 @@ class Constraints(NamedTuple):
     away_from: tuple[int, ...] = ()
     """These brokers may not have replicas."""
     factor: int | None = None
-    """The new replication factor; None keeps that of each partition."""
+    """The new replication factor, or None to keep each partition's."""
 
 
 class Move(NamedTuple):
@@ -186,7 +186,8 @@ class _Plan:
 
 
 def _until_nothing_changes(rows: list[list[int]], change: Callable[[list[int]], bool]) -> None:
-    """Repeat `change` for all rows. It ends, because each change makes two counts more equal."""
+    """Apply `change` to all rows until nothing changes. This terminates, because each change brings
+    two counts closer together."""
     changed = True
     while changed:
         changed = False

@@ -39,7 +39,7 @@ class Network:
     check_quorum: "Callable[[str], Coroutine[object, object, None]] | None" = None
     """Raises UnreachableError if these bootstrap servers find no active controller."""
     secured: "Callable[[LinkSecurity, Identity], Network] | None" = None
-    """Creates the result of `to`; None in tests, where its arguments have no effect."""
+    """Creates the result of `to`. None in tests, where its arguments have no effect."""
     runner: asyncio.Runner | None = None
     """The command's event loop. gRPC prints a traceback if a cancelled call completes after its
     event loop was closed, so all calls share one. `network_of` sets it."""
@@ -49,7 +49,8 @@ class Network:
         return lookups.run(work) if self.runner is None else self.runner.run(work)
 
     def to(self, security: "LinkSecurity", expected: Identity = ANY_CLUSTER) -> "Network":
-        """The same interface with these security settings, for only the `expected` cluster."""
+        """Return the same interface with these security settings, restricted to the `expected`
+        cluster."""
         if self.secured is None:
             return self
         return replace(self.secured(security, expected), runner=self.runner)

@@ -125,8 +125,8 @@ def restart(nodes: NodesArgument, directory: DirOption = None) -> None:
 
     where = target.find_to_change(directory)
     rows = _find_all(where, nodes)
-    # Unlike `change_node`, this stops nothing if the node could not be started again: because
-    # Klamm was updated meanwhile, or because there is no supervisor.
+    # Unlike `change_node`, stop nothing if the node could not be restarted, either because Klamm
+    # has been updated or because there is no supervisor.
     check_data_format(where)
     for row in rows:
         send_command(where, "stop", row.name)

@@ -59,8 +59,9 @@ def note(sentence: str) -> None:
 def tolerating_closed(
     stream: TextIO, on_closed: Callable[[], None] = lambda: None
 ) -> Iterator[None]:
-    """If the block finds that nobody reads `stream` any more, discard all further output to it, and
-    call `on_closed`. For example, Ctrl-C also ends the `tee` that a command is piped into."""
+    """If the block finds that nobody is reading `stream` any more, discard all further output to
+    it, and call `on_closed`. For example, Ctrl-C also stops the `tee` that a command is piped
+    into."""
     try:
         yield
     except BrokenPipeError:

@@ -40,7 +40,7 @@ class LeftOut(NamedTuple):
 
     start: Offset
     end: Offset | None
-    """Exclusive. None: all that follow, however many there were."""
+    """Exclusive. None means all following offsets, however many there were."""
     reason: str
 
     def __str__(self) -> str:
@@ -108,8 +108,8 @@ class PartitionFiles:
         open_by_producer: dict[int, list[BatchHeader]] = {}
         for found in self._batches_and_gaps():
             if isinstance(found, LeftOut):
-                # The gap may have had abort markers. A later commit is then that of another
-                # transaction.
+                # The gap may have contained abort markers, in which case a later commit belongs to
+                # another transaction.
                 self._give_up(open_by_producer, "may have ended in the offsets that are lost")
                 continue
             header = found.header
@@ -152,8 +152,8 @@ class PartitionFiles:
 
 
 class _SegmentFile:
-    """A segment that is only read, up to the size that it had at first. Its file is open from the
-    first read until `close`."""
+    """A read-only segment, limited to its initial size. Its file is open from the first read until
+    `close`."""
 
     def __init__(self, path: Path, base_offset: Offset) -> None:
         self.path = path
@@ -261,9 +261,9 @@ def _list(directory: Path) -> list[str]:
 
 
 def _log_start_offset(directory: Path) -> Offset:
-    """The offset before which DeleteRecords or retention has deleted all records. A stray has that
-    of DeleteRecords in a file of its own or in its name, and any other partition in the broker's
-    file beside it."""
+    """Return the offset before which DeleteRecords or retention has deleted all records. A stray
+    keeps the DeleteRecords offset in its own file or in its name. Any other partition has it in the
+    broker's file beside it."""
     starts = list(_read_log_starts(directory).values())
     starts.append(_first_segment_kept(directory, default=LOG_START))
     absolute = Path(os.path.abspath(directory))  # Not resolved: the name of a link counts.
@@ -295,8 +295,8 @@ def _read_log_starts(directory: Path) -> dict[TopicPartition, Offset]:
 
 
 def _first_segment_kept(directory: Path, default: Offset) -> Offset:
-    """Where the log began after the broker had last deleted segments, or `default` if that is not
-    known. The broker writes it before it removes their files."""
+    """Return where the log started after the broker last deleted segments, or `default` if that is
+    unknown. The broker writes this before it removes the files."""
     with suppress(OSError):
         data = (directory / epoch_checkpoint.LEADER_EPOCH_CHECKPOINT).read_bytes()
         contents = epoch_checkpoint.decode(data)

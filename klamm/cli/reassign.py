@@ -180,7 +180,8 @@ def _check_one_action(*chosen: bool) -> None:
 
 
 def _check_conditional(connection: Connection, names: Names, *, is_plain: bool) -> None:
-    """A throttle is a config of the topic, so the moves would conflict with it."""
+    """Check the conditional request. A throttle is a topic config, so the moves would conflict with
+    it."""
     conditional.check_target(connection)
     if not (names and is_plain):
         raise typer.BadParameter(
@@ -192,7 +193,8 @@ def _check_conditional(connection: Connection, names: Names, *, is_plain: bool) 
 def _current_moves(
     connection: Connection, rows: list[Row], if_unchanged_since: int | None, *, cancels: bool
 ) -> list[Row]:
-    """The rows of the partitions that are moving; with `cancels`, as they are after that ends."""
+    """Return the rows of the partitions that are moving. With `cancels`, show them as they will be
+    after the cancellation."""
     moving = [row for row in rows if _moves(row)]
     if not cancels:
         return moving
@@ -278,7 +280,8 @@ async def _describe(client: "KafkaClient") -> tuple[list[Row], list[Broker]]:
     """All partitions, and the brokers that are available."""
     from klamm.admin_client import reassignments
 
-    # Before the partitions: if a reassignment ends between both requests, they have its result.
+    # Read these before the partitions, so that a reassignment that ends in between shows up in the
+    # partitions.
     ongoing = await reassignments.ongoing(client)
     cluster = await client.metadata()
     rows: list[Row] = []
@@ -373,7 +376,8 @@ def _begin(
     from klamm.admin_client import reassignments
 
     if if_unchanged_since is not None:
-        # A topic without moves is sent as it is, so that its condition is checked, and counts.
+        # A topic without moves is sent unchanged, so that its condition is still checked and
+        # recorded.
         moved = {partition.topic for partition, _ in moves}
         others = {row["topic"]: _partition(row) for row in rows if row["topic"] not in moved}
         kept = [Move(partition, partition.replicas) for partition in others.values()]
@@ -454,7 +458,8 @@ def _wait(connection: Connection, moves: Sequence[Move], wait_s: float) -> None:
 
 
 def _report(connection: Connection, left: Sequence[Row], progress: CopyProgress) -> None:
-    """Print how far the copies are, unless the brokers do not tell that now, or not this user."""
+    """Print the progress of the copies, unless the brokers do not currently report it to this
+    user."""
     with suppress(ApiError, UnreachableError):
         sizes = connection.request(lambda client: _sizes(client, left))
         if sentence := progress.observe(sizes, time.monotonic()):

@@ -25,7 +25,8 @@ LINE_BYTES_MAX = 1_000_000
 """Below the default of max.message.bytes."""
 
 STORED_BYTES_MAX = 1_000_000_000
-"""The most that librdkafka allows. For records from a log, only the topic's limit is to count."""
+"""The most that librdkafka allows. For records from a log, only the topic's own limit should
+apply."""
 
 
 def add_to(app: typer.Typer) -> None:

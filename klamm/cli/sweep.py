@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 TIMEOUT_S = 120.0
 BROKERS = 3
-"""With a single one, librdkafka 2.16 can need 45 s to find it again after a lost connection."""
+"""With a single broker, librdkafka 2.16 can take 45 s to find it again after a lost connection."""
 
 BREAKS = 1
 UNFINISHED = 2

@@ -51,7 +51,7 @@ class WithoutMajority(Enum):
     """What a command does if the quorum has no majority."""
 
     FAIL = auto()
-    """It says so within seconds."""
+    """The command reports that within seconds."""
     WAIT = auto()
     """It waits until its timeout, unless too many controllers of a local cluster are down."""
     GO_ON = auto()
@@ -72,15 +72,16 @@ class Target:
     """Whether it is the cluster of the container in which the command runs."""
 
     def identity(self) -> Identity:
-        """What the directory says now about a local cluster. While that is down, another cluster
-        may have its ports."""
+        """Return the identity that a local cluster's directory currently records. While that
+        cluster is down, another one may be using its ports."""
         if self.directory is None:
             return Identity()
         return Identity(cluster_file.read(self.directory).cluster_id)
 
     def controller_id(self, option: str, text: str) -> int:
-        """The node.id of a controller, from its id, or from its name in `klamm status`: as a whole,
-        or only its number, if no controller has that id. `controller-ID` is accepted, too.
+        """Return a controller's node.id, given its id or its name in `klamm status`. The number
+        from the name is enough, unless another controller has that id. `controller-ID` is also
+        accepted.
 
         Raises:
             typer.BadParameter: It is neither. The message has the controllers of a local cluster.
@@ -314,8 +315,9 @@ async def _check_brokers(network: Network, target: Target) -> None:
 def brokers(
     network: Network, target: Target, timeout_s: float, *, may_be_empty: bool = False
 ) -> "Brokers":
-    """The cluster's brokers. If necessary, any controller is asked, but not in a container whose
-    own broker runs. With `may_be_empty`, it is no error if that controller knows no brokers.
+    """Return the cluster's brokers. If necessary, this asks any controller, except in a container
+    whose own broker is running. With `may_be_empty`, it is not an error if that controller knows no
+    brokers.
 
     Raises:
         UnreachableError: The cluster is down, or the security protocol is wrong.

@@ -32,7 +32,7 @@ from klamm.common.ids import TopicPartition
 
 Copies = Mapping[TopicPartition, reassignments.Move]
 Values = dict[str, str | None]
-"""Configs by key. None: it is not set, or is to be removed."""
+"""Configs by key. None means that the config is unset, or is to be removed."""
 
 NO_RATES: Values = {side.rate_key: None for side in Side}
 NO_LISTS: Values = {side.replicas_key: None for side in Side}
@@ -54,7 +54,7 @@ class Cluster(NamedTuple):
     lists: Mapping[tuple[str, Side], ThrottledReplicas]
     """By topic; all topics have both."""
     rates: Mapping[int, Values]
-    """The own rates of each available broker, without the default of all brokers."""
+    """Each available broker's own rates, excluding the cluster-wide default."""
     copies: Copies
     """The moves in progress."""
 
@@ -87,7 +87,7 @@ class Changes(NamedTuple):
 
 
 def taken_over(cluster: Cluster, partitions: Collection[TopicPartition]) -> Throttle:
-    """The throttle of those of these partitions that are moving."""
+    """Adopt the throttle of whichever of these partitions are moving."""
     entries = {
         entry
         for entry in cluster.entries()
@@ -125,7 +125,7 @@ def imposed(cluster: Cluster, copies: Copies, rate: int) -> tuple[Throttle, Chan
 
 
 def released(cluster: Cluster, throttle: Throttle) -> Changes:
-    """Undo a throttle, as far as no move in progress needs it."""
+    """Undo a throttle, except where a move in progress still needs it."""
     done = {entry for entry in throttle.entries if entry.partition not in cluster.copies}
     busy = {entry.broker for entry in _entries(cluster.copies) if cluster.is_listed(entry)}
     rates = {
@@ -137,8 +137,8 @@ def released(cluster: Cluster, throttle: Throttle) -> Changes:
 
 
 def lifted(cluster: Cluster, names: Collection[str]) -> Changes:
-    """Remove the lists of these topics, whoever has set them, and the rates of those brokers that
-    no other topic lists."""
+    """Remove these topics' lists, whoever set them, and the rates of brokers that no other topic
+    lists."""
     lists = {key: replicas for key, replicas in cluster.lists.items() if str(replicas)}
     others = [replicas for (topic, _), replicas in lists.items() if topic not in names]
     busy = {broker for replicas in others for _, broker in replicas.pairs}
@@ -179,8 +179,9 @@ def _changed_lists(cluster: Cluster, entries: Iterable[Entry], is_added: bool) -
 def during(
     connection: Connection, moves: Iterable[Move], rate: int, selected: set[str]
 ) -> Iterator[None]:
-    """Throttle these moves, which the block starts and waits for. Afterwards, also after Ctrl-C,
-    remove what none of them needs, and mention other throttles on the `selected` topics."""
+    """Throttle these moves while the block starts them and waits for them. Afterwards, even after
+    Ctrl-C, remove whatever they no longer need, and mention other throttles on the `selected`
+    topics."""
     cluster = connection.request(_describe)
     copies = {}
     for partition, replicas in moves:
@@ -202,8 +203,8 @@ def during(
 
 @contextmanager
 def cancelled(connection: Connection, partitions: set[TopicPartition]) -> Iterator[None]:
-    """Remove the throttle of these moves after the block, which cancels them. Until then, no
-    particular broker is asked: a move is often cancelled because one cannot be reached."""
+    """Remove these moves' throttle after the block has cancelled them. No particular broker is
+    contacted before that, because a move is often cancelled when one is unreachable."""
     throttle = Throttle(set(), {})
     with suppress(ApiError):  # A user may have the right to cancel, but not to see configs.
         throttle = taken_over(connection.request(_describe_without_rates), partitions)

@@ -26,8 +26,8 @@ class ConsumerGroup:
         self._received: list[list[int]] = [[] for _ in range(topic.partitions)]
         """The record numbers of each partition, in the order in which they were consumed."""
         self._offsets = [0] * topic.partitions
-        """The next offset of each partition. It is stored beside the results and not committed,
-        because a commit that fails during a fault would make the group repeat records."""
+        """Each partition's next offset. It is stored with the results instead of being committed,
+        because a commit that failed during a fault would make the group repeat records."""
         self._done = threading.Event()
         self._threads = [
             threading.Thread(target=self._consume, args=(owned,), name="tour consumer", daemon=True)

@@ -46,7 +46,7 @@ REFUSED_TOPIC = "invoices"
 
 STEP_TIMEOUT_S = 300.0
 STEP_TIMEOUT_MS = round(STEP_TIMEOUT_S * 1_000)
-"""The deadline of every request and wait. It only ends a tour that is stuck, so it is generous."""
+"""The deadline for every request and wait. It only ends a tour that is stuck, so it is generous."""
 
 REFUSED_TIMEOUT_MS = 1_000
 """How long a client looks for an active controller while there cannot be one."""
@@ -173,7 +173,8 @@ class Tour:
 
     async def _kill_controller(self, harness: Harness, controllers: ControllerClient) -> str:
         """Kill the active controller, and measure the time until new metadata is committed."""
-        await self._commit_something(controllers)  # So that connections are warm, as in life.
+        # Warm up the connections, as they would be in real use.
+        await self._commit_something(controllers)
         before = (await self._cluster(controllers)).header
         victim = controller_name(before.leader_id)
         killed_ms = self._clock.monotonic_ms()

@@ -9,13 +9,13 @@ from typing import Protocol
 
 TICK_MS = 200
 PAUSE_MS_MIN = 50
-"""A `RunningClock` ticks every TICK_MS, and stands still while a tick is later than this."""
+"""A `RunningClock` ticks every TICK_MS, and stands still whenever a tick is more than this late."""
 
 LONG_PAUSE_MS = 1_000
 """A shorter pause is usually only a busy machine."""
 
 _WITH_SUSPEND = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
-"""The monotonic clock that goes on while the machine sleeps: on Linux, and on macOS."""
+"""A monotonic clock that keeps running while the machine sleeps, on Linux and on macOS."""
 
 
 class Clock(Protocol):
@@ -42,13 +42,15 @@ class SystemClock:
 class RunningClock:
     """A monotonic clock that stands still while the process is paused or its event loop is blocked.
 
-    A node measures the silence of others with it: what they have sent meanwhile is not read yet.
+    A node uses it to measure other nodes' silence, because whatever they sent during a pause has
+    not been read yet.
     """
 
     def __init__(self, machine: Clock) -> None:
         self._machine = machine
         self._last_tick = machine.monotonic_ms(), 0
-        """The machine's time then, and the sum of the pauses before. Threads read both at once."""
+        """The machine's time at the last tick, and the total of the pauses before it. Threads read
+        both atomically."""
         self.resumed_ms: int | None = None
         """This clock's time at the end of the latest pause of more than LONG_PAUSE_MS, if any."""
 

@@ -11,29 +11,29 @@ so incompatible data is rejected before anything is written to it.
 from klamm.common.errors import StartError, UnknownRecordError
 
 FORMAT = 1
-"""Covers all files of a node, and all records. Raise it when a change makes older data unreadable,
-or writes data that older versions would take for damage, such as batches with another magic
+"""Covers all of a node's files and records. Raise it when a change makes older data unreadable, or
+writes data that older versions would mistake for damage, such as batches with a different magic
 byte."""
 
 FORMAT_KEY = "klamm.format"
 """The name of the key in meta.properties, and of the feature."""
 
 UNNUMBERED = 0
-"""The format of data that do not name one."""
+"""The format of data that has no format number."""
 
 START_ANEW = "delete the data directories of all nodes in the cluster, or choose new directories"
 """The advice for a node that is started by hand."""
 
 
 class FormatError(StartError):
-    """A directory or a file has another format than FORMAT. It has not been changed."""
+    """A directory or file is in a format other than FORMAT. It was left unchanged."""
 
     def __init__(self, subject: str, found: int, start_anew: str) -> None:
         """
         Args:
-            subject: What has the data, as the start of a sentence.
-            found: Their format.
-            start_anew: What to do without older data, as the end of a sentence.
+            subject: What holds the data, phrased as the start of a sentence.
+            found: The data's format.
+            start_anew: How to start without the older data, phrased as the end of a sentence.
         """
         self.found = found
         formats = f"it has data format {found}, and this version reads only format {FORMAT}"
@@ -52,7 +52,7 @@ class FormatError(StartError):
 
 
 class ClusterFormatError(UnknownRecordError):
-    """A metadata log or its snapshot, which a node is reading, has another format than FORMAT."""
+    """A node is reading a metadata log or snapshot in a format other than FORMAT."""
 
     def __init__(self, found: int) -> None:
         self.found = found

@@ -47,13 +47,14 @@ _KEYS = ("version", "cluster.id", "node.id", "directory.id")
 _INITIAL_CONTROLLERS = "initial.controllers"
 _INITIAL_USERS = "initial.users"
 QUORUM_BOUNDS = "quorum-bounds"
-"""A file that a controller with a new disk writes first: see controller/first_start.py."""
+"""The first file that a controller writes to a new disk (see controller/first_start.py)."""
 _IGNORED = frozenset(
     {LOCK, META_PROPERTIES + TMP_SUFFIX, QUORUM_BOUNDS, QUORUM_BOUNDS + TMP_SUFFIX, "lost+found"}
 )
-"""Files in a directory that still counts as empty."""
+"""A directory that contains only these files still counts as empty."""
 _NOT_DATA = _IGNORED | {META_PROPERTIES, "bootstrap.checkpoint"}
-"""Files in a directory that is only formatted, by Klamm's `kafka-storage` or by Kafka's."""
+"""The files in a directory that Klamm's or Kafka's `kafka-storage` formatted, but no node has
+used."""
 
 InitialUsers = tuple[tuple[ScramUser, ScramCredential], ...]
 
@@ -66,8 +67,8 @@ class MetaProperties:
     node_id: NodeId
     directory_id: DirectoryId
     initial_controllers: tuple[QuorumVoter, ...] | None = None
-    """The first voters of a dynamic quorum (KIP-853); empty for a controller that joins one. None:
-    the configuration decides."""
+    """The first voters of a dynamic quorum (KIP-853). It is empty for a controller that joins a
+    quorum, and None if the configuration decides."""
     initial_users: InitialUsers = ()
     """Written to the metadata if this controller is the first active one of a new cluster."""
 
@@ -111,13 +112,13 @@ class DataDirectory:
         """Lock the directory and check its owner. Format it if it is new.
 
         Args:
-            path: It is created if it does not exist.
-            cluster_id: The cluster that the node belongs to; None to take it from the directory.
+            path: The directory, which is created if it does not exist.
+            cluster_id: The node's cluster, or None to take it from the directory.
             node_id: The node's own id.
-            new_directory_id: For an empty directory; None stands for a random one.
+            new_directory_id: The id to give an empty directory, or None for a random one.
             files: The file system.
-            initial_controllers: For an empty directory; see `MetaProperties`.
-            initial_users: The same.
+            initial_controllers: Used only for an empty directory (see `MetaProperties`).
+            initial_users: Used only for an empty directory (see `MetaProperties`).
 
         Raises:
             StartError: The directory cannot be used.
@@ -149,8 +150,8 @@ class DataDirectory:
 
     @property
     def copy_id(self) -> str:
-        """Differs between copies of the directory. It is the time at which the inode of the lock
-        file was changed last, which `cp` and similar tools cannot set."""
+        """A value that differs between copies of the directory. It is the ctime of the lock file,
+        which `cp` and similar tools cannot set."""
         return str(os.fstat(self._lock_fd).st_ctime_ns)
 
     def clear_initial_controllers(self) -> None:
@@ -191,15 +192,15 @@ def is_new(files: Files, path: Path) -> bool:
 
 
 def check_format(files: Files, path: Path, start_anew: str = START_ANEW) -> None:
-    """Refuse a directory with data of another format, without writing anything. Other faults, such
-    as a damaged meta.properties, are reported when the directory is opened.
+    """Reject a directory whose data is in another format, without writing anything. Other faults,
+    such as a damaged meta.properties, are reported when the directory is opened.
 
     Args:
         start_anew: See `FormatError`.
 
     Raises:
         FormatError: Another version of Klamm wrote the data.
-        StartError: Apache Kafka wrote them.
+        StartError: Apache Kafka wrote the data.
     """
     try:
         data = read_whole(files, path / META_PROPERTIES)
@@ -213,8 +214,8 @@ def check_format(files: Files, path: Path, start_anew: str = START_ANEW) -> None
 
 
 def check_roles(settings: Settings, start_anew: str = START_ANEW) -> None:
-    """`check_format` for all directories of a node, so that one role does not begin with an empty
-    directory beside the data of the other."""
+    """Run `check_format` on all of a node's directories, so that one role does not start with an
+    empty directory next to the other role's old data."""
     paths = [Path(directory) for directory in node.data_directories(settings).values()]
     if len(paths) > 1:
         paths.append(Path(node.log_dirs(settings)[0]))  # The node may have had one role.
@@ -242,8 +243,8 @@ def _refuse_other_format(
 def held(path: Path) -> Iterator[bool]:
     """Lock the directory for the block, without creating or changing any file.
 
-    Yields False if there is no lock file, because no process has used the directory yet. It is not
-    locked then.
+    Yields False, without locking, if there is no lock file because no process has used the
+    directory yet.
 
     Raises:
         StartError: Another process uses the directory, or it cannot be read.
@@ -323,7 +324,7 @@ def _load(
         _refuse_other_format(path, data, found, names, START_ANEW)
         meta = parse_meta(meta_path, data)
         _check_owner(path, meta, cluster_id, node_id)
-        # Kafka's tool, an earlier version or a person has written it.
+        # The file was written by Kafka's tool, by an earlier version, or by hand.
         if found != FORMAT or not has_checksum_line(data):
             _write(files, path, meta)
         return meta

@@ -192,15 +192,15 @@ RAISE_LIMIT = "Raise the limit with ulimit -n, or with LimitNOFILE in a systemd 
 
 
 class TimeoutCause(Enum):
-    """What a broker's message for REQUEST_TIMED_OUT says."""
+    """The causes that a broker can give in its message for REQUEST_TIMED_OUT."""
 
     NOTHING_CHANGED = auto()
     NO_MAJORITY = auto()
 
 
 def timeout_causes(message: str | None) -> set[TimeoutCause]:
-    """Read the message of an error that came over Kafka's protocol, which has only text for it.
-    This is the only code that decides by Klamm's own sentences."""
+    """Extract the causes from an error message, which is all that Kafka's protocol carries. This is
+    the only code that makes decisions based on Klamm's own display text."""
     causes = set[TimeoutCause]()
     if message and message.startswith(NOTHING_CHANGED):
         causes.add(TimeoutCause.NOTHING_CHANGED)
@@ -210,7 +210,7 @@ def timeout_causes(message: str | None) -> set[TimeoutCause]:
 
 
 def lacks_descriptor(error: BaseException | None) -> bool:
-    """Whether something failed only because too many files are open. It can be repeated."""
+    """Whether an operation failed only because too many files are open, and can be retried."""
     if isinstance(error, NoRoomError):
         error = error.__cause__
     return isinstance(error, OSError) and error.errno in NO_DESCRIPTOR
@@ -233,8 +233,8 @@ class IndefiniteError(KlammError):
 
 
 API_MESSAGE_CHARACTERS_MAX = 1_000
-"""Limit for the message of an ApiError, which may quote the request. A string in Kafka's protocol
-has up to 32,767 bytes, and a response may have a thousand messages."""
+"""The limit for an ApiError's message, which may quote the request. A string in Kafka's protocol
+holds at most 32,767 bytes, and a response may contain a thousand messages."""
 
 
 class ApiError(DefiniteError):
@@ -261,7 +261,7 @@ class NotControllerError(DefiniteError):
 
 
 class OverloadedError(DefiniteError):
-    """A limit, which the message names, is reached; nothing was appended."""
+    """The limit that the message names was reached; nothing was appended."""
 
 
 class UnreachableError(DefiniteError):
@@ -269,12 +269,13 @@ class UnreachableError(DefiniteError):
 
 
 class NoMajorityError(UnreachableError):
-    """Too few controllers run, or reach each other, to elect a leader; nothing was sent."""
+    """Too few controllers are running, or can reach each other, to elect a leader; nothing was
+    sent."""
 
 
 class NoMetadataError(UnreachableError):
-    """The controllers that have responded to a query have applied no metadata since their start.
-    They do not know whether the cluster is empty."""
+    """The controllers that answered a query have not applied any metadata since they started, so
+    they cannot tell whether the cluster is empty."""
 
 
 class HandshakeError(UnreachableError):
@@ -283,12 +284,12 @@ class HandshakeError(UnreachableError):
 
 
 class WrongClusterError(DefiniteError):
-    """An address leads to another cluster than the one that the call is meant for; nothing was
-    changed there."""
+    """An address leads to a different cluster than the call was meant for; nothing was changed
+    there."""
 
 
 class RolledBackError(DefiniteError):
-    """A watch has found its cluster in an earlier state than before, so events that it has
+    """A watch found that its cluster has gone back to an earlier state, so events that it already
     delivered may have been undone."""
 
     def __init__(self, evidence: str) -> None:
@@ -314,12 +315,12 @@ class StorageError(KlammError):
 
 
 class StorageFailedError(StorageError, IndefiniteError):
-    """Reading, writing, syncing or renaming a file failed; or a file is in a state from which the
-    running process cannot recover, such as a snapshot that no longer verifies while it is loaded.
+    """Reading, writing, syncing or renaming a file failed, or the running process cannot recover
+    from a file's state, as when a snapshot turns out to be damaged while it is being loaded.
 
-    After a failed write or sync the content of the file is unknown, and a retry may report success
-    for pages that the kernel has dropped. So the process stops using the file. A new process finds
-    out by recovery what was written.
+    After a failed write or sync, the file's content is unknown, and a retry may report success for
+    pages that the kernel has dropped. The process therefore stops using the file, and recovery
+    finds out what was written after a restart.
     """
 
 
@@ -367,18 +368,19 @@ class CorruptLogError(StorageError, IndefiniteError):
 
 
 class LostRecordsError(CorruptLogError):
-    """These records were damaged on the only complete replica when this one fetched them."""
+    """These records were already damaged on the only complete replica when this replica fetched
+    them."""
 
 
 class CommandError(KlammError):
-    """A command, or a method of the fixture, cannot do what the user has asked for: for example,
-    there is no such node, or a file cannot be read.
+    """A command or a fixture method cannot do what the user asked, for example because there is no
+    such node or a file cannot be read.
 
-    The message has complete sentences: what is wrong, with the value and what is allowed, and what
-    the user can do.
+    The message says, in complete sentences, what is wrong, which values are allowed, and what the
+    user can do.
     """
 
 
 class StartError(CommandError):
-    """A node, a cluster or a client does not start: its configuration is invalid, its directory is
-    unusable, or its port is in use."""
+    """A node, cluster or client cannot start, because its configuration is invalid, its directory
+    is unusable, or its port is in use."""

@@ -24,8 +24,8 @@ _longest_step_s = 0.0
 
 
 def prefer_event_loop() -> None:
-    """Let threads that compute give way sooner. It affects the whole process, so only a node's own
-    process may call it. See docs/decisions/053-one-rule-for-the-event-loop.md."""
+    """Make CPU-bound threads release the GIL sooner. This affects the whole process, so call it
+    only in a node's own process. See docs/decisions/053-one-rule-for-the-event-loop.md."""
     sys.setswitchinterval(SWITCH_INTERVAL_S)
 
 
@@ -40,7 +40,7 @@ def longest_step_s() -> float:
 
 
 def forget_steps() -> None:
-    """Begin to measure anew. Steps before a node serves anybody may be long."""
+    """Reset the measurement. Long steps do no harm before a node starts serving."""
     global _longest_step_s
     _longest_step_s = 0.0
 
@@ -49,8 +49,8 @@ class _NodeLoop(asyncio.SelectorEventLoop):
     def run_in_executor(
         self, executor: Executor | None, func: Callable[[*Arguments], Result], *args: *Arguments
     ) -> asyncio.Future[Result]:
-        """As asyncio's, but whoever waits gets every exception. A future of Python 3.11 refuses
-        StopIteration, and is then never done."""
+        """Like asyncio's method, but every exception reaches the caller. In Python 3.11, a future
+        rejects StopIteration and then never completes."""
 
         def work() -> Result:
             try:

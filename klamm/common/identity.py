@@ -20,7 +20,8 @@ class Identity(NamedTuple):
     cluster_uid: str = ""
 
     def matches(self, other: "Identity") -> bool:
-        """Whether both may be the same cluster: all ids that both have are equal."""
+        """Whether the two may be the same cluster, because they agree on every id that both
+        know."""
         pairs = zip(self, other, strict=True)
         return all(own == theirs for own, theirs in pairs if own and theirs)
 
@@ -47,7 +48,7 @@ ANY_CLUSTER = Identity()
 
 
 class IdentityMismatchError(WrongClusterError):
-    """A controller has refused a call whose HEADER names another cluster than `actual`."""
+    """A controller rejected a call because its HEADER names a cluster other than `actual`."""
 
     def __init__(self, actual: Identity) -> None:
         super().__init__(f"the call is meant for another cluster; this is {actual}")

@@ -29,8 +29,8 @@ NO_NODE = NodeId(-1)
 
 NO_EPOCH = Epoch(-1)
 EPOCH_JUMP = 1_000_000
-"""How far epochs skip ahead in a restore or a recovery, at least. Lost controllers may have begun
-later epochs that nobody knows of, but not this many."""
+"""The minimum by which a restore or recovery advances the epoch. Lost controllers may have started
+later epochs that nobody knows about, but not this many."""
 
 EPOCH_MAX = Epoch(2**31 - 2)
 """The highest epoch that is accepted from other nodes or from disk, so that the next one still fits
@@ -50,7 +50,7 @@ class OffsetAndEpoch:
 class TopicPartition(NamedTuple):
     """A partition, identified by the name of its topic.
 
-    A NamedTuple, since a broker has thousands in dicts, and a dataclass has a slow hash.
+    It is a NamedTuple because a broker keeps thousands in dicts, and a dataclass is slow to hash.
     """
 
     topic: str
@@ -67,8 +67,8 @@ def format_uuid(value: UUID) -> str:
 
 
 def uuid_from(bits: int) -> UUID:
-    """A UUID (version 4) from 128 random bits. Like those of Kafka, its string form never begins
-    with a dash, which commands would take for an option."""
+    """Make a version 4 UUID from 128 random bits. As in Kafka, its string form never starts with a
+    dash, which commands would mistake for an option."""
     value = UUID(int=bits, version=4)
     return UUID(int=bits >> 1, version=4) if format_uuid(value).startswith("-") else value
 

@@ -16,8 +16,8 @@ REPEAT_AFTER_S = 0.01
 
 
 def repeat_lost_interrupts() -> None:
-    """From now on, send SIGINT again whenever Python has had to ignore a KeyboardInterrupt. To be
-    called in the main thread."""
+    """From now on, resend SIGINT whenever Python has to ignore a KeyboardInterrupt. Call this in
+    the main thread."""
     report = sys.unraisablehook
     main_thread = threading.get_ident()
 

@@ -5,14 +5,14 @@ from typing import NamedTuple
 
 
 class Awaited(StrEnum):
-    """What a node that is not ready waits for. The values are in the JSON of `/readyz`."""
+    """What an unready node is waiting for. The values appear in the JSON of `/readyz`."""
 
     ADMINISTRATOR = "administrator"
-    """A controller runs, but becomes a voter only by a command."""
+    """A controller is running, but needs a command to become a voter."""
     REPLICATION = "replication"
     """A broker serves clients, but has not been in sync since it started."""
     LOGS = "logs"
-    """A broker opens and checks its logs. The text says how far it has come."""
+    """A broker is opening and checking its logs. The text shows its progress."""
     OTHER = "other"
 
 

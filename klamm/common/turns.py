@@ -19,12 +19,12 @@ docs/decisions/053-one-rule-for-the-event-loop.md.
 import asyncio
 
 TURN_MS = 5
-"""How long the pieces of one kind of work may follow each other. A piece that has begun is
+"""How long pieces of one kind of work may run back to back. A piece that has started is always
 finished."""
 
 ITERATIONS_OF_OTHERS = 10
-"""The iterations of the event loop between two turns, unless they take longer than TURN_MS. A new
-gRPC call or connection needs several."""
+"""How many iterations of the event loop run between two turns, unless they take longer than
+TURN_MS. A new gRPC call or connection needs several."""
 
 
 class Turns:
@@ -39,7 +39,7 @@ class Turns:
         """Wait until the next piece of work may run. Call it before each piece.
 
         Returns without yielding while the turn has time left, so short work is not delayed.
-        Otherwise the callers continue in the order of their arrival, after others have run.
+        Otherwise callers resume in the order in which they arrived, after other work has run.
         """
         loop = asyncio.get_running_loop()
         if not self._queue.locked() and self._has_time_left(loop):
@@ -60,7 +60,7 @@ class Turns:
         return self._end_s
 
     def _on_next_iteration(self, loop: asyncio.AbstractEventLoop) -> None:
-        """A turn that was not used up is over, and the next one needs no pause before it."""
+        """End a turn that was not used up, so that the next one can start without a pause."""
         if self._end_s is not None and loop.time() < self._end_s:
             self._end_s = None
 

@@ -19,8 +19,8 @@ def main(program: str, argv: Sequence[str]) -> int:
     name = os.path.basename(program).removesuffix(".sh")
     is_check = name == "cub" or list(argv[:1]) == ["status"]
     if not is_check:
-        # Before the imports, which take a while. Without a handler, the first process of a
-        # container ignores the signal.
+        # Do this before the slow imports, because a container's first process ignores a signal that
+        # has no handler.
         for number in (signal.SIGTERM, signal.SIGINT):
             signal.signal(number, lambda *_: os._exit(0))
 

@@ -11,7 +11,7 @@ OWN_VOLUME = "/var/lib/klamm"
 """The volume of the image."""
 
 DEFAULT = "the image's default"
-"""The origin of settings that nobody has made."""
+"""The origin of settings that the user did not set."""
 
 
 class Machine(Protocol):
@@ -36,7 +36,7 @@ class Machine(Protocol):
         """Whether files can be created in the directory, after it has been created if necessary."""
 
     def is_own(self, host: str) -> bool:
-        """Whether others reach this very container by this name."""
+        """Whether this name leads other containers to this one."""
 
     def output(self, command: str) -> str | None:
         """What a shell command prints; None if it fails."""
@@ -81,17 +81,17 @@ class Configuration:
 
 
 def refuse(given: Given, sentence: str) -> StartError:
-    """The error for a setting that is no secret. `sentence` says what to write instead."""
+    """Build the error for a setting that is not secret. `sentence` says what to write instead."""
     return StartError(f"{given.key}={given.text} ({given.origin}): {sentence}.")
 
 
 def choose_directory(
     volumes: Mapping[str, Sequence[str]], has_data: Callable[[str], bool], machine: Machine
 ) -> str:
-    """The directory that has data already, or else the one in a volume, or else OWN_VOLUME.
+    """Choose the directory that already has data, or else the one on a volume, or else OWN_VOLUME.
 
     Args:
-        volumes: For the data directory of each other image, where volumes for it are mounted.
+        volumes: The mount points for each other image's data directory.
         has_data: Whether a directory has Klamm's data.
         machine: The container.
     """

@@ -26,8 +26,8 @@ CLIENT_PORT = 2181
 QUORUM_PORT = 2888
 
 NODE_ID_OFFSET = 3_000
-"""A controller's node.id is ZooKeeper's id plus this, as in Kafka's guide to the migration. With
-ZooKeeper, broker.id is at most 1,000 by default, and generated ones begin at 1,001."""
+"""A controller's node.id is its ZooKeeper id plus this, as in Kafka's migration guide. With
+ZooKeeper, broker.id is at most 1,000 by default, and generated ids start at 1,001."""
 
 SUBDIRECTORY = "klamm-controller"
 """In ZooKeeper's data directory, whose own files are left alone."""
@@ -46,7 +46,7 @@ VOLUMES = {
         )
     },
 }
-"""The data directories of the images of ZooKeeper, and where volumes for them are mounted."""
+"""The ZooKeeper images' data directories, and the mount points for each."""
 
 _MARKS = re.compile(
     "ZOOKEEPER_((SECURE_)?CLIENT_PORT|SERVER_ID|SERVERS|TICK_TIME)|ZOO_.+|ALLOW_ANONYMOUS_LOGIN"
@@ -85,7 +85,7 @@ class Member:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Ensemble:
-    """What a container needs to know to take the place of a server of ZooKeeper."""
+    """What a container needs to know to take the place of a ZooKeeper server."""
 
     me: Member
     members: tuple[Member, ...]
@@ -97,7 +97,7 @@ class Ensemble:
 
 
 def is_meant(environment: Mapping[str, str], machine: Machine) -> bool:
-    """Whether the container has variables or files that are meant for a server of ZooKeeper."""
+    """Whether the container has variables or files that are meant for a ZooKeeper server."""
     return any(map(_MARKS.fullmatch, environment)) or any(map(machine.exists, FILES))
 
 
@@ -110,7 +110,7 @@ def find(environment: Mapping[str, str], file: str | None, machine: Machine) -> 
         machine: The container.
 
     Raises:
-        StartError: A variable or the file cannot be followed.
+        StartError: A variable or the file is invalid or unsupported.
     """
     file = file or next(filter(machine.exists, FILES), None)
     text = "" if file is None else machine.read(file)

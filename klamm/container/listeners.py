@@ -52,8 +52,8 @@ def translate_host_and_port(config: Configuration) -> None:
 
 
 def derive(config: Configuration, *, keeps_default_port: bool) -> bool:
-    """Without `listeners`, listen on the port of each advertised listener, as Confluent's and
-    Apache's images do. Returns whether it has done that.
+    """If `listeners` is not set, listen on the port of each advertised listener, as Confluent's and
+    Apache's images do. Returns whether it did so.
 
     Args:
         config: Gets `listeners`.

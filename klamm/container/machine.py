@@ -13,13 +13,14 @@ COMMAND_TIMEOUT_S = 10
 
 
 def controllers_file() -> Path:
-    """While a container runs, this file has host:port,… of its controllers."""
+    """The file that lists a running container's controllers, as host:port,…."""
     return Path(os.environ.get("TMPDIR") or "/tmp", "klamm-controllers")  # noqa: S108
 
 
 def broker_file() -> Path:
-    """While a container runs a broker, this file has a JSON object with its `cluster_id`, and with
-    its advertised `listeners`: each has an `address` and a `security_protocol`."""
+    """The file that describes a container's running broker. It is a JSON object with the
+    `cluster_id` and the advertised `listeners`, each with an `address` and a
+    `security_protocol`."""
     return controllers_file().with_name("klamm-broker")
 
 

@@ -20,20 +20,21 @@ COMMAND = b"klam"
 MESSAGE_BYTES_MAX = 16_384
 
 FIRST_BROKER_KEYS = frozenset({MIN_INSYNC, UNCLEAN_ELECTION})
-"""The values of a cluster's first broker are set for all brokers, as with `kafka-configs`."""
+"""The first broker's values for these keys become the cluster-wide defaults, as if set with
+`kafka-configs`."""
 
 CONTROLLERS_KEYS = frozenset(
     {*CONTROLLER_KEYS, *FIRST_BROKER_KEYS, "klamm.fast.failover.enable", "klamm.profile"}
 )
-"""Keys that controllers read, and that files for ZooKeeper set on the brokers."""
+"""Keys that Klamm's controllers read, but that ZooKeeper-era files set on the brokers."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Request:
     starts: bool = False
-    """Whether a broker sends it at its start. If not, it only asks for the cluster id."""
+    """Whether the broker is starting. If not, it is only asking for the cluster id."""
     cluster_id: str = ""
-    """Empty if the broker's directory is."""
+    """Empty if the broker's directory is empty."""
     chroot: str = ""
     """The path in its zookeeper.connect."""
     settings: dict[str, str] = field(default_factory=dict)
@@ -90,13 +91,13 @@ def check_response(request: Request, response: Response, connect: Given, directo
     """Check that a broker has found its own cluster, or may still find it.
 
     Args:
-        request: What the broker has sent.
-        response: What it has got.
+        request: What the broker sent.
+        response: What it received.
         connect: Its zookeeper.connect.
         directory: Its data directory.
 
     Raises:
-        StartError: It has not.
+        StartError: The broker's cluster is not there.
     """
     if request.cluster_id not in ("", response.cluster_id):
         raise StartError(
@@ -115,7 +116,7 @@ def controllers_settings(given: Sequence[Given]) -> dict[str, str]:
 
 
 def without_effect(of_broker: Mapping[str, str], of_controller: Mapping[str, str]) -> list[str]:
-    """The keys that a broker sets, and for which its controller has other values."""
+    """The keys that a broker sets to different values from its controller's."""
     broker, controller = (
         resolve((Given(key, text, "") for key, text in settings.items()), Problems())
         for settings in (of_broker, of_controller)

@@ -14,7 +14,8 @@ from klamm.v1.quorum_pb2 import NO_LEADER_REASON_NO_MAJORITY
 from klamm.v1.records_pb2 import CONFIG_RESOURCE_TYPE_BROKER
 
 TIMEOUT_MS = 4_000
-"""Of each call; less than a broker or a health check waits for the container."""
+"""The timeout for each call, which is shorter than a broker or a health check waits for the
+container."""
 
 _Health = message_class("grpc.health.v1.HealthCheckResponse")
 
@@ -30,7 +31,7 @@ class OwnController:
         await self._client.close()
 
     async def leader_if_ready(self) -> int | None:
-        """The id of the leader, if this controller has a vote and has caught up with it."""
+        """The leader's id, if this controller can vote and has caught up with the leader."""
         check: grpc.aio.UnaryUnaryMultiCallable[bytes, bytes]
         check = self._node.channel.unary_unary("/grpc.health.v1.Health/Check")
         try:

@@ -42,7 +42,7 @@ from klamm.container.ensemble import Ensemble
 from klamm.container.membership import CONTROLLERS_KEYS, Request, Response, controllers_settings
 
 DEFAULT_CLUSTER_ID = "5L6g3nShT-eMCtK--X86sw"
-"""That of Apache's image."""
+"""The default of Apache's image."""
 
 FILES = (
     "/mnt/shared/config/server.properties",
@@ -50,13 +50,13 @@ FILES = (
     "/opt/bitnami/kafka/config/server.properties",
 )
 OWN_FILE = "/opt/kafka/config/server.properties"
-"""The image has this file. It counts like FILES only if it is mounted."""
+"""This file is part of the image, so it counts as one of FILES only if it is mounted."""
 VOLUMES = {
     "/var/lib/kafka/data": with_parents("/var/lib/kafka/data", 1),
     "/bitnami/kafka/data": with_parents("/bitnami/kafka/data", 2),
     "/kafka/kafka-logs": with_parents("/kafka/kafka-logs", 1),
 }
-"""The data directories of other images, and where volumes for them are mounted."""
+"""Other images' data directories, and the mount points for each."""
 
 ONE_BROKER = {
     "offsets.topic.replication.factor": "1",
@@ -110,7 +110,8 @@ class ZooKeeper:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Undecided:
-    """`node` runs until a broker asks on ZooKeeper's port while it has no topic."""
+    """Runs `node` until a broker asks on ZooKeeper's port, provided that `node` has no topics by
+    then."""
 
     node: Node
     zookeeper: ZooKeeper
@@ -128,8 +129,8 @@ def plan(arguments: Arguments, environment: Mapping[str, str], machine: Machine)
         machine: The container.
 
     Raises:
-        StartError: A variable or a file cannot be followed. The message names it, and says what to
-            write instead. The values of Kafka's own keys are not checked here.
+        StartError: A variable or a file is invalid or unsupported. The message names it, and says
+            what to write instead. The values of Kafka's own keys are not checked here.
     """
     if environment.get("KLAMM_BROKERS") and arguments == Arguments():
         return _local_cluster(environment)
@@ -359,7 +360,8 @@ def _format_arguments(environment: Mapping[str, str]) -> tuple[str, ...]:
 
 
 def _request(config: Configuration, connect: Given, stored: Configuration | None) -> Request:
-    """What a broker asks on ZooKeeper's port. Removes the settings that the answer decides."""
+    """Build a broker's request to ZooKeeper's port, and remove the settings that the response
+    decides."""
     config.take("cluster.id", "controller.quorum.voters", "controller.quorum.bootstrap.servers")
     # With ZooKeeper, this is the name of an ordinary listener.
     if config.get("controller.listener.names") is None and "CONTROLLER" in listeners.protocols(

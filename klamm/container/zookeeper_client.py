@@ -21,8 +21,8 @@ _log = logger(__name__)
 
 
 async def send(host: str, port: int, data: bytes) -> bytes:
-    """Everything that the server sends before it closes the connection; empty if it does not do so
-    in time, or cannot be reached."""
+    """Return everything that the server sends before it closes the connection, or nothing if it
+    cannot be reached or does not close the connection in time."""
     received = b""
     try:
         async with asyncio.timeout(TIMEOUT_S):
@@ -46,7 +46,7 @@ async def is_open(host: str, port: int) -> bool:
 
 
 async def ask(host: str, port: int, request: Request) -> Response | None:
-    """None if no container of Klamm responds there."""
+    """Returns None if no Klamm container responds there."""
     with suppress(ValueError):
         data = await send(host, port, COMMAND + membership.encode(request))
         response = membership.decode(Response, data)
@@ -61,8 +61,8 @@ async def find_cluster(connect: Connect, directory: str, timeout_ms: int) -> tup
         Its response, and host:port of its controller.
 
     Raises:
-        StartError: It is a real ZooKeeper, or has another cluster than the broker's `directory`; or
-            none has let the broker start in time.
+        StartError: The server is a real ZooKeeper or belongs to a different cluster from the
+            broker's `directory`, or no server let the broker start in time.
     """
     where = f"{connect.given.text} ({connect.given.origin})"
     obstacle = f"Nothing responded at {where}"
@@ -117,10 +117,10 @@ async def _refuse_zookeeper(host: str, port: int, connect: Connect) -> None:
 
 
 async def watch_cluster(connect: Connect, cluster_id: str, directory: str) -> None:
-    """Run as long as the servers of zookeeper.connect do not deny that they have the cluster.
+    """Run until the servers in zookeeper.connect report that they no longer have the cluster.
 
     Raises:
-        StartError: They have lost it.
+        StartError: They have lost the cluster.
     """
     request = Request(cluster_id=cluster_id)
     while True:

@@ -60,7 +60,8 @@ class ZooKeeperServer:
     def __init__(self, plan: ZooKeeper, has_topics: Callable[[], bool]) -> None:
         """
         Args:
-            has_topics: Whether the node that the container runs until `is_wanted` has a topic.
+            has_topics: Tells whether the node that the container runs until `is_wanted` has any
+                topics.
 
         Raises:
             StartError: The directory cannot be read.
@@ -83,7 +84,8 @@ class ZooKeeperServer:
         self._last_id = 0
         self._connections = Strangers(CONNECTIONS_MAX)
         self._responding = asyncio.Semaphore(CONNECTIONS_MAX)
-        """Requests that wait for the controller, which they do even if their client has left."""
+        """Limits the requests that wait for the controller. They keep waiting even if their client
+        has left."""
         self._has_refused_client = False
 
     def _settings(self) -> tuple[Given, ...]:
@@ -98,7 +100,7 @@ class ZooKeeperServer:
             "listeners": f"CONTROLLER://:{me.quorum_port}",
             "advertised.listeners": f"CONTROLLER://{me.controller}",
             "controller.quorum.voters": ",".join(f"{m.node_id}@{m.controller}" for m in members),
-            # A server of ZooKeeper that has lost its data copies it from the others by itself.
+            # A ZooKeeper server that has lost its data copies it from the others automatically.
             "controller.quorum.auto.join.enable": str(bool(self._others)).lower(),
             "klamm.quorum.begin.alone": "true",
         }
@@ -241,7 +243,7 @@ class ZooKeeperServer:
         return "leader" if leader == self._ensemble.me.node_id else "follower"
 
     async def _waits_for_others(self) -> bool:
-        """Whether another member does not run. Compose may start it only when this one is
-        healthy, and without it there may be no vote."""
+        """Whether another member is not running. Compose may start that member only once this one
+        is healthy, and this one may be unable to vote without it."""
         probes = (zookeeper_client.is_open(it.host, it.quorum_port) for it in self._others)
         return not all(await asyncio.gather(*probes))

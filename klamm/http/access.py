@@ -21,7 +21,7 @@ from klamm.http.listening import LOCAL, TOKEN_VARIABLE
 COOKIE = "klamm_token"
 
 ON_ALLOWED = "klamm.on_allowed"
-"""The key of a function in a request's scope, which is called if the request is allowed."""
+"""The key, in a request's scope, of a function to call if the request is allowed."""
 
 READING_METHODS = ("GET", "HEAD")
 
@@ -75,6 +75,6 @@ class OnlyAllowed:
 
 
 def remember_token(request: Request, response: Response) -> None:
-    """Let the browser send the token that was in the address."""
+    """Set a cookie with the token that was in the URL."""
     if token := request.query_params.get("token"):
         response.set_cookie(COOKIE, token, httponly=True, samesite="strict")

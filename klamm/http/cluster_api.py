@@ -154,7 +154,7 @@ class Condition(Model):
 
     @model_validator(mode="after")
     def _check(self) -> Self:
-        """Half a condition would be true at once."""
+        """Reject an incomplete condition, which would be true immediately."""
         given = self.model_fields_set
         if not given & {"topic", "in_sync", "group", "fault"}:
             raise ValueError("the condition requires one of topic, in_sync, group and fault")

@@ -9,7 +9,7 @@ from klamm.common.ids import NO_NODE
 from klamm.v1 import metadata_pb2 as pb
 
 PARTITIONS_MAX = 2_000
-"""The grid has so many partitions of all topics together. The others are only counted."""
+"""The most partitions that the grid shows, across all topics. The rest are only counted."""
 
 WORST_FIRST = (Severity.OUTAGE, Severity.WARNING, Severity.OK)
 

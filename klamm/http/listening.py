@@ -19,7 +19,7 @@ TOKEN_VARIABLE = "KLAMM_HTTP_TOKEN"  # noqa: S105 - its name
 class HttpListener:
     socket: socket.socket
     token: str | None
-    """Requests need it, unless it is None."""
+    """The token that requests must send, or None."""
 
     @property
     def only_shows(self) -> bool:

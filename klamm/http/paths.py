@@ -9,7 +9,7 @@ from urllib.parse import unquote
 from pydantic import AfterValidator
 from starlette.types import ASGIApp, Receive, Scope, Send
 
-# Older versions of pydantic refuse a function that has more parameters.
+# Older versions of pydantic reject a function with more parameters.
 GroupId = Annotated[str, AfterValidator(lambda segment: unquote(segment))]
 """The type of a path parameter that may contain `/` and `%`."""
 

@@ -34,8 +34,8 @@ STRANGER_S_MAX = 10.0
 """Limits for connections on which no request has been allowed yet."""
 
 CONTENT_POLICY = "default-src 'self'; img-src data:; frame-ancestors 'none'"
-"""Browsers run only scripts of this server, whatever is in records. No other site may show the page
-in a frame, where it could trick a user into a click on "kill"."""
+"""Browsers run only this server's scripts, whatever the records contain. No other site may show the
+page in a frame, where it could trick a user into clicking "kill"."""
 
 
 def application(view: View, routes: APIRouter, listener: HttpListener) -> FastAPI:
@@ -86,7 +86,7 @@ def application(view: View, routes: APIRouter, listener: HttpListener) -> FastAP
 
 
 async def _answer_invalid(request: Request, error: Exception) -> Response:
-    """Other types of content are no JSON for FastAPI."""
+    """FastAPI does not parse other content types as JSON."""
     assert isinstance(error, RequestValidationError)
     if request.headers.get("content-type", "").partition(";")[0] != "application/json" and any(
         problem["loc"] == ("body",) for problem in error.errors()
@@ -96,7 +96,7 @@ async def _answer_invalid(request: Request, error: Exception) -> Response:
 
 
 async def _answer_error(_: Request, error: Exception) -> Response:
-    """504: it may have happened. 409 and 422: it has not."""
+    """Status 504 means that the change may have happened, and 409 and 422 that it did not."""
     if isinstance(error, (TimeoutError, IndefiniteError)):
         status = 504
     else:
@@ -128,8 +128,8 @@ async def _events(view: View, open_pages: set[object], *, is_read_only: bool) ->
 
 
 def _limited_protocol(strangers: Strangers) -> type[asyncio.Protocol]:
-    """uvicorn's protocol, for which a client is a stranger until one of its requests is allowed.
-    uvicorn itself lets any number of connections wait for their first request for ever."""
+    """uvicorn's protocol, changed so that a client is a stranger until one of its requests is
+    allowed. uvicorn itself lets any number of connections wait forever for their first request."""
 
     class Limited(H11Protocol):
         def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
@@ -163,12 +163,12 @@ def _limited_protocol(strangers: Strangers) -> type[asyncio.Protocol]:
 
 
 async def serve(view: View, routes: APIRouter, listener: HttpListener) -> None:
-    """Serve until cancelled; in the main thread also until SIGINT or SIGTERM."""
+    """Serve until cancelled or, in the main thread, until SIGINT or SIGTERM."""
     app = application(view, routes, listener)
     config = uvicorn.Config(
         app,
         http=_limited_protocol(Strangers(STRANGERS_MAX)),
-        backlog=STRANGERS_MAX,  # asyncio accepts so many before the first is counted.
+        backlog=STRANGERS_MAX,  # asyncio accepts this many before the first is counted.
         headers=[("x-frame-options", "DENY")],  # The page is also among the static files.
         log_level="warning",
         timeout_graceful_shutdown=1,

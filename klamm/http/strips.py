@@ -74,11 +74,12 @@ class Strip:
     caption: str
     """Its own role and epoch, or why its log is unknown."""
     high_watermark: int | None
-    """It knows that the records below this offset are committed. None if its log is unknown."""
+    """The offset below which the controller knows that records are committed. None if its log is
+    unknown."""
     boxes: list[Box | None]
     """For each column; None after the end of the log."""
     truncated: list[Box | None]
-    """For each column, what its latest truncation has removed; empty if that is not shown."""
+    """For each column, what the latest truncation removed. Empty if no truncation is shown."""
     hears: list[bool | None]
     """For each controller, in the order of the strips; None if that is unknown, and for itself."""
     events: list[Event] | None

@@ -14,16 +14,16 @@ from klamm.http.listening import HttpListener, listen
 from klamm.local_cluster.harness import Harness
 
 STOP_S = 15.0
-"""The time for the thread to end. It drops open requests, but cannot interrupt its imports."""
+"""How long the thread gets to stop. It drops open requests, but cannot interrupt its imports."""
 
 
 @contextmanager
 def serving(listener: HttpListener, harness: Harness) -> Iterator[str]:
-    """Serve the page and the API during the block, which gets the page's address. Afterwards, the
-    listener is closed.
+    """Serve the page and the API during the block, and yield the page's URL. The listener is closed
+    afterwards.
 
-    End the block after the cluster is closed: gRPC still calls the event loop of a thread that has
-    ended.
+    Close the cluster before leaving the block, or gRPC would call into the event loop of a thread
+    that has ended.
     """
     loop = asyncio.new_event_loop()
     task = loop.create_task(_serve(listener, harness))

@@ -24,10 +24,10 @@ TIMEOUT_MS = 2_000
 """The timeout of requests. After it, the page shows a problem."""
 
 UPDATE_INTERVAL_S = 1.0
-"""The interval of updates without changes of the metadata."""
+"""The interval between updates while the metadata does not change."""
 
 UPDATE_PAUSE_S = 0.1
-"""The minimal interval, so that many changes are shown at once."""
+"""The minimum interval between updates, so that many changes are shown together."""
 
 GROUPS_INTERVAL_S = 2.0
 """The interval of updates of the consumer groups."""
@@ -52,7 +52,8 @@ class View:
         brokers: Brokers,
         directory: Path | None,
     ) -> None:
-        """`controllers` returns the current client. `directory`: of a local cluster; else None."""
+        """`controllers` returns the current client. `directory` is a local cluster's directory, or
+        None."""
         self.now: Json = {"problem": "connecting to the cluster"}
         self.controllers = controllers
         self.brokers = brokers

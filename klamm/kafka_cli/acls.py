@@ -201,7 +201,7 @@ def _patterns(parser: ToolParser, options: Namespace) -> list[AclFilter]:
 
 
 def _rules(parser: ToolParser, options: Namespace, patterns: Iterable[AclFilter]) -> Rules:
-    """The ACLs to add or to remove. To remove, a resource without rules stands for all of its ACLs.
+    """The ACLs to add or remove. When removing, a resource without rules means all of its ACLs.
 
     Raises:
         ToolError: The name of a user is invalid.

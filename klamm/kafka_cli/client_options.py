@@ -26,7 +26,8 @@ def use_new_names(
 ) -> None:
     """Move the values of old options to the new ones, and warn. Exits if both are set.
 
-    `warning` is the word before an old name: the two tools differ in it, and in the order of names.
+    `warning` is the word that precedes an old name. The two tools use different words, and list the
+    names in different orders.
     """
     used = [names for names in renamed if is_set(options, names.old)]
     for names in used:
@@ -56,7 +57,8 @@ def client_properties(options: Namespace) -> list[Given]:
 def tool_properties(
     path: str | None, pairs: Iterable[str] | None, known: Sequence[str]
 ) -> dict[str, str]:
-    """The properties of a file, then the single ones. Warns of those that are not `known`.
+    """Read the properties from a file, and then the individual ones. Warns about any that are not
+    `known`.
 
     Raises:
         ToolError: The file cannot be read.

@@ -19,12 +19,12 @@ TOO_LARGE = "org.apache.kafka.common.errors.RecordTooLargeException"
 NO_METRICS = "this command uses librdkafka, which does not have the Java clients' metrics"
 
 FAILURES_BEFORE_WARNING = 3
-"""The first failure need not mean anything: `localhost` may also be an address of IPv6, at which no
-broker listens."""
+"""A single failure may mean nothing, because `localhost` can also resolve to an IPv6 address where
+no broker listens."""
 
 
 class Errors:
-    """Logs a problem with connections once. Kafka's tools repeat it until a broker responds."""
+    """Logs a connection problem once, whereas Kafka's tools repeat it until a broker responds."""
 
     def __init__(self) -> None:
         self._failures = 0
@@ -55,7 +55,8 @@ def create(
     bootstrap_servers: str,
     errors: Errors,
 ) -> Client:
-    """A Consumer, ShareConsumer or Producer. Names the settings that it cannot have.
+    """Create a Consumer, ShareConsumer or Producer, and report any settings that it does not
+    support.
 
     Raises:
         ToolError: A value is invalid.

@@ -137,7 +137,8 @@ async def _list_controllers(client: "Client") -> None:
 
 
 def _print_endpoints(titles: Sequence[str], rows: Sequence[Sequence[object]], kind: str) -> None:
-    """The hosts and the racks are as wide as the longest, the other columns have fixed widths."""
+    """The host and rack columns are as wide as their longest value, and the others have fixed
+    widths."""
     texts = [["null" if cell is None else str(cell) for cell in row] for row in rows]
     widths = [
         max((len(row[index]) for row in texts), default=0) if title in ("HOST", "RACK") else 10

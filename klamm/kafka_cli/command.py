@@ -36,7 +36,7 @@ class ToolError(KlammError):
 
 
 class UsageError(ToolError):
-    """An option is wrong, which only the cluster's answer has shown."""
+    """An option is wrong, which only became clear from the cluster's response."""
 
 
 def main(run: Callable[[Sequence[str]], int]) -> None:
@@ -82,8 +82,8 @@ def request(
 
     If it is unknown whether a change was made, this says so, and exits with FAILED.
 
-    Raises the other errors of `KafkaClient.run`; ToolError or StartError if --command-config, or a
-    certificate that it names, cannot be used.
+    Raises the other errors of `KafkaClient.run`. Raises ToolError or StartError if
+    --command-config, or a certificate that it names, cannot be used.
     """
     from klamm.admin_client.kafka_client import KafkaClient
 
@@ -91,7 +91,8 @@ def request(
     if security.tls is not None:
         from klamm.common.security import tls
 
-        tls.client_context(security.tls, tls.load(security.tls))  # Not to wait with wrong files.
+        # Fail now rather than wait with unusable files.
+        tls.client_context(security.tls, tls.load(security.tls))
     if limit_s is not None:
         timeout_s = limit_s
     try:
@@ -103,7 +104,8 @@ def request(
             on_refusal=lambda reason: say(f"{reason} Waiting {timeout_s:g} s for a broker."),
         )
     except CommitUnknownError as error:
-        # Not left to the tool: it would say that the change has failed, and some exit with 0.
+        # Do not leave this to the tool, which would say that the change failed, and might exit with
+        # 0.
         say(f"Error: {error.with_advice()}")
         sys.exit(FAILED)
 
@@ -125,7 +127,7 @@ def request_quorum(
 
 
 def client_config(path: str | None) -> "tuple[float, LinkSecurity]":
-    """The timeout in seconds, and how to connect, of a file for --command-config.
+    """Read the timeout in seconds and the connection settings from a --command-config file.
 
     Raises:
         ToolError: The file cannot be read.
@@ -178,11 +180,11 @@ def no_effect(what: str, why: str) -> None:
 
 
 class Signals:
-    """Lets Ctrl-C and SIGTERM end the tool with SystemExit. So it still sends what is left, or
-    leaves its group.
+    """Turns Ctrl-C and SIGTERM into SystemExit, so that the tool can still send what is left or
+    leave its group.
 
-    librdkafka's calls need `postponed`: they run callbacks, and an exception in one of these breaks
-    the call.
+    Wrap calls to librdkafka in `postponed`, because they run callbacks, and an exception in a
+    callback breaks the call.
     """
 
     def __init__(self) -> None:
@@ -218,8 +220,8 @@ class Signals:
 
 
 def discard_output() -> None:
-    """Call this if the reader of the output has ended, as `head` does. Python would print an error
-    at exit."""
+    """Call this once the output's reader has exited, as `head` does. Otherwise Python prints an
+    error at exit."""
     os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
 

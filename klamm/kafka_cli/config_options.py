@@ -22,10 +22,10 @@ IPS = "ips"
 
 TYPES = (LOGGERS, TOPICS, CLIENTS, USERS, BROKERS, IPS, CLIENT_METRICS, GROUPS)
 QUOTA_TYPES = {USERS: "user", CLIENTS: "client-id", IPS: "ip"}
-"""Those with quotas, with the names of the types in the protocol."""
+"""The entity types that have quotas, with their names in the protocol."""
 
 DEFAULT = ""
-"""The name for all that have no configs of their own."""
+"""The entity name that stands for all entities without configs of their own."""
 
 OF_ONE = {
     "topic": TOPICS,
@@ -50,7 +50,7 @@ CHANGES = ("add-config", "add-config-file", "delete-config")
 
 
 class Entities(NamedTuple):
-    """What the options select: a name for each type, or none for all names."""
+    """What the options select: a name for each entity type, or no name to select all."""
 
     types: list[str]
     names: list[str]

@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
 ITERATIONS = 4_096
 ITERATIONS_MIN = 4_096
-"""Of the hash of a password."""
+"""The minimum number of iterations for hashing a password."""
 
 _OUTSIDE_BRACKETS = r"(?=[^\]]*(?:\[|$))"
 _PASSWORD = re.compile(r"(?:iterations=(-?[0-9]*),)?password=(.*)")
@@ -298,7 +298,8 @@ def _print_config(row: "Config") -> None:
 
 
 def _dynamic_source(kind: str, name: str) -> "ConfigSource | None":
-    """Where the configs come from that can be changed; None for loggers, which have no others."""
+    """The source of the configs that can be changed, or None for loggers, which have no other
+    source."""
     from klamm.admin_client.configs import ConfigSource
 
     if kind == BROKERS and name == DEFAULT:

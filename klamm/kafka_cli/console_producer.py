@@ -12,7 +12,7 @@ from klamm.kafka_cli.options import ToolParser, attribute, is_set
 from klamm.kafka_cli.sending import Sending
 
 LINE_READER = "LineMessageReader"
-"""The one of Kafka's Java classes that `lines` replaces."""
+"""The Java class of Kafka's that `lines` replaces."""
 
 _RENAMED = (
     Renamed("producer-property", "command-property"),
@@ -41,7 +41,7 @@ _CLIENT_OPTIONS = {
     ),
     "max-block-ms": ("max.block.ms", "How long to wait for a topic's metadata, in ms."),
 }
-"""Options for one client property each."""
+"""Options that each set one client property."""
 
 
 def main() -> None:
@@ -142,7 +142,7 @@ def _client_properties(options: Namespace) -> list[Given]:
 
 
 def _input() -> Iterator[bytes]:
-    """The lines of standard input, with a prompt for each if a person types them."""
+    """Yield the lines of standard input, with a prompt for each if a person is typing them."""
     if not (sys.stdin.isatty() and sys.stdout.isatty()):
         yield from sys.stdin.buffer
         return

@@ -15,7 +15,7 @@ from klamm.kafka_cli.options import ToolParser
 from klamm.kafka_cli.subscription import POLL_S
 
 NAME = "console-share-consumer"
-"""The default of the group's id and the client's."""
+"""The default group id and client id."""
 
 _CONFIG = "consumer-config"
 """The old name of --command-config."""
@@ -93,7 +93,7 @@ def _parse(parser: ToolParser, arguments: Sequence[str]) -> Namespace:
 
 
 class _Consuming(Consuming["confluent_kafka.ShareConsumer"]):
-    """Acknowledges only records that it has printed: others get the rest."""
+    """Acknowledges only the records that it has printed, so that other members get the rest."""
 
     def start(self) -> None:
         self.client.subscribe([self.options.topic])

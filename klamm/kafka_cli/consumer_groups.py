@@ -32,7 +32,7 @@ SCENARIOS: group_options.Scenarios = {
     "to-current": (None, "Reset to the committed offset."),
     "to-latest": (None, "Reset to the latest offset."),
 }
-"""The ways of --reset-offsets: see `group_options.add`."""
+"""The modes of --reset-offsets (see `group_options.add`)."""
 
 STATES = (
     "Reconciling",
@@ -71,7 +71,7 @@ _REGEX_ERRORS = {
     "bad repetition operator": "invalid nested repetition operator",
     "no argument for repetition operator": "missing argument to repetition operator",
 }
-"""Kafka's words for errors of RE2."""
+"""Kafka's wording for RE2's errors."""
 
 
 def main() -> None:
@@ -92,7 +92,7 @@ def run(arguments: Sequence[str]) -> int:
     except UsageError as error:
         parser.fail(str(error))
     except KlammError as error:
-        # The status of Kafka's own command is 0, too.
+        # Kafka's own command also exits with status 0.
         print_error(f"Executing consumer group command failed due to {command.text_of(error)}")
     return 0
 

@@ -50,7 +50,7 @@ _DATE_LETTERS = {
     "z": "%Z",
     "Z": "%z",
 }
-"""Those of Java's SimpleDateFormat, beside SSS for the milliseconds."""
+"""The letters of Java's SimpleDateFormat, apart from SSS for milliseconds."""
 
 
 def main() -> None:
@@ -191,7 +191,7 @@ def format_time(pattern: str, moment: datetime) -> str:
 
 
 class Progress(NamedTuple):
-    """What a test has done from its beginning until a moment."""
+    """What a test has done from its start up to some moment."""
 
     at_s: float
     """A time of `time.monotonic`."""

@@ -91,8 +91,8 @@ def printed(options: Namespace) -> Callable[[Message], bytes]:
 def group_id(
     parser: ToolParser, options: Namespace, given: Iterable[Given], config: str
 ) -> str | None:
-    """The group's id, from --group or a property. Exits if they differ, or if the group or the
-    topic has no name, as with a shell variable that is not set."""
+    """The group id, from --group or a property. Exits if the two differ, or if the group or topic
+    name is empty, as happens with an unset shell variable."""
     groups = {options.group} - {None} | {row.text for row in given if row.key == "group.id"}
     for name, values in {"group": groups, "topic": {options.topic}}.items():
         if "" in values:
@@ -107,7 +107,7 @@ def group_id(
 
 
 class Consuming(ABC, Generic[Client]):
-    """Prints records until there are enough, or none come. Subclasses count them in `total`."""
+    """Prints records until there are enough or no more arrive. Subclasses count them in `total`."""
 
     def __init__(
         self,
@@ -136,7 +136,7 @@ class Consuming(ABC, Generic[Client]):
 
     @abstractmethod
     def poll(self, most: int) -> list[Message]:
-        """At most this number of records and errors; none if none come soon."""
+        """Return at most `most` records and errors, or none if none arrive soon."""
 
     @abstractmethod
     def show(self, messages: Iterable[Message]) -> None:
@@ -193,7 +193,7 @@ def records_of(messages: Iterable[Message]) -> list[Message]:
     """The messages that are records.
 
     Raises:
-        ToolError: Another one ends the consumer.
+        ToolError: One of the messages is an error that stops the consumer.
     """
     records = []
     for message in messages:
@@ -212,7 +212,8 @@ def _stop(reason: str) -> list[Message]:
 
 
 def _may_pass(error: KafkaError) -> bool:
-    """Whether the consumer continues after this error: while the topic does not exist yet."""
+    """Whether the consumer should continue after this error, as it does while the topic does not
+    exist yet."""
     return error.retriable() or error.name() in (
         "UNKNOWN_TOPIC_OR_PART",
         "_UNKNOWN_TOPIC",

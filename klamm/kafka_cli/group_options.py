@@ -8,7 +8,7 @@ from klamm.kafka_cli.options import ToolParser, is_set
 TIMEOUT_MS = 30_000
 
 Scenarios = Mapping[str, tuple[str | None, str]]
-"""The ways of --reset-offsets, each with the name of its value, and the help."""
+"""The modes of --reset-offsets, each with the name of its value and its help text."""
 
 
 def add(parser: ToolParser, scenarios: Scenarios) -> None:
@@ -46,7 +46,7 @@ def add(parser: ToolParser, scenarios: Scenarios) -> None:
 
 
 def check_available(parser: ToolParser, options: Namespace) -> None:
-    """Exit if an option is set without the action that has it."""
+    """Exit if an option is given without the action that it belongs to."""
     for name, actions in (
         ("members", ("describe",)),
         ("offsets", ("describe",)),
@@ -90,8 +90,8 @@ def check_describe(parser: ToolParser, options: Namespace) -> None:
 def check_names(
     parser: ToolParser, options: Namespace, option: str, kind: str, names: Sequence[str]
 ) -> None:
-    """Add the list of Kafka's names for the text of --state or --type: `options.states`. `kind` is
-    Kafka's word for the list in its message."""
+    """Parse the text of --state or --type into a list of Kafka's names, such as `options.states`.
+    `kind` is what Kafka's error message calls the list."""
     text = getattr(options, option)
     known = {name.lower(): name for name in names}
     words = [word.strip().lower() for word in text.split(",")] if text else []

@@ -17,7 +17,7 @@ from klamm.common.security import scram
 from klamm.kafka_cli.command import ToolError
 
 ITERATIONS = range(4_096, 16_384 + 1)
-"""Those that controllers allow; the first is the default."""
+"""The iteration counts that controllers allow. The first is the default."""
 SALT_BYTES = 16
 
 _VALUE = re.compile(r"SCRAM-SHA-(256|512)=\[(.*)\]", re.DOTALL)
@@ -25,10 +25,11 @@ _KEYS = ("name", "password", "iterations", "salt", "saltedpassword")
 
 
 def parse(texts: Iterable[str]) -> InitialUsers:
-    """The users with their credentials. Of two values for a user and a mechanism, the last counts.
+    """Return the users with their credentials. If a user and mechanism appear twice, the last value
+    wins.
 
     Raises:
-        ToolError: A value is invalid. The message does not have the password.
+        ToolError: A value is invalid. The message does not include the password.
     """
     return tuple(dict(map(_user, texts)).items())
 

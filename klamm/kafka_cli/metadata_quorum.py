@@ -113,7 +113,7 @@ def _describe(options: Namespace) -> None:
 
 
 def status(quorum: "Quorum") -> str:
-    """A summary, with the voter that is most behind."""
+    """A summary, including the voter that is furthest behind."""
     state = quorum.state
     leader = quorum.leader
     last = min(state.current_voters, key=lambda voter: voter.log_end_offset)
@@ -154,7 +154,7 @@ def _address(listener: "Listener") -> str:
 
 
 def replication(quorum: "Quorum", now_ms: int | None) -> str:
-    """A table of all nodes. Times are those since the epoch, or before `now_ms`."""
+    """A table of all nodes. Times are either since the Unix epoch, or relative to `now_ms`."""
     from klamm.common.ids import format_uuid
 
     def time(timestamp_ms: int) -> str:
@@ -232,7 +232,7 @@ def _directory_id(config: Mapping[str, str]) -> "UUID":
     path = config.get("metadata.log.dir") or config.get("log.dirs", "").split(",")[0]
     if not path:
         raise ToolError(f"Neither metadata.log.dir nor log.dirs were found. {_IS_VALID}")
-    # In Klamm, but not in Apache Kafka, each role of a node has a directory of its own.
+    # Unlike Apache Kafka, Klamm gives each role of a node its own directory.
     if Path(path, "controller", "meta.properties").exists():
         path = str(Path(path, "controller"))
     try:

@@ -15,7 +15,7 @@ from klamm.common.protocol.schema import ZERO_UUID, Int32, Int64, String, Uuid, 
 from klamm.kafka_cli.command import ToolError
 
 KEY_TYPES = (0, 1)
-"""Other records of the topic are about the members of groups."""
+"""The topic's other records describe group members."""
 
 EXPIRY_VERSION = 1
 EPOCH_VERSION = 3

@@ -14,7 +14,7 @@ from typing import Any, NoReturn
 from klamm.kafka_cli.command import ToolError, no_effect
 
 KAFKA_VERSION = "4.4.0"
-"""The version of Apache Kafka whose tools these are like."""
+"""The Apache Kafka version whose tools these imitate."""
 
 _MESSAGES = (
     (re.compile(r"argument --(\S+): expected .*"), r"Option \1 requires an argument"),
@@ -24,10 +24,10 @@ _MESSAGES = (
     ),
     (re.compile(r"argument --\S+: (.*)", re.DOTALL), r"\1"),
 )
-"""Kafka's messages for those of argparse."""
+"""Kafka's equivalents of argparse's messages."""
 
 _FOR_ZOOKEEPER = ("zookeeper", "authorizer-properties")
-"""Options of former releases of Kafka, which many scripts still have."""
+"""Options from older Kafka releases, which many scripts still use."""
 
 
 class _Once(argparse.Action):
@@ -45,7 +45,7 @@ class _Once(argparse.Action):
 
 
 class ToolParser(argparse.ArgumentParser):
-    """Options without subcommands, as `kafka-topics` has them. An option may be abbreviated, and
+    """Parses options without subcommands, like `kafka-topics`. An option may be abbreviated, and
     may have one dash instead of two."""
 
     def __init__(self, name: str, description: str) -> None:
@@ -87,7 +87,7 @@ class ToolParser(argparse.ArgumentParser):
         words, others = self._sort_words(arguments)
         options = self.parse_args(words)
         for word in others:
-            # Not the value: it may be a part of a password.
+            # Leave out the value, which may be part of a password.
             name, equals, _ = word.partition("=")
             no_effect(f"'{name}{equals and '=…'}'", "it is neither an option nor an option's value")
         return options
@@ -120,7 +120,7 @@ class ToolParser(argparse.ArgumentParser):
         return words, others
 
     def _find(self, name: str) -> str:
-        """The option that a name or its abbreviation stands for. Exits if there is not just one."""
+        """Resolve an option's name or abbreviation. Exits unless exactly one option matches."""
         known = self._option_string_actions
         if f"--{name}" in known:
             return f"--{name}"
@@ -143,8 +143,8 @@ class ToolParser(argparse.ArgumentParser):
         self.fail(message)
 
     def fail(self, message: str) -> NoReturn:
-        """Exit because of wrong usage. Kafka prints all options after the message; here the message
-        stays the last thing on the screen."""
+        """Exit because of a usage error. Kafka prints all options after the message, but here the
+        message stays the last thing on the screen."""
         print(f"{message}\n`{self.prog} --help` shows all options.", file=sys.stderr)
         sys.exit(1)
 
@@ -161,8 +161,8 @@ class ToolParser(argparse.ArgumentParser):
                 self.fail(f'Option "[{used}]" can\'t be used with option "[{other}]"')
 
     def warn_without(self, options: argparse.Namespace, needs: Mapping[str, Sequence[str]]) -> None:
-        """Say which options have no effect, because each needs one of some other options. Kafka's
-        tools ignore them, so they are no errors."""
+        """Warn about options that have no effect because an option that they depend on is missing.
+        Kafka's tools ignore them, so they are not errors."""
         for name, others in needs.items():
             if is_set(options, name) and not any(is_set(options, other) for other in others):
                 no_effect(
@@ -177,8 +177,8 @@ class ToolParser(argparse.ArgumentParser):
 
 
 class SubcommandParser(argparse.ArgumentParser):
-    """Subcommands with options, as `kafka-transactions` has them. Python's argparse prints the same
-    messages as the library of Kafka, which was made after it."""
+    """Parses subcommands with options, like `kafka-transactions`. argparse prints the same messages
+    as Kafka's parsing library, which was modelled on it."""
 
     def exit(self, status: int = 0, message: str | None = None) -> NoReturn:
         super().exit(min(status, 1), message)
@@ -200,7 +200,7 @@ def attribute(name: str) -> str:
 
 
 def topic_pattern(text: str) -> re.Pattern[str]:
-    """The regular expression for topics of an option; a comma separates alternatives.
+    """Compile an option's regular expression for topics, in which a comma separates alternatives.
 
     Raises:
         ToolError: It is invalid.

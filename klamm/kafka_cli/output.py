@@ -14,11 +14,12 @@ _WIDTHS = {
     "COORDINATOR (ID)": 25,
     "TARGET-ASSIGNMENT-EPOCH": 25,
 }
-"""Those of the other columns of `kafka-consumer-groups`."""
+"""The widths of the other columns of `kafka-consumer-groups`."""
 
 
 def table(columns: Sequence[str], rows: Iterable[Sequence[object]]) -> str:
-    """A table as Kafka's younger tools have it: cells of equal width, each with a tab."""
+    """Format a table as Kafka's newer tools do, with cells of equal width that each end in a
+    tab."""
     texts = [columns, *([str(cell) for cell in row] for row in rows)]
     widths = [max(map(len, column)) for column in zip(*texts, strict=True)]
     return "\n".join(
@@ -34,7 +35,7 @@ def print_rows(
 ) -> None:
     """Print a table as Kafka's older tools do, with "-" for None, and an empty line before it.
 
-    `widths` are the minimal ones of columns; others have WIDTH.
+    `widths` gives the minimum width of some columns. The others have WIDTH.
     """
     texts = [titles, *(["-" if cell is None else str(cell) for cell in row] for row in rows)]
     columns = [

@@ -178,7 +178,7 @@ async def _assignment(
     """The brokers of all partitions of these topics.
 
     Raises:
-        ApiError: There is none such.
+        ApiError: A topic does not exist.
     """
     wanted = sorted(set(topics))
     if not wanted:

@@ -10,7 +10,7 @@ from klamm.common.ids import TopicPartition
 from klamm.kafka_cli.command import ToolError
 
 ANY_LOG_DIR = "any"
-"""Leaves the directory of a replica to its broker."""
+"""Lets the broker choose a replica's directory."""
 VERSION = 1
 
 Item = TypeVar("Item", bound=Hashable)
@@ -18,7 +18,7 @@ Item = TypeVar("Item", bound=Hashable)
 
 class Plan(NamedTuple):
     partitions: list[tuple[TopicPartition, list[int]]]
-    """The new brokers of each, the preferred leader first."""
+    """Each partition's new brokers, starting with the preferred leader."""
     log_dirs: dict[Replica, str]
 
 
@@ -30,7 +30,7 @@ def read_topics(text: str, broker_list: str) -> tuple[list[int], list[str]]:
         broker_list: 1,2,…
 
     Raises:
-        ToolError: It is something else, or has something twice.
+        ToolError: The input is malformed, or contains a duplicate.
     """
     try:
         brokers = [int(broker) for broker in broker_list.split(",")]
@@ -50,7 +50,7 @@ def read_plan(text: str) -> Plan:
     """Parse the JSON of a reassignment plan.
 
     Raises:
-        ToolError: It is no such plan.
+        ToolError: The text is not a valid plan.
     """
     plan = Plan([], {})
     for row in _rows(text, "partitions"):

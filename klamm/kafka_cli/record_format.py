@@ -15,7 +15,7 @@ FORMATTERS = (
     "NoOpMessageFormatter",
     "OffsetsMessageFormatter",
 )
-"""Those of Kafka's Java classes that this module replaces. The first two print the same."""
+"""The Java classes of Kafka's that this module replaces. The first two print the same output."""
 
 _PRINTED = ("timestamp", "partition", "offset", "delivery", "epoch", "headers", "key", "value")
 PROPERTIES = (
@@ -24,7 +24,7 @@ PROPERTIES = (
     "null.literal",
     *(f"{name}.deserializer" for name in ("key", "value", "headers")),
 )
-"""Those of the first two formatters; the others have none."""
+"""The properties of the first two formatters. The others have none."""
 
 _DESERIALIZERS = "org.apache.kafka.common.serialization."
 _EXCEPTION = "org.apache.kafka.common.errors.SerializationException: "
@@ -44,7 +44,7 @@ def formatter(class_name: str, properties: Mapping[str, str]) -> Column:
         properties: See PROPERTIES.
 
     Raises:
-        ToolError: It is another Java class.
+        ToolError: The Java class is not supported.
     """
     name = class_name.rpartition(".")[2]
     if name not in FORMATTERS:
@@ -77,7 +77,7 @@ def _columns(properties: Mapping[str, str]) -> list[Column]:
     between = properties.get("headers.separator", ",").encode()
 
     def headers(message: Message) -> bytes:
-        # The class of messages has wider types, since producers may use text and dictionaries.
+        # The message class declares wider types, because producers may pass text and dictionaries.
         pairs = cast("list[tuple[str, bytes | None]]", message.headers())
         if not pairs:
             return b"NO_HEADERS"
@@ -116,7 +116,7 @@ def _deserializer(class_name: str | None) -> Deserializer:
     """The equivalent of a deserializer class of Kafka.
 
     Raises:
-        ToolError: It is none of Kafka's for simple types.
+        ToolError: The class is not one of Kafka's deserializers for simple types.
     """
     if class_name is None:
         return bytes
@@ -160,7 +160,7 @@ def _double(number: float) -> str:
 
 
 def _float(number: float) -> str:
-    """A number of 32 bits, with as few digits as are needed to tell it from others."""
+    """Format a 32-bit float with the fewest digits that distinguish it from all others."""
     from ctypes import c_float
 
     for digits in range(1, FLOAT_DIGITS_MAX):

@@ -80,10 +80,10 @@ async def new_offsets(
     """The offsets that the options want for a group.
 
     Args:
-        client: The cluster.
-        options: One of the ways in `SCENARIOS`, and the topics.
+        client: A client of the cluster.
+        options: One of the modes in `SCENARIOS`, and the topics.
         name: The group's id.
-        before: Its present offsets; None in partitions that it has, but without an offset.
+        before: Its current offsets, with None for assigned partitions that have no offset.
 
     Raises:
         ToolError: An option is wrong.
@@ -165,8 +165,8 @@ async def places_of(client: "KafkaClient", text: str) -> "list[Place]":
 
 
 def _plans(options: Namespace) -> "Mapping[str, dict[Place, int]]":
-    """The offsets for each group in --from-file: rows with the group, the topic, the partition and
-    the offset, or without the group if there is a single one."""
+    """The offsets for each group in --from-file. Each row has the group, topic, partition and
+    offset. The group may be left out if there is only one."""
     plans: dict[str, dict[Place, int]] = {}
     try:
         with open(options.from_file, encoding="utf-8", newline="") as file:

@@ -24,14 +24,14 @@ SILENCE_S = 2.0
 PAUSE_S = 0.01
 """How long to wait when librdkafka's queue is full, or the topic has no leader yet."""
 CALL_S = 2.0
-"""The timeout of one call that waits for metadata or a coordinator. Python sees Ctrl-C only
-after it."""
+"""The timeout for one call that waits for metadata or a coordinator. Python notices Ctrl-C only
+when the call returns."""
 REFRESH_S = 5.0
 """How long the list of partitions with leaders is used."""
 
 BLOCK_MS = "60000"
 RECORD_OVERHEAD_BYTES = 7
-"""The least that a batch needs for a record, beside its key and its value."""
+"""The minimum space that a record takes in a batch, apart from its key and value."""
 BY_KEY = -1
 """librdkafka chooses the partition."""
 
@@ -41,7 +41,7 @@ _NOT_YET = (KafkaError.UNKNOWN_TOPIC_OR_PART, KafkaError.LEADER_NOT_AVAILABLE)
 
 class Partitioner:
     """Chooses partitions as Java's producer does. Records without a key go to one partition until
-    it has got `batch.size` bytes (KIP-794).
+    it has received `batch.size` bytes (KIP-794).
 
     Raises:
         ToolError: `partitioner.class` is unknown.
@@ -112,7 +112,7 @@ class Sending:
         self._topic = topic
         self._is_synchronous = is_synchronous
         self._failure: str | None = None
-        """Of the last record that could not be sent."""
+        """Why the last record that failed could not be sent."""
         self._partitions: list[int] = []
         self._refreshed_s = 0.0
         self._errors = clients.Errors()
@@ -133,7 +133,7 @@ class Sending:
         self._errors.check()
 
     def log_in_background(self) -> None:
-        """Log errors also while this thread waits for input. Otherwise the caller has to `poll`."""
+        """Log errors even while this thread waits for input. Otherwise the caller has to `poll`."""
         self._callbacks.start()
 
     def poll(self, timeout_s: float) -> None:
@@ -142,8 +142,8 @@ class Sending:
             self.producer.poll(timeout_s)
 
     def flush(self) -> None:
-        """Wait for the results of all records. After Ctrl-C, only as long as there are some: the
-        brokers may have gone."""
+        """Wait for the results of all records. After Ctrl-C, wait only while results keep arriving,
+        since the brokers may be gone."""
         with self._signals.postponed():
             before = len(self.producer)
             pauses = 0
@@ -156,8 +156,8 @@ class Sending:
                     return
 
     def wait_for(self, call: Callable[[float], object]) -> None:
-        """Wait `max.block.ms` for a method of `producer` about transactions, which takes a timeout
-        and continues when it is called again.
+        """Wait up to `max.block.ms` for one of `producer`'s transaction methods, which takes a
+        timeout and resumes when it is called again.
 
         Raises:
             ToolError: It fails.
@@ -250,8 +250,8 @@ class Sending:
         return self._partitions
 
     def _refresh(self, timeout_s: float) -> KafkaError | None:
-        """Learn which partitions have leaders; all count if none has. After an error, which is
-        returned, the earlier partitions remain."""
+        """Find out which partitions have leaders. If none has, they all count. An error is
+        returned, and leaves the previous list in place."""
         try:
             with self._signals.postponed():
                 topics = self.producer.list_topics(self._topic, timeout=timeout_s).topics

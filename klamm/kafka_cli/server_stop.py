@@ -65,8 +65,8 @@ def run(arguments: Sequence[str]) -> int:
 
 
 def node_arguments(words: Sequence[str]) -> Sequence[str] | None:
-    """The arguments of a node, from the command line of a process; None if `kafka-server-start` has
-    not started that process."""
+    """Extract a node's arguments from a process's command line. Returns None if
+    `kafka-server-start` did not start that process."""
     match words:
         case _, "-P", "-m", "klamm.server", *arguments:
             return arguments

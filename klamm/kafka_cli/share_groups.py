@@ -27,7 +27,7 @@ SCENARIOS: group_options.Scenarios = {
     "to-current": (None, "Reset to the current start offset."),
     "from-file": ("FILE", "Reset to the offsets in a file written by --export."),
 }
-"""The ways of --reset-offsets: see `group_options.add`."""
+"""The modes of --reset-offsets (see `group_options.add`)."""
 
 STATES = ("Dead", "Empty", "Stable")
 
@@ -71,7 +71,7 @@ def run(arguments: Sequence[str]) -> int:
         command.say(str(error))
         return command.FAILED
     except KlammError as error:
-        # The status of Kafka's own command is 0, too.
+        # Kafka's own command also exits with status 0.
         print_error(f"Executing share group command failed due to {command.text_of(error)}")
     return 0
 
@@ -98,7 +98,7 @@ def _parser() -> ToolParser:
     )
     add("--group", action="append", metavar="ID", help="A share group. Can be repeated.")
     group_options.add(parser, SCENARIOS)
-    # Those of `kafka-consumer-groups` only, which `reset_offsets` reads, too.
+    # Only `kafka-consumer-groups` has these options, but `reset_offsets` reads them.
     parser.set_defaults(by_duration=None, shift_by=None)
     return parser
 

@@ -18,7 +18,8 @@ from klamm.kafka_cli.lines import is_true
 POLL_S = 0.1
 """Python sees Ctrl-C only between two calls of librdkafka."""
 REFRESH_MS = 1_000
-"""The time between two searches for new topics. Users start consumers before there is a topic."""
+"""The interval between searches for new topics, since users start consumers before the topic
+exists."""
 
 INTERNAL = ("__consumer_offsets", "__transaction_state", "__share_group_state")
 
@@ -74,7 +75,7 @@ class Subscription:
             self._subscribe([topic])
 
     def poll(self, most: int) -> list[Message]:
-        """At most this number of records and errors; none if none come within POLL_S."""
+        """Return at most `most` records and errors, or none if none arrive within POLL_S."""
         self._refresh()
         first = self._consumer.poll(POLL_S)
         if first is None:

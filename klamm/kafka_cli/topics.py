@@ -273,8 +273,8 @@ async def _describe(client: "KafkaClient", options: Namespace) -> None:
 async def _reassignments(
     client: "KafkaClient",
 ) -> "dict[TopicPartition, OngoingPartitionReassignment]":
-    """The partitions that are moving to other brokers. Who may see a topic need not be allowed to
-    see these: then, none."""
+    """The partitions that are moving to other brokers. The result is empty for a user who may see
+    the topic but not its reassignments."""
     from klamm.admin_client import reassignments
 
     try:
@@ -378,7 +378,7 @@ def _print_partition(
 
 
 def _ids(brokers: "Sequence[int] | None") -> str:
-    """Broker ids. None: the broker does not know that."""
+    """Format broker ids. None means that the broker does not know them."""
     return "N/A" if brokers is None else ",".join(map(str, brokers))
 
 

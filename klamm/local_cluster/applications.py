@@ -18,8 +18,8 @@ SERVERS_VARIABLES = (
     "KAFKA_BROKERS",
     "SPRING_KAFKA_BOOTSTRAP_SERVERS",
 )
-"""Each has the address of a broker, so that most programs find one that they know. It is only one
-address, because many take all of the text for a single one."""
+"""Each variable is set to a broker's address, so that most programs find one that they recognize.
+It is a single address, because many programs cannot parse a list."""
 
 APPLICATIONS_MAX = 100
 """The limit for applications between two resets."""
@@ -35,7 +35,7 @@ class Program(NamedTuple):
     added: Mapping[str, str]
     """The variables that the test has given for the application. They replace all others."""
     directory: str
-    """An absolute path. It is text, because pyfakefs replaces the class `Path`."""
+    """An absolute path. It is a string because pyfakefs replaces the `Path` class."""
 
     @classmethod
     def of(

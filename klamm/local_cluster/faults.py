@@ -105,7 +105,8 @@ async def inject(harness: Harness, new: Fault) -> ActiveFault:
     if new.node is not None:
         check_known("node", new.node, harness.brokers)
     if new.topic is not None and new.api != "CreateTopics":
-        # Only the list of all topics, for the error message, needs a majority of the controllers.
+        # Only the list of all topics, which the error message uses, needs a majority of the
+        # controllers.
         known = await records.describe(harness, new.topic) or await status.topics(harness)
         partitions = {topic.name: len(topic.partitions) for topic in known}
         check_known("topic", new.topic, partitions)
@@ -188,7 +189,7 @@ async def heal_after_test(harness: Harness) -> None:
 
 
 async def notice_reads(harness: Harness) -> None:
-    """Let the brokers report the offsets at which clients begin to read."""
+    """Make the brokers report the offsets at which clients start reading."""
     await harness.local.faults.notice_reads()
 
 

@@ -12,7 +12,7 @@ from klamm.local_cluster import majority
 from klamm.local_cluster.harness import TIMEOUT_S, Harness, Result
 
 WITHOUT_MAJORITY_S = 4.0
-"""The timeout for the brokers while the quorum has no majority, and so cannot replace any."""
+"""The timeout for brokers while the quorum has no majority, and so cannot replace a broker."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,7 +24,7 @@ class Group:
     members: int
     """The number of members."""
     lag: int
-    """The number of records that the group has left to read, without deleted records."""
+    """The number of records that the group has left to read, excluding deleted ones."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -164,7 +164,7 @@ async def share_group(harness: Harness, name: str) -> list[SharedRecord]:
 
 
 async def observe(harness: Harness, work: Callable[[KafkaClient], Awaitable[Result]]) -> Result:
-    """Run `work` with a client of the brokers whose requests no fault affects."""
+    """Run `work` with a broker client whose requests are immune to faults."""
     servers = harness.local.bootstrap_servers
     missing = majority.why_missing(harness)
     timeout_s = WITHOUT_MAJORITY_S + harness.extra_wait_s if missing else TIMEOUT_S

@@ -29,7 +29,7 @@ OPERATION_TIMEOUT_S = 4 * TIMEOUT_S
 """The timeout of a whole operation. Its steps time out earlier, with a better error message."""
 
 ACTIONS_MAX = 10_000
-"""The timeline has this many of the latest actions."""
+"""The timeline keeps this many of the latest actions."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -69,8 +69,8 @@ class Harness:
         self.applications: list[ApplicationProcess] = []
         """The applications that were started since the last reset."""
         self.extra_wait_s = 0.0
-        """Added to the timeouts of a test's waits. A sweep sets it, because a test has not allowed
-        for the time that a restart or a rebalance takes."""
+        """Added to the timeouts of a test's waits. A sweep sets it, because tests do not allow for
+        the time that a restart or a rebalance takes."""
         self.groups: dict[str, str] = {}
         """The last known state of each group that a test has asked about, for error messages."""
         self.after_close = ExitStack()
@@ -137,8 +137,8 @@ class Harness:
 
     @asynccontextmanager
     async def client(self) -> AsyncIterator["ControllerClient"]:
-        """A new gRPC client for the block. Changes need one, because `queries` may still take a
-        dead controller for the leader."""
+        """Provide a new gRPC client for the block. Changes need one, because `queries` may still
+        mistake a dead controller for the leader."""
         client = self.new_client()
         try:
             yield client
@@ -152,8 +152,8 @@ class Harness:
 
     async def close(self) -> None:
         """Cancel the operations of `call`, end all applications, stop all nodes, and unlock the
-        cluster's directory. That goes on if the caller is cancelled, and another call then waits
-        for it."""
+        cluster's directory. This continues even if the caller is cancelled, and a second call then
+        waits for it."""
         self._closing = self._closing or asyncio.create_task(self._close(), name="close")
         await asyncio.shield(self._closing)
 

@@ -1,7 +1,8 @@
 """Rotates the logs of `klamm up`: NODE.log becomes NODE.log.1, that becomes NODE.log.2, and so on.
 
-The nodes write to their standard output, which cannot be reopened. So a log is copied and then
-truncated, as by logrotate's `copytruncate`. A line that is written between these two steps is lost.
+The nodes write to their standard output, which cannot be reopened. A log is therefore copied and
+then truncated, like logrotate's `copytruncate`. A line that is written between these two steps is
+lost.
 """
 
 import shutil

@@ -18,8 +18,8 @@ from klamm.common.quorum.survey import Survey
 from klamm.local_cluster.harness import Harness
 
 PATIENCE_S = 1.0
-"""How long a quorum that seems to have no majority gets to show that it has one. Its voters may
-differ from the cluster's processes, or a controller may be restarting."""
+"""How long a quorum that seems to lack a majority gets to prove otherwise. Its voters may differ
+from the cluster's processes, or a controller may be restarting."""
 
 
 def _status(harness: Harness) -> QuorumStatus:
@@ -46,8 +46,8 @@ def why_missing(harness: Harness) -> str:
 
 
 def obstacle(harness: Harness, node: str) -> str:
-    """A sentence about what may keep a node that has started from becoming ready; empty if the
-    controllers can have a leader, and the node reaches it whichever it is."""
+    """A sentence about what may keep a started node from becoming ready. It is empty if the
+    controllers can elect a leader, and the node can reach whichever one wins."""
     if why := why_missing(harness):
         return f"{node} is waiting for a majority of the controllers; {why}."
     network = harness.local.network

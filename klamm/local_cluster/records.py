@@ -40,16 +40,16 @@ from klamm.local_cluster.harness import Harness
 from klamm.v1 import metadata_pb2
 
 READ_S = 2.0
-"""After this time without a response, the controllers are asked again who leads, because the broker
-may be paused."""
+"""After this long without a response, ask the controllers again who leads, because the broker may
+be paused."""
 
 SETTLE_S = 5.0
-"""How long a leader may take to learn what is committed, or to commit the marker of a transaction.
-It is longer than a silent follower stays in the ISR of a test's cluster."""
+"""How long a leader may take to learn what is committed, or to commit a transaction marker. This is
+longer than a silent follower stays in the ISR of a test's cluster."""
 
 READ_COMMITTED = 1
 TOPIC_NAMES_VERSION = 12
-"""The last version of Fetch with names of topics."""
+"""The last version of Fetch that identifies topics by name."""
 
 Decode = Callable[[bytes | None], Any]
 
@@ -172,9 +172,9 @@ async def _topic_at(harness: Harness, address: str, topic: str) -> MetadataRespo
 def _latest_leaders(views: Mapping[int, MetadataResponseTopic]) -> list[metadata_pb2.Partition]:
     """The leader and leader epoch of each partition, from what brokers know, by their ids.
 
-    A broker that was cut off may name a former leader, so the latest epoch counts. The result is
-    empty if a partition has no leader, or may have a later one: an in-sync replica that has not
-    responded.
+    A broker that was cut off may name a former leader, so the latest epoch wins. The result is
+    empty if a partition has no leader, or if an in-sync replica has not responded and so may be a
+    later leader.
     """
     if len({view.topic_id for view in views.values() if view.partitions}) > 1:
         return []
@@ -265,7 +265,7 @@ class _Leader:
         end = await self._wait_for_markers(high_watermark, settle_s)
         position = await self._list_offset(Timestamp.EARLIEST)
         if position >= end:
-            # A sweep calls a record lost only if it has seen a fetch that looked for the record.
+            # A sweep calls a record lost only if it has seen a fetch that looked for it.
             await self._fetch(position)
         found: list[StoredRecord] = []
         while position < end:
@@ -279,8 +279,8 @@ class _Leader:
         return found
 
     async def _wait_for_high_watermark(self, settle_s: float) -> int:
-        """The high watermark. A new leader refuses to tell it until enough followers have confirmed
-        the records that it began with (KIP-207).
+        """The high watermark. A new leader withholds it until enough followers have confirmed the
+        records that it started with (KIP-207).
 
         Raises:
             KlammError: As `_read_topic`.
@@ -302,7 +302,7 @@ class _Leader:
 
     async def _wait_for_markers(self, high_watermark: int, settle_s: float) -> int:
         """The last stable offset, once it has reached `high_watermark` or an open transaction. A
-        producer learns that its transaction has ended before the partitions have its markers.
+        producer learns that its transaction has ended before the markers reach the partitions.
 
         Raises:
             KlammError: As `_read_topic`.

@@ -77,7 +77,7 @@ async def reset(harness: Harness) -> None:
 
 
 async def _image(client: ControllerClient) -> MetadataImage:
-    """The latest metadata. A backup has all of it in one response."""
+    """The latest metadata. A backup returns all of it in one response."""
     data = bytearray()
     async for answer in client.backup():
         del data[answer.position :]  # Another controller starts the backup again.

@@ -92,8 +92,8 @@ async def state(harness: Harness) -> str:
 
 
 class Wait:
-    """The deadline of one wait for a condition. The condition may be checked in a test's process,
-    but the deadline goes by the clock of this one."""
+    """The deadline for one wait. The condition may be checked in a test's process, but the deadline
+    follows this process's clock."""
 
     def __init__(self, harness: Harness, what: str, timeout_s: float) -> None:
         self._harness = harness
@@ -106,7 +106,8 @@ class Wait:
         last check has raised, or empty.
 
         Raises:
-            TimeoutError: The deadline has passed. The message has `what`, `why` and the `state`.
+            TimeoutError: The deadline has passed. The message includes `what`, `why` and the
+                `state`.
         """
         if time.monotonic() > self._deadline_s:
             details = f" {why}".rstrip() + f"\n{await state(self._harness)}"
@@ -126,7 +127,8 @@ async def until(
     false.
 
     Raises:
-        TimeoutError: The condition was not true in time. The message has `what`, and the `state`.
+        TimeoutError: The condition did not become true in time. The message includes `what` and the
+            `state`.
     """
     await poll(condition, Wait(harness, what, timeout_s).pause)
 

@@ -97,7 +97,8 @@ class Supervisor:
             await asyncio.to_thread(log_rotation.rotate, self.cluster.layout.directory / "logs")
 
     async def _until_deleted(self) -> None:
-        """Wait until the directory is deleted: `klamm down` then cannot find the cluster."""
+        """Wait until the directory is deleted, after which `klamm down` could not find the
+        cluster."""
         while not self.cluster.is_deleted:  # noqa: ASYNC110 - other processes set no Event
             await asyncio.sleep(DIRECTORY_CHECK_S)
 

@@ -14,7 +14,7 @@ CONTROLLER_TIMEOUT_MS = 5_000
 """How long to wait for a controller's response. A failed test may have killed the controllers."""
 
 NOTE_DELAY_S = 0.1
-"""How much later than an action the harness usually notes it, at most."""
+"""The longest that the harness usually takes to note an action."""
 
 INDENT = "\n" + 14 * " "
 """Precedes each result of a decision."""
@@ -47,7 +47,7 @@ def unused_faults(harness: Harness) -> list[str]:
 
 
 def _after_cause(harness: Harness, notice: Notice) -> float:
-    """The time for a notice, so that it comes after the note of the action that has caused it."""
+    """The time to give a notice, so that it follows the note of the action that caused it."""
     at_s = notice.at_ms / 1_000
     if notice.phase not in (Phase.MAJORITY_LOST, Phase.MAJORITY_BACK):
         return at_s
@@ -56,8 +56,8 @@ def _after_cause(harness: Harness, notice: Notice) -> float:
 
 
 async def _decisions(harness: Harness) -> list[tuple[float, str]]:
-    """The time and text of each decision. If no controller responds, the last text says so: an
-    error in a hook of pytest would end the whole session."""
+    """The time and text of each decision. If no controller responds, the last text says so, because
+    an error in a pytest hook would end the whole session."""
     directory = harness.local.layout.directory
     events = []
     try:

@@ -68,8 +68,9 @@ async def delete_topics(harness: Harness, *names: str) -> None:
 
 
 async def lack_of_replicas(harness: Harness, topic: str) -> str:
-    """A sentence about the first partition that refuses records with acks=all, because too few of
-    its replicas are in sync; or about the controllers, if they have no majority; else empty."""
+    """A sentence about the first partition that rejects acks=all writes because too few of its
+    replicas are in sync, or about the controllers if they have no majority. Otherwise it is
+    empty."""
     request = metadata_pb2.DescribeTopicsRequest(names=[topic])
     if why := majority.why_missing(harness):
         return f"no topic can be created, and no leader or ISR can change, because {why}"

@@ -8,11 +8,11 @@ from klamm.local_cluster.processes.application import ApplicationProcess
 from klamm.local_cluster.timeline import timeline
 
 OUTPUT_LINES_MAX = 50
-"""How much of the end of an application's output the report of a failed test has."""
+"""How much of the end of an application's output a failed test's report includes."""
 
 
 class Visit:
-    """The use of a cluster by one test, from the setup of its fixtures on."""
+    """One test's use of a cluster, starting with the setup of its fixtures."""
 
     def __init__(self, harness: Harness) -> None:
         self._harness = harness
@@ -28,8 +28,8 @@ class Visit:
         await applications.close_all_but(self._harness, self._of_fixtures)
 
     async def report(self) -> list[tuple[str, str]]:
-        """The title and text of each section that the report of a failed test has: the output of
-        each application, and the timeline."""
+        """The title and text of each section in a failed test's report: each application's output,
+        and the timeline."""
         sections = []
         for application in self._harness.applications:
             output = "\n".join(application.output.splitlines()[-OUTPUT_LINES_MAX:])
@@ -71,8 +71,8 @@ async def begin_setup(harness: Harness) -> Setup:
 
 
 async def end_faults(harness: Harness, owner_id: int) -> None:
-    """End the faults of a test or fixture that has ended: all that no other fixture keeps. Also
-    forget them, or the report of a later test would name them.
+    """End the faults of a finished test or fixture, except those that another fixture keeps. Also
+    forget them, or a later test's report would name them.
 
     Raises:
         StartError: A node does not start.

@@ -27,8 +27,8 @@ class Accepted(NamedTuple):
         return " | ".join(self)
 
     def is_about(self, what: str) -> bool:
-        """Whether this is about a fault. The number of the request does not matter: which one shows
-        a bug first depends on how the client has batched its records."""
+        """Whether this finding is about the given fault. The request's number is ignored, because
+        which request first shows a bug depends on how the client batched its records."""
         first, second = (re.sub(r"\bthe \d+(st|nd|rd|th) ", "", one) for one in (self.what, what))
         return first == second
 

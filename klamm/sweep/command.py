@@ -27,10 +27,10 @@ from klamm.sweep.watch import OUTPUT_CHARACTERS_MAX, Watch, begin_watch, notice_
 from klamm.testing import Cluster
 
 HTTP_VARIABLE = "KLAMM"
-"""The command's variable with the address of the HTTP API."""
+"""The environment variable that gives the command the address of the HTTP API."""
 
 END_S = 2.0
-"""A command that is stopped has this time to end by itself."""
+"""How long a stopped command has to exit on its own."""
 
 POLL_S = 0.05
 """A signal or a time limit stops the command after at most this time."""
@@ -44,15 +44,15 @@ class Programs(NamedTuple):
     """The environment variables that tell programs where the cluster is."""
     command: Sequence[str]
     applications: Sequence[str]
-    """Each is a command as in a shell."""
+    """Shell-style command lines."""
 
 
 @contextmanager
 def running_cluster(
     brokers: int, topics: str, base_port: int | None
 ) -> Iterator[tuple[Cluster, dict[str, str]]]:
-    """Run a cluster and its HTTP API during the block, which gets the cluster and the variables of
-    `Programs`. The arguments are those of `Cluster`."""
+    """Run a cluster and its HTTP API during the block, and yield the cluster and the variables for
+    `Programs`. The arguments are as for `Cluster`."""
     with Cluster(brokers=brokers, topics=topics, base_port=base_port) as kafka:
         notice_reads(kafka)
         address = kafka.remote.run(serve_until_closed).rstrip("/")
@@ -73,15 +73,16 @@ def sweep(
 
 
 def run_alone(programs: Programs, fault: Fault, say: Callable[[str], None]) -> bool:
-    """Run a command once with a fault, as long as it takes, and say what has happened to the
-    cluster. Returns whether the command has passed, and no application has failed."""
+    """Run a command once with a fault and no time limit, and report what happened to the cluster.
+    Returns whether the command passed and no application failed."""
     result = run_once(programs, Attempt(Trial(fault, str(fault), fault), math.inf), None)
     say("\n".join((*described(result, Difference()), result.timeline)))
     return result.error is None and not result.crashes
 
 
 def run_once(programs: Programs, attempt: Attempt, output: IO[bytes] | None) -> Run:
-    """Reset the cluster, and run the applications and the command. `output` gets the command's."""
+    """Reset the cluster, and run the applications and the command. The command's output goes to
+    `output`."""
     kafka = programs.kafka
     result = Run()
     kafka.reset()
@@ -124,14 +125,14 @@ def ended(
     Args:
         command: The program and its arguments.
         environment: Its variables.
-        is_over: Is asked again and again whether to stop the command.
-        output: Gets its output, which is otherwise that of this process.
+        is_over: Polled to decide whether to stop the command.
+        output: Receives its output, which otherwise goes to this process's.
 
     Returns:
         Its exit status; None if it was stopped.
     """
-    # An exception within Popen could leave a process that is not known here, or one of its locks
-    # held, so that the next wait would never end.
+    # An exception inside Popen could leave a process that we do not know about, or leave one of its
+    # locks held, so that the next wait would never end.
     with _interrupted_later() as signals:
         process = subprocess.Popen(  # noqa: S603 - the user's own command
             command,
@@ -163,7 +164,7 @@ def _end(process: "subprocess.Popen[bytes]") -> None:
 
 @contextmanager
 def _interrupted_later() -> Iterator[Sequence[int]]:
-    """Let Ctrl-C, SIGTERM and SIGHUP have their effect after the block, which gets those that have
+    """Defer Ctrl-C, SIGTERM and SIGHUP until after the block, and yield the signals that have
     arrived."""
     waiting: list[int] = []
     before = {

@@ -18,7 +18,8 @@ TEXT_MAX = 200
 """How many characters of an error are shown."""
 CAUSES_MAX = 20
 LAST_LINES = 5
-"""If an application has printed no error in a known form, these last lines say why it has ended."""
+"""If an application printed no error in a known form, this many of its last lines explain its
+exit."""
 
 _DISCONNECTED = (
     "connection (error|closed|reset|refused|aborted)|disconnect(ed)?|transport|network exception"
@@ -39,21 +40,23 @@ _NAMES: Mapping[str, str] = {
     **dict.fromkeys((faults.RESPONSE_LOST, faults.BROKER_KILLED), _DISCONNECTED),
     **dict.fromkeys(faults.OF_APPLICATIONS, _DISCONNECTED),  # What the application's callers get.
 }
-"""For outcomes of faults, how the clients of Java, librdkafka, kafka-python, aiokafka, KafkaJS,
-Sarama, kafka-go and franz-go name the error that they get: whole words, in lower case."""
+"""For each fault outcome, the names that clients give the resulting error, as whole lower-case
+words. The clients are Java's, librdkafka, kafka-python, aiokafka, KafkaJS, Sarama, kafka-go and
+franz-go."""
 
 _CHECK = re.compile(
     r"Assertion\w*Error|^E\s+(assert|Failed:) |^\s*expect\(|Error Trace:|^\s+\w+_test\.go:\d+: "
     r"|^(E\s+)?([\w.]+\.)?TimeoutError"
 )
-"""A line that says that a check has failed, or a wait."""
+"""Matches a line that reports a failed check or wait."""
 _ERROR = re.compile(
     r"^(E\s+)?\s*([\w.$]*(Error|Exception|Exceeded)( \[\w+\])?(:|$)|error: \S|panic: |Caused by)"
 )
 _CHAINED = re.compile(r"The above exception was|During handling of the above|Caused by|\[cause\]")
 _HELPERS = {"klamm", "mock", "_pytest", "pluggy", "pytest_asyncio", *sys.stdlib_module_names}
 _CLIENTS = {"confluent_kafka", "kafka", "aiokafka"}
-"""These packages raise errors on behalf of their caller, whose line says more."""
+"""These packages raise errors on their caller's behalf, so the caller's line is more
+informative."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,15 +87,17 @@ def of_exception(error: BaseException, root: PurePath) -> Error:
     reasons = [
         _line(one)
         for one in _with_causes(error)
-        # `pytest.fail` raises no Exception, and `kafka.until` a TimeoutError in the test's words.
+        # `pytest.fail` does not raise an Exception, and `kafka.until` raises a TimeoutError in the
+        # test's own words.
         if isinstance(one, Exception) and not isinstance(one, AssertionError | TimeoutError)
     ]
     return Error(place + _line(error), "\n".join(reasons))
 
 
 def of_command(output: str, how: str) -> Error:
-    """The error of a test that is a program, from its output and `how` it has ended. A failed check
-    counts before any other error, because clients also log the errors that they have handled."""
+    """The error of a test that is a program, based on its output and `how` it ended. A failed check
+    takes precedence over any other error, because clients also log errors that they have
+    handled."""
     lines = output.splitlines()
     if checks := [line for line in lines if _CHECK.search(line)]:
         return Error(f"{how}: {checks[0].strip()}")
@@ -120,5 +125,5 @@ def _with_causes(error: BaseException) -> Iterator[BaseException]:
 
 
 def _line(error: BaseException) -> str:
-    """Only the first line of a message: Klamm's timeouts go on with the state of the cluster."""
+    """Only a message's first line, because Klamm's timeouts continue with the cluster's state."""
     return ": ".join([type(error).__name__, *filter(None, str(error).strip().splitlines()[:1])])

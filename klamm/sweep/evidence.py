@@ -11,18 +11,18 @@ from klamm.sweep.verdict import Batch
 from klamm.v1 import metadata_pb2
 
 BYTES_MAX = 8 * 1024 * 1024
-"""Of a log. Larger ones are left out."""
+"""Logs larger than this are left out."""
 
 
 def read_logs(
     directory: Path, topics: Iterable[metadata_pb2.Topic], deadline_s: float
 ) -> tuple[dict[TopicPartition, list[Batch]], dict[TopicPartition, str]]:
-    """The logs of the leaders, and the reasons why others could not be read.
+    """Return the leaders' logs, and the reasons why any others could not be read.
 
     Args:
-        directory: That of the cluster.
+        directory: The cluster's directory.
         topics: Their partitions are read in this order.
-        deadline_s: Later ones are left out. Compared with `time.monotonic`.
+        deadline_s: The `time.monotonic` value after which the remaining partitions are left out.
     """
     logs: dict[TopicPartition, list[Batch]] = {}
     unread: dict[TopicPartition, str] = {}

@@ -26,28 +26,30 @@ from klamm.sweep.search import Attempt, Settings, search
 from klamm.sweep.watch import OUTPUT_CHARACTERS_MAX, Leftovers, Watch, begin_watch
 
 POLL_S = 0.5
-"""How often a signal interrupts a test, to look whether it is to be stopped."""
+"""How often a signal interrupts a test to check whether it should be stopped."""
 
 STOP_AGAIN_S = 2.0
-"""A test is stopped again after this time: the error may have ended only a task of asyncio."""
+"""A test is stopped again after this long, because the error may have ended only one asyncio
+task."""
 
 TEARDOWN_S = 15.0
-"""The fixtures of a test are stopped if they take this much longer than its limit to end."""
+"""A test's fixtures are stopped if their teardown runs this far past the test's time limit."""
 
 
 class StillRunning(BaseException):
-    """The sweep stops a test. It is no `Exception`, which loops that try again would catch."""
+    """Raised when the sweep stops a test. It is not an `Exception`, which retry loops would
+    catch."""
 
 
 class SweptRun:
-    """One run of a test, as a plugin of pytest that is registered while it lasts."""
+    """One run of a test, as a pytest plugin that is registered for the duration of the run."""
 
     def __init__(self, item: pytest.Item, attempt: Attempt) -> None:
         self.result = Run()
         self.watch: Remote[Watch] | None = None
         self.leftovers: Remote[Leftovers] | None = None
         self.outlives_test = any(name in getattr(item, "fixturenames", ()) for name in WIDE)
-        """Whether the cluster is that of the module or the session, which is not reset."""
+        """Whether the cluster belongs to the module or the session, and so is not reset."""
         self._item = item
         self._attempt = attempt
         self._limit_s = attempt.limit_s
@@ -55,8 +57,8 @@ class SweptRun:
         """The definitions and requests of this run's own fixtures."""
 
     def _begin(self) -> None:
-        """Begin as soon as the cluster is ready, and the fixtures that outlive the test are. Other
-        fixtures can have parts of the application."""
+        """Begin as soon as the cluster and the fixtures that outlive the test are ready, since the
+        other fixtures may contain parts of the application."""
         if self.watch is None and CLUSTER in self._item.stash:
             kafka = self._item.stash[CLUSTER]
             if self.outlives_test:
@@ -84,7 +86,7 @@ class SweptRun:
 
     @pytest.hookimpl(hookwrapper=True, tryfirst=True)
     def pytest_runtest_teardown(self) -> Generator[None, Any, None]:
-        """Look at the cluster before its fixture ends, which it must do in any case."""
+        """Examine the cluster before its fixture is torn down, which must happen in any case."""
         try:
             if self.watch is not None:
                 self.result = self.watch.run(Watch.finish, self.result)
@@ -97,8 +99,8 @@ class SweptRun:
         return "" if self.watch is None else str(self.watch.read("why_to_stop"))
 
     def _end_fixtures(self) -> None:
-        """If a fixture ends with StillRunning or CancelledError, pytest does not end the others,
-        and would give their values to all later runs."""
+        """If a fixture's teardown raises StillRunning or CancelledError, pytest does not tear down
+        the others, and would reuse their values in all later runs."""
         while self._fixtures:
             definition, request = self._fixtures.pop()
             if definition.cached_result is not None:
@@ -158,7 +160,7 @@ def _run(item: pytest.Item, attempt: Attempt) -> Run:
     attributes = getattr(getattr(item, "instance", None), "__dict__", {})
     attributes_before = dict(attributes)
     try:
-        # The next test is unknown to it, so that only the fixtures of this one are torn down.
+        # Hide the next test from pytest, so that it tears down only this test's fixtures.
         runtestprotocol(item, log=False, nextitem=item.parent)  # type: ignore[arg-type]
     finally:
         plugins.unregister(run)
@@ -180,8 +182,8 @@ def _now_s() -> float:
 
 
 def _forget_error() -> None:
-    """Python keeps the last error for debuggers, and with it the local variables of the test: a
-    consumer among them would remain a member of its group in the next run."""
+    """Python keeps the last error for debuggers, and with it the test's local variables. A consumer
+    among them would still be a member of its group in the next run."""
     for name in ("last_exc", "last_type", "last_value", "last_traceback"):
         if hasattr(sys, name):
             delattr(sys, name)

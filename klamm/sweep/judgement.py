@@ -21,32 +21,32 @@ class Harm(StrEnum):
     """What a fault has done. If several apply, the first counts."""
 
     CRASHED = "crashed"
-    """An application has ended with another error than the injected one."""
+    """An application exited with an error other than the injected one."""
     LOST = "lost"
     """Records are missing, and nothing will write them later."""
     STUCK = "stuck"
-    """An application has ended for good, or input is left although nobody got an error."""
+    """An application exited for good, or input is left over although nobody got an error."""
     INVENTED = "invented"
     """The output has more records, although no input was delivered twice."""
     DOUBLED = "duplicates"
     FAILED = "failed"
     """The test has failed, and no harm to records was seen."""
     NOTICED = "noticed"
-    """The test has passed, but there are facts: an application was started again, for example."""
+    """The test passed, but something is worth noting, such as an application restart."""
 
 
 class Demands(NamedTuple):
-    """What the user wants as findings, besides those of every sweep."""
+    """What the user wants reported as findings, in addition to the usual ones."""
 
     exactly_once: bool = False
-    """Duplicates."""
+    """Whether duplicates count."""
     strict: bool = False
-    """Every failed test."""
+    """Whether every failed test counts."""
 
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """A finding or a note: a run with a fault about which there is something to say."""
+    """A finding or a note about a run with a fault."""
 
     trial: Trial
     run: Run
@@ -57,8 +57,8 @@ class Outcome:
 
 
 def judged(trial: Trial, run: Run, usual: Sequence[Run], demands: Demands) -> Outcome | None:
-    """What a fault has done in a run; None if there is nothing to say. `usual` are runs without
-    faults."""
+    """Judge what a fault did in a run, or return None if there is nothing to report. `usual` are
+    runs without faults."""
     then = trial.fault.then
     data = difference(usual, run, odd=then in (faults.TOMBSTONE, faults.UNDECODABLE))
     harm = _harm(trial.fault, run, usual, data)
@@ -72,7 +72,7 @@ def judged(trial: Trial, run: Run, usual: Sequence[Run], demands: Demands) -> Ou
 
 def _harm(fault: Fault, run: Run, usual: Sequence[Run], data: Difference) -> Harm | None:
     kinds = {fact.kind for fact in run.facts} - {fact.kind for fact in usual[0].facts}
-    # After an undecodable value, a consumer may restart or drop a batch, if only it goes on.
+    # After an undecodable value, a consumer may restart or drop a batch, as long as it continues.
     if fault.then != faults.UNDECODABLE:
         if not all(error.comes_from(fault.then) for error in run.crashes):
             return Harm.CRASHED
@@ -96,8 +96,8 @@ def _is_lost(fault: Fault, run: Run, usual: Sequence[Run], data: Difference) -> 
         return False
     if data.has_output and data.uncommitted is not None:
         return data.uncommitted == 0
-    # No commit says that the work was done. So the record is lost if somebody has come to read it,
-    # and nobody got the error.
+    # No commit says that the work was done, so the record is lost if somebody came to read it and
+    # nobody got the error.
     refused = (one for one in run.requests if one.api == "Produce" and not one.is_done)
     written = {topic for one in refused for topic in topics_of(one)} | outputs(usual[0].requests)
     reads = (one for one in run.requests if one.api in ("Fetch", "ListOffsets"))
@@ -113,7 +113,8 @@ def _is_stuck(fault: Fault, run: Run, usual: Sequence[Run], data: Difference) ->
         return False
     if data.has_output:
         return data.has_fewer and bool(data.uncommitted)
-    # Only commits show how far such a consumer is, and it need not repeat one that got an error.
+    # Only commits show such a consumer's progress, and it need not repeat a commit that got an
+    # error.
     return bool(data.uncommitted) and not (fault.api == "OffsetCommit" and fault.error)
 
 

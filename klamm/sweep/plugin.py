@@ -26,7 +26,7 @@ SWEPT = pytest.StashKey["Report"]()
 """In the stash of a test, when its sweep has ended."""
 ACCEPTED = pytest.StashKey[list["Accepted"]]()
 FROM_WORKERS = pytest.StashKey[TemporaryDirectory[str]]()
-"""Has the workers' files."""
+"""Holds the workers' files."""
 FILE = "klamm_sweep"
 """The key of a worker's file in its input."""
 
@@ -101,7 +101,7 @@ def pytest_configure(config: pytest.Config) -> None:
 
 @pytest.hookimpl(optionalhook=True)
 def pytest_configure_node(node: Any) -> None:
-    """A worker of pytest-xdist is to start."""
+    """Called before a pytest-xdist worker starts."""
     stash = node.config.stash
     if FROM_WORKERS not in stash:
         stash[FROM_WORKERS] = TemporaryDirectory(prefix="klamm-sweep-")
@@ -163,8 +163,8 @@ def _say(config: pytest.Config, line: str) -> None:
 
 @pytest.hookimpl(hookwrapper=True, tryfirst=True)
 def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
-    """Fail a test that passes, if its sweep has findings or was not finished. So pytest's last
-    line, its exit status and its other reports agree."""
+    """Fail a passing test if its sweep has findings or did not finish, so that pytest's last line,
+    its exit status and its other reports agree."""
     outcome = yield
     swept = item.stash.get(SWEPT, None)
     if swept is not None and (swept.findings or swept.unfinished) and outcome.excinfo is None:
@@ -198,7 +198,8 @@ def pytest_terminal_summary(
 
 
 def _has_swept_nothing(config: pytest.Config) -> bool:
-    """Whether a sweep was asked for in vain. A worker of pytest-xdist does not know."""
+    """Whether a sweep was requested but found nothing to sweep. A pytest-xdist worker cannot
+    tell."""
     is_wanted = config.getoption("klamm_sweep") and not config.getoption("collectonly")
     is_worker = hasattr(config, "workerinput")
     return is_wanted and not is_worker and not any(one.is_swept for one in _summaries(config))

@@ -28,7 +28,7 @@ HEADINGS = {
 
 
 class Summary(NamedTuple):
-    """A report, as JSON can carry it from one process to another."""
+    """A report in a form that JSON can carry between processes."""
 
     text: str
     is_swept: bool
@@ -60,11 +60,11 @@ class Report:
     """How many of the planned faults are done."""
     outcomes: list[Outcome] = field(default_factory=list)
     unconfirmed: Outcome | None = None
-    """That of a run which was being repeated."""
+    """The outcome of a run that was still being repeated."""
     passed: list[str] = field(default_factory=list)
-    """The faults that have happened, and about which there is nothing to say."""
+    """The faults that happened and left nothing to report."""
     without_hit: list[Trial] = field(default_factory=list)
-    """The faults that have not happened, because their request did not come."""
+    """The faults that did not happen, because their request never came."""
 
     @property
     def findings(self) -> list[Outcome]:
@@ -82,7 +82,7 @@ class Report:
 
     @property
     def gone(self) -> list[Accepted]:
-        """The accepted findings of this test that were not found, although that was tried."""
+        """This test's accepted findings that were looked for but not found."""
         untried = [one.what for one in self.unchosen]
         tried = [one.what for one in self.planned]
         return [
@@ -115,8 +115,8 @@ class Report:
         return Summary(self.text(), not self.unsuitable, self.to_dict())
 
     def text(self) -> str:
-        """The report for the terminal. Findings come last. The result is the last line of a
-        command's report, and the heading of each of pytest's."""
+        """The report for the terminal, with the findings last. The result is the last line of a
+        command's report, and the heading of each pytest report."""
         lines = [f"Note: {self._in_full(one)}" for one in self.notes]
         lines += [f"Accepted: {line}" for line in self.known]
         lines += [f"Accepted, but no longer found: {line}" for line in self.gone]

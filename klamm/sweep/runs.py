@@ -12,15 +12,15 @@ from klamm.sweep.verdict import Fact, TopicContents, some, value_text
 
 
 class ApplicationRun(NamedTuple):
-    """What has become of a process of `Cluster.application`."""
+    """What happened to a process started with `Cluster.application`."""
 
     name: str
     errors: Sequence[Error] = ()
-    """One for each time that it has failed by itself."""
+    """One error for each time that it failed on its own."""
     is_gone: bool = False
-    """Whether it has ended by itself, and was not started again."""
+    """Whether it exited on its own and was not restarted."""
     output: str = ""
-    """The end of its log; of its last failed process, if there is one."""
+    """The end of its log, or of its last failed process's log if there is one."""
 
 
 @dataclass(slots=True)
@@ -48,7 +48,7 @@ class Run:
     facts: Sequence[Fact] = ()
     """What went wrong with the data."""
     topics: Mapping[str, TopicContents] = field(default_factory=dict)
-    """The topics that have got all their records in this run."""
+    """The topics that received all their records during this run."""
 
     @property
     def crashes(self) -> list[Error]:
@@ -57,7 +57,7 @@ class Run:
 
 
 def is_of_code(request: RecordedRequest) -> bool:
-    """Whether a request may be from the code under test, and is not from the fixture."""
+    """Whether a request may come from the code under test, rather than from the fixture."""
     return request.client_id not in (TEST_PRODUCER, OBSERVER)
 
 
@@ -67,8 +67,8 @@ def topics_of(request: RecordedRequest) -> list[str]:
 
 
 def inputs(requests: Sequence[RecordedRequest]) -> set[str]:
-    """The topics from which the code under test gets its work: it has fetched their records, and
-    they were written by the fixture, or before it had fetched anything else."""
+    """The topics from which the code under test gets its work. It fetched their records, which were
+    written either by the fixture or before it had fetched anything else."""
     fetched: set[str] = set()
     derived: dict[str, bool] = {}
     for request in requests:
@@ -93,13 +93,13 @@ class Difference(NamedTuple):
     has_output: bool = False
     """Whether the runs without faults have an output that can be compared."""
     has_fewer: bool = False
-    """Records are missing, and no others have taken their place, as dead letters do."""
+    """Whether records are missing, with no others, such as dead letters, in their place."""
     has_more: bool = False
     """There are duplicates, or more records than without the fault."""
     has_more_in_transactions: bool = False
-    """The same, in a topic that is written in transactions."""
+    """Like `has_more`, for a topic that is written in transactions."""
     has_all_input: bool = True
-    """Whether the test has got far enough to write as much input as usual."""
+    """Whether the test got far enough to write as much input as usual."""
     uncommitted: int | None = None
     """The number of input records that no group has committed. None if there is no input, or if
     runs without faults leave some, too."""
@@ -107,8 +107,8 @@ class Difference(NamedTuple):
 
 def difference(usual: Sequence[Run], run: Run, odd: int = 0) -> Difference:
     """Compare a run's data with that of runs without faults. Values are compared if those runs
-    agree on them, otherwise numbers of records if they agree on these. `odd` is the number of
-    records that a fault has added to the input."""
+    agree on them, and otherwise record counts, if they agree on those. `odd` is the number of
+    records that a fault added to the input."""
     lasting = set.intersection(*(set(one.topics) for one in usual))
     # A consumer that is stuck may not have fetched its input.
     read = inputs(run.requests) | (inputs(usual[0].requests) & lasting)

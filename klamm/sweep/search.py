@@ -26,8 +26,8 @@ EFFECT_S = 2.0
 """How long code that does not commit all its input gets, after a test with a fault."""
 
 AGAIN_FACTOR = 2.5
-"""A run that confirms a finding has this many times as long, so that a test that is only slow, or a
-busy machine, is not taken for a consumer that is stuck."""
+"""A run that confirms a finding gets this many times as long, so that a slow test or a busy machine
+is not mistaken for a stuck consumer."""
 
 
 class Settings(NamedTuple):
@@ -51,10 +51,11 @@ class Attempt:
     settle_s: float = COMMIT_S
     """How long to wait after the test until `is_settled`."""
     usual: Sequence[Run] = ()
-    """The first two runs, which had no faults; empty for these."""
+    """The first two runs, which had no faults. It is empty during those two runs."""
 
     def is_settled(self, run: Run) -> bool:
-        """Whether waiting would not change the data: the input is committed, the output whole."""
+        """Whether waiting would change nothing, because the input is committed and the output is
+        complete."""
         if not self.usual:
             return not uncommitted(run, inputs(run.requests))
         data = difference(self.usual, run)
@@ -63,8 +64,8 @@ class Attempt:
 
     @property
     def needs_applications(self) -> bool:
-        """Whether the test is stopped when its applications are gone. Those of some tests are jobs,
-        which end by themselves."""
+        """Whether to stop the test when its applications are gone. In some tests they are jobs,
+        which exit on their own."""
         return bool(self.usual) and not any(one.is_gone for one in self.usual[0].applications)
 
 
@@ -75,10 +76,11 @@ def search(report: Report, run: RunTest, settings: Settings, say: Callable[[str]
     """Find the faults that break a test.
 
     Args:
-        report: Is filled. It has what was found so far if `run` is interrupted.
+        report: Filled in as the search proceeds, so it keeps the results so far if `run` is
+            interrupted.
         run: Runs the test.
-        settings: What the user has asked for.
-        say: Gets a line of progress before each run.
+        settings: What the user asked for.
+        say: Receives a progress line before each run.
     """
     usual: list[Run] = []
     for number in (1, 2):
@@ -148,7 +150,7 @@ class _Search:
             run, outcome = self._judged(trial, AGAIN_FACTOR)
         if outcome and (outcome.is_finding or (outcome.run.error and not run.hits)):
             self._say("  running again without the fault")
-            # A failed run may leave something behind that lets all later runs fail.
+            # A failed run may leave something behind that makes all later runs fail.
             check = self._run(Attempt(None, AGAIN_FACTOR * self._limit_s, 0.0, self._usual))
             if failure := _failure(check):
                 report.without_fault = check
@@ -176,7 +178,7 @@ class _Search:
 
 
 def _failure(run: Run) -> str:
-    """What has gone wrong in a run without faults; or empty."""
+    """What went wrong in a run without faults, or ""."""
     crashed = (f"{one.name} exited with {one.errors[0]}" for one in run.applications if one.errors)
     return next(crashed, str(run.error or ""))
 

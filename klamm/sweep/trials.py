@@ -48,8 +48,8 @@ DENIED = "TOPIC_AUTHORIZATION_FAILED"
 """The final error of a Produce."""
 _LOADING = "COORDINATOR_LOAD_IN_PROGRESS"
 _TOO_FEW = "NOT_ENOUGH_REPLICAS"
-"""Not NOT_LEADER_OR_FOLLOWER: that also refuses the requests that are under way, so it would not
-show what happens if later records overtake a retry."""
+"""NOT_LEADER_OR_FOLLOWER would also reject the requests in flight, so it would not show what
+happens when later records overtake a retry."""
 _MEMBERSHIP = ("JoinGroup", "Heartbeat", "ConsumerGroupHeartbeat")
 
 
@@ -75,7 +75,8 @@ FIRST_KINDS = (
     Kind("Produce", RESPONSE_LOST),
     Kind("Fetch", APPLICATION_KILLED),
 )
-"""What is tried by default. Those that have found the most bugs in public projects come first."""
+"""The kinds that are tried by default, starting with those that found the most bugs in public
+projects."""
 
 KINDS = (
     *FIRST_KINDS,
@@ -98,21 +99,23 @@ KINDS = (
     ),
     *(Kind(api, BROKER_KILLED) for api in ("Produce", "EndTxn", "TxnOffsetCommit", "OffsetCommit")),
 )
-"""The full list. Other requests change nothing that a test could see: clients repeat them."""
+"""The full list. Faults in other requests change nothing that a test could see, because clients
+retry them."""
 
 CHOICES = tuple(dict.fromkeys(name for kind in KINDS for name in kind[:2] if name))
 """The APIs and outcomes to which a sweep can be limited."""
 
 Name = tuple[str, str]
-"""The name of a client, topic, group or transactional id, after its kind: a field of `Fault`."""
+"""A kind, which is a field of `Fault`, and the name of a client, topic, group or transactional
+id."""
 
 Subject = tuple[str, tuple[Name, ...]]
-"""An API, and whom and what a request of it is about."""
+"""An API, and the names that one of its requests is about."""
 
 
 class Aim(NamedTuple):
-    """Which Produce a fault is meant for, if it cannot name the topic. Its own count of all
-    requests is not enough: producers batch their records differently in each run."""
+    """Which Produce request a fault is meant for, if it cannot name the topic. Counting all
+    requests is not enough, because producers batch their records differently in each run."""
 
     topic: int
     """How many other topics the matching requests write to first."""
@@ -145,8 +148,8 @@ class Trial:
     what: str
     """For example: the response to the 3rd Produce for payments is lost."""
     cause: object
-    """Equal for faults that would show the same mistake: those of similar requests with the same
-    outcome. A killed broker also loses its response."""
+    """Equal for faults that would reveal the same mistake, because they give similar requests the
+    same outcome. A killed broker also loses its response."""
     is_first: bool = True
     """Whether its request is the first of its kind, which every run sends."""
     aim: Aim | None = None
@@ -216,7 +219,8 @@ class _Plan:
         return kind.then != BROKER_KILLED or scope.can_kill_brokers
 
     def trials(self, kind: Kind) -> Iterator[Trial]:
-        """The faults of a kind: at the first request about each subject, the last, the others."""
+        """Yield the faults of one kind: at the first request about each subject, then at the last,
+        then at the others."""
         if kind.then == PRODUCTION_LOG:
             if self._inputs:
                 what = "logs start at a large offset, have gaps, and end with transaction markers"
@@ -229,7 +233,7 @@ class _Plan:
         for similar, requests in self._ours.items():
             count = min(len(requests), len(self._theirs.get(similar, ())))
             for number, (index, subject) in enumerate(requests[:count]):
-                # At its last request, the code is in a state least like that at its first.
+                # The code's state at its last request differs most from its state at the first.
                 turn = 0 if number == 0 else 1 if number == count - 1 else number + 1
                 candidates += [(turn, number, index, subject, similar)] * (similar[0] == kind.api)
         for _, number, index, subject, similar in sorted(candidates, key=lambda row: row[:3]):
@@ -246,7 +250,8 @@ class _Plan:
             yield Trial(fault, what, cause, number == 0, aim)
 
     def _applies(self, kind: Kind, request: RecordedRequest, *, is_input: bool) -> bool:
-        """Whether a kind of fault is tried at a request, about an input or another subject."""
+        """Whether a kind of fault is tried at a request, depending on whether it is about an
+        input."""
         if kind.then in ODD_RECORDS:
             return is_input
         if not is_of_code(request) or (_needs_success(kind) and not request.is_done):
@@ -282,7 +287,7 @@ class _Plan:
         return f"{api} for {about}" if about else api
 
     def _name(self, name: Name) -> str:
-        """A name that is true in every run, and short."""
+        """A short name that is valid in every run."""
         text = name[1]
         others = [other for kind, other in self._names_of_second if kind == name[0]]
         if others and text not in others:
@@ -304,7 +309,7 @@ def _needs_success(kind: Kind) -> bool:
 
 
 def _partitions(requests: Sequence[RecordedRequest], topic: str) -> set[int]:
-    """The partitions of a topic that have got records."""
+    """The partitions of a topic that received records."""
     places = (place for one in requests if one.api == "Produce" for place in one.places)
     return {int(str(place["partition"])) for place in places if place["topic"] == topic}
 
@@ -331,8 +336,8 @@ Similar = dict[Subject, list[tuple[int, Subject]]]
 
 
 def _similar(requests: Sequence[RecordedRequest], lasting: Collection[Name]) -> Similar:
-    """Put together what is about the same. Names that are new in each run are replaced by their
-    number in the order in which they appear."""
+    """Group the requests that have the same subject. Names that change in each run are replaced by
+    their number in order of appearance."""
     new: dict[Name, str] = {}
     counts: Counter[str] = Counter()
     similar: Similar = defaultdict(list)
@@ -350,7 +355,7 @@ def _similar(requests: Sequence[RecordedRequest], lasting: Collection[Name]) -> 
 def _fault(
     requests: Sequence[RecordedRequest], index: int, selectors: dict[str, str], kind: Kind
 ) -> tuple[Fault, list[RecordedRequest]]:
-    """The fault that begins with this request, with as few selectors as that needs; and the
+    """Return the fault that starts at this request, with as few selectors as possible, and the
     matching requests before it."""
 
     def selected(by: Mapping[str, str]) -> list[int]:

@@ -39,12 +39,12 @@ TEXT_MAX = 40
 """How many characters of a value are shown."""
 
 NOT_LOOKED_AT = "Not checked:"
-"""The beginning of lines that are no facts about the data."""
+"""The prefix of lines that are not facts about the data."""
 
 GROUP_OFFSETS = "__consumer_offsets"
 _OFFSET_KEYS = (b"\0\0", b"\0\1")
-"""The versions with which the keys of committed offsets begin in this topic. The group, the topic
-and the partition follow; values have the offset after their version."""
+"""The versions that start the keys of committed offsets in this topic, followed by the group, topic
+and partition. In values, the offset follows the version."""
 
 TRANSACTION_STATE = "__transaction_state"
 _ONGOING = 1
@@ -75,7 +75,7 @@ class FactKind(Enum):
     READ_AGAIN = auto()
     """A client has read records again, because it could not commit."""
     UNCHECKED = auto()
-    """No fact: some data could not be looked at."""
+    """Not a fact: some data could not be examined."""
     OTHER = auto()
 
 
@@ -88,7 +88,7 @@ class Fact(NamedTuple):
 
 
 class TopicContents(NamedTuple):
-    """What a topic has after a test, without aborted and open transactions."""
+    """A topic's contents after a test, excluding aborted and open transactions."""
 
     values: Counter[bytes | None]
     uncommitted: int
@@ -108,7 +108,7 @@ class Evidence:
     """What is known after a test."""
 
     logs: Mapping[TopicPartition, Sequence[Batch]] = field(default_factory=dict)
-    """Of the leaders, with those of internal topics."""
+    """The leaders' logs, including those of internal topics."""
     noticed: Sequence[AffectedPartition | ReadStart] = ()
     """What faults have affected, and where clients have begun to read, in this order."""
     knows_reads: bool = False
@@ -120,7 +120,7 @@ class Evidence:
 
 
 def facts(evidence: Evidence) -> list[Fact]:
-    """What went wrong. Nothing that is not certain."""
+    """What went wrong. Anything uncertain is left out."""
     topics = _topics(evidence)
     found = [Fact(FactKind.OTHER, text) for text in _open_transactions(topics, evidence.now_ms)]
     for index, affected in enumerate(evidence.noticed):
@@ -146,7 +146,7 @@ def facts(evidence: Evidence) -> list[Fact]:
 
 
 def contents(evidence: Evidence) -> dict[str, TopicContents]:
-    """What the topics have, without internal ones and those that could not be read completely."""
+    """The topics' contents, excluding internal topics and any that could not be read completely."""
     topics = _topics(evidence)
     ends = Counter[TopicPartition]()
     for (_, place), offset in _committed(topics).items():
@@ -182,7 +182,7 @@ class _Stored(NamedTuple):
     place: TopicPartition
     record: Record
     header: BatchHeader
-    """That of its batch."""
+    """The header of its batch."""
 
 
 Content = tuple[bytes | None, bytes | None, tuple[Header, ...]]
@@ -197,7 +197,8 @@ class _Topic:
 
     def __init__(self) -> None:
         self.is_whole = True
-        """Whether all records are known that were ever stored: none were deleted or compacted."""
+        """Whether every record that was ever stored is known, because none was deleted or
+        compacted."""
         self.logs: dict[TopicPartition, list[_Stored]] = {}
         self.open: dict[int, dict[TopicPartition, int]] = defaultdict(dict)
         """For the producers of open transactions, the first offset in each partition."""
@@ -230,7 +231,7 @@ class _Topic:
 
 
 def _open_transactions(topics: Mapping[str, _Topic], now_ms: int) -> Iterator[str]:
-    """Only if the coordinator is not about to end them."""
+    """Describe open transactions, unless their coordinator is about to end them."""
     ongoing: dict[str, tuple[int, int]] = {}
     logs = topics[TRANSACTION_STATE].logs if TRANSACTION_STATE in topics else {}
     for _, record, _ in (stored for log in logs.values() for stored in log):
@@ -345,7 +346,7 @@ def _refusal(then: str) -> str | None:
 def _repeated(
     topic: _Topic, place: TopicPartition, affected: AffectedPartition, sent: Sequence[Record]
 ) -> Iterator[Fact]:
-    """Records that were stored, but the client did not know, and sent them again."""
+    """Records that were stored, but that the client sent again because it did not know."""
     why = _UNANSWERED[affected.then]
     twice: list[str] = []
     sent_anew: list[str] = []
@@ -425,8 +426,8 @@ def _refused(
 
 
 def _repeated_at_new_leader(topic: _Topic) -> Iterator[str]:
-    """Records that a client has sent to a leader, and again to the next one. They have the same
-    time, and their producer is not idempotent."""
+    """Records that a client sent to one leader and again to the next. They have the same timestamp,
+    and their producer is not idempotent."""
     twice: dict[TopicPartition, list[str]] = defaultdict(list)
     for content, equal in topic.equal.items():
         for one, other in pairwise(equal):
@@ -460,7 +461,7 @@ def value_text(value: bytes | None) -> str:
 
 
 def some(names: Sequence[str]) -> str:
-    """At least one name as a list in English, which ends with how many more there are."""
+    """Format one or more names as an English list that ends by saying how many more there are."""
     return listed(names, at_most=NAMED_MAX)
 
 

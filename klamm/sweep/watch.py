@@ -40,14 +40,14 @@ SWEEP_READ_S = 5.0
 """In a sweep, the data decides what is a finding, so a busy machine gets more time."""
 
 POLL_S = 0.25
-"""How often to look whether the data has settled after a test."""
+"""How often to check whether the data has settled after a test."""
 
 OUTPUT_CHARACTERS_MAX = 16_384
 """How much of the end of a program's output is searched for its error."""
 
 
 def notice_reads(kafka: Cluster) -> None:
-    """Let the brokers report where clients begin to read, which `examine_data` needs."""
+    """Make the brokers report where clients start reading, which `examine_data` needs."""
     kafka.remote.run(faults.notice_reads)
 
 
@@ -84,9 +84,9 @@ class Watch:
     async def begin(
         cls, harness: Harness, attempt: Attempt, read_s: float, *, was_empty: bool
     ) -> Self:
-        """Record the requests from now on, and inject the attempt's fault. The fault's topic need
-        not exist yet, and the fault outlives resets. After the first two runs, the test's waits get
-        half of the run's time limit in addition.
+        """Start recording requests, and inject the attempt's fault. The fault's topic need not
+        exist yet, and the fault survives resets. After the first two runs, the test's waits are
+        extended by half of the run's time limit.
 
         Args:
             harness: The cluster.
@@ -118,7 +118,7 @@ class Watch:
 
     @property
     def why_to_stop(self) -> str:
-        """Why the test need not go on; or empty."""
+        """Why the test need not continue, or ""."""
         applications = self._harness.applications
         is_over = bool(applications) and all(one.is_gone for one in applications)
         is_over &= self._attempt.needs_applications
@@ -169,7 +169,7 @@ class Watch:
         return False
 
     async def _examine(self, run: Run, requests: Sequence[RecordedRequest]) -> None:
-        """Put the requests into `run`, and what their topics have now."""
+        """Add the requests to `run`, along with the current contents of their topics."""
         used = {topic for request in requests for topic in topics_of(request)}
         evidence = await _evidence(self._harness, self._read_s, lambda name: name in used)
         run.requests = requests
@@ -199,7 +199,7 @@ class Watch:
 
 
 class Leftovers:
-    """For a cluster that is not reset: what a run adds to it."""
+    """Tracks what a run adds to a cluster that is not reset."""
 
     def __init__(self, harness: Harness, topics: set[str], empty: set[Place]) -> None:
         self._harness = harness
@@ -213,7 +213,7 @@ class Leftovers:
 
     async def remove(self) -> None:
         """Delete new topics with their committed offsets, and the records of partitions that were
-        empty. Records after older ones cannot be deleted."""
+        empty. Records that follow older ones cannot be deleted."""
         harness = self._harness
         await faults.heal_after_test(harness)
         names = await _topic_names(harness) - self._topics
@@ -243,7 +243,7 @@ def _application_run(application: ApplicationProcess, skipped: int) -> Applicati
 async def _evidence(
     harness: Harness, read_s: float, is_wanted: Callable[[str], bool]
 ) -> Evidence | Fact:
-    """The logs of internal topics and of the wanted ones; or why there are none."""
+    """The logs of the internal topics and the wanted ones, or the reason why there are none."""
     deadline_s = time.monotonic() + read_s
     try:
         async with asyncio.timeout(read_s):
@@ -251,7 +251,8 @@ async def _evidence(
     except (KlammError, TimeoutError) as error:
         why = str(error) or "no controller is responding"
         return Fact(FactKind.UNCHECKED, f"{NOT_LOOKED_AT} the data, because {why}.")
-    # Internal topics first: a transaction that ends meanwhile is not open in the others.
+    # Read internal topics first, so that a transaction that ends in the meantime is not open in the
+    # others.
     internal = [topic for topic in topics if topic.name.startswith("__")]
     others = [topic for topic in topics if topic not in internal and is_wanted(topic.name)]
     directory = harness.local.layout.directory

@@ -96,7 +96,8 @@ def describe(
 def _best_description(
     connection: Connection, status: QuorumStatus
 ) -> "quorum.DescribeQuorumResponse":
-    """The leader's description; without a leader, the most recent one, which then names none."""
+    """Return the leader's description or, without a leader, the most recent one, which then names
+    no leader."""
     from klamm.v1.quorum_pb2 import DescribeQuorumResponse
 
     if status.leader_description is not None:
@@ -253,7 +254,7 @@ def status_text(described: dict[str, Any]) -> str:
 
 def replication_text(replicas: list[dict[str, Any]], *, human_readable: bool) -> str:
     """The output of Kafka's tool, with tabs between the columns. Names come last."""
-    # The times are from the leader's clock, and its own one is the most recent.
+    # The times come from the leader's clock, and the leader's own is the most recent.
     now_ms = max((replica["last_fetch_timestamp"] for replica in replicas), default=0)
     show = partial(_time_and_age, now_ms) if human_readable else str
     named = any("name" in replica for replica in replicas)

@@ -70,7 +70,7 @@ def is_local_process(directory: Path, node_id: int) -> bool:
 def remove(
     network: Network, where: target.Target, node_id: int, timeout_s: float, write: Write
 ) -> None:
-    """Remove a controller from the voters, and stop it. It may have lost its vote before.
+    """Remove a controller from the voters, and stop it. It may already have lost its vote.
 
     Raises:
         KlammError: It is still a voter, or will lose its vote soon.

@@ -17,13 +17,13 @@ MARK = "process.roles=broker,controller"
 
 
 def has_mark(text: str) -> bool:
-    """Whether this content of a meta.properties is that of a node with both roles."""
+    """Whether this meta.properties text belongs to a node with both roles."""
     return MARK in text.splitlines()
 
 
 def is_marked(directory: Path) -> bool:
-    """Whether the directory is known to be LOG_DIR of a node with both roles. An unreadable file
-    counts as that of a data directory: the error is reported when that is opened."""
+    """Whether the directory is known to be the LOG_DIR of a node with both roles. An unreadable
+    file counts as a data directory's, so the error is reported when that directory is opened."""
     try:
         return has_mark((directory / META_PROPERTIES).read_text(errors="replace"))
     except OSError:
@@ -31,7 +31,8 @@ def is_marked(directory: Path) -> bool:
 
 
 def mark(settings: Settings, cluster_id: str, node_id: int) -> None:
-    """Write LOG_DIR/meta.properties if the node has both roles, and LOG_DIR is no data directory.
+    """Write LOG_DIR/meta.properties if the node has both roles and LOG_DIR is not itself a data
+    directory.
 
     The ids are those of the broker's directory if it is formatted, and otherwise the given ones.
 

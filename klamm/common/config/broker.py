@@ -27,7 +27,8 @@ from klamm.common.ids import NodeId
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BrokerConfig:
-    """A broker's configuration. By default, a field has the value of the key with its name.
+    """A broker's configuration. Unless noted, each field holds the value of the key with the same
+    name.
 
     Create it with `BrokerConfig.from_sources`; in tests, with `BrokerConfig.for_tests`.
     """
@@ -47,9 +48,9 @@ class BrokerConfig:
     inter_broker_security: LinkSecurity
     """How this broker connects to other brokers."""
     controller_tls: TlsConfig | None
-    """How this broker connects to controllers; None stands for plain text."""
+    """How this broker connects to controllers, or None for plaintext."""
     authorizer: AuthorizerConfig | None
-    """None if everybody may do everything."""
+    """None if everyone may do everything."""
     controller_quorum_voters: tuple[QuorumVoter, ...]
     controller_quorum_bootstrap_servers: tuple[str, ...]
     """host:port of some controllers; never empty."""
@@ -82,7 +83,7 @@ class BrokerConfig:
     queued_max_request_bytes: int
     fetch_max_bytes: int
     faults_socket: str | None
-    """None: no faults can be injected."""
+    """None if faults cannot be injected."""
     max_incremental_fetch_session_cache_slots: int
 
     offsets_topic_num_partitions: int
@@ -145,11 +146,11 @@ class BrokerConfig:
     log_cleaner_enable: bool
 
     topic_defaults: TopicConfig
-    """The configuration of topics without keys of their own; see `TopicConfig.effective`."""
+    """The configuration of topics without overrides; see `TopicConfig.effective`."""
     http_host: str
     http_port: int
     http_tls: TlsConfig | None
-    """None stands for plain text."""
+    """None for plaintext."""
     log_format: str
     log_level: str
     settings: Settings
@@ -206,7 +207,8 @@ class BrokerConfig:
 
     @staticmethod
     def for_tests(**keys: str) -> "BrokerConfig":
-        """A valid configuration with these keys, `_` for `.`: `for_tests(num_partitions="3")`."""
+        """Build a valid configuration with these keys, writing `_` for `.`:
+        `for_tests(num_partitions="3")`."""
         return BrokerConfig.from_sources(_example(_EXAMPLE, keys))
 
 

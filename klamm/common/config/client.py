@@ -23,7 +23,7 @@ _OF_LIBRDKAFKA = {
     "sasl.username": _LOGIN,
     "sasl.password": _LOGIN,
 }
-"""Keys of librdkafka, and the corresponding ones of Kafka."""
+"""librdkafka's keys, and the corresponding Kafka keys."""
 
 
 def bootstrap_addresses(text: str) -> list[tuple[str, int]]:

@@ -24,7 +24,8 @@ from klamm.common.ids import NodeId
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ControllerConfig:
-    """A controller's configuration. By default, a field has the value of the key with its name."""
+    """A controller's configuration. Unless noted, each field holds the value of the key with the
+    same name."""
 
     node_id: NodeId
     """The id of a voter, unless this controller joins a quorum."""
@@ -34,11 +35,11 @@ class ControllerConfig:
     advertised: Listener
     """The address at which others reach it."""
     tls: TlsConfig | None
-    """For its own port, and for connections to other controllers; None stands for plain text."""
+    """TLS for its own port and for connections to other controllers, or None for plaintext."""
     tokens: OauthConfig | None
     """Lets clients authenticate with a token, too; None if they need a certificate."""
     authorizer: AuthorizerConfig | None
-    """None if everybody may do everything."""
+    """None if everyone may do everything."""
     controller_quorum_voters: tuple[QuorumVoter, ...]
     """The initial voters, ordered by id. Empty if this controller joins an existing quorum."""
     controller_quorum_bootstrap_servers: tuple[str, ...]
@@ -70,11 +71,11 @@ class ControllerConfig:
     leader_imbalance_check_interval_seconds: int
     leader_imbalance_per_broker_percentage: int
     topic_defaults: TopicConfig
-    """The configuration of topics without keys of their own; see `TopicConfig.effective`."""
+    """The configuration of topics without overrides; see `TopicConfig.effective`."""
     http_host: str
     http_port: int
     http_tls: TlsConfig | None
-    """None stands for plain text."""
+    """None for plaintext."""
     log_format: str
     log_level: str
     settings: Settings
@@ -100,8 +101,8 @@ class ControllerConfig:
             own.add(format_address("localhost", listener.port))
         others = tuple(server for server in servers if server not in own)
         if servers and not others and advertised is not None:
-            # Kafka's own file for a single node is such. If the directory was formatted with or
-            # without initial controllers, that decides instead: see controller/first_start.py.
+            # Kafka's own single-node file looks like this. If the directory was formatted with or
+            # without initial controllers, that takes precedence; see controller/first_start.py.
             host = advertised.host
             port = advertised.port
             voters = (QuorumVoter(voter_id=node_id, host=host, port=port),)
@@ -130,7 +131,8 @@ class ControllerConfig:
 
     @staticmethod
     def for_tests(**keys: str) -> "ControllerConfig":
-        """A valid configuration with these keys, `_` for `.`: `for_tests(node_id="2")`."""
+        """Build a valid configuration with these keys, writing `_` for `.`:
+        `for_tests(node_id="2")`."""
         given = {**_EXAMPLE, **{key.replace("_", "."): text for key, text in keys.items()}}
         return ControllerConfig.from_sources(
             Given(key, text, "the test") for key, text in given.items()

@@ -15,7 +15,7 @@ def duration_ms(text: str) -> int:
     """Parse an ISO 8601 duration, and return it in milliseconds.
 
     Raises:
-        ValueError: The text is no duration, or too long.
+        ValueError: The text is not a duration, or the duration is too long.
     """
     parts = _DURATION.fullmatch(text)
     if parts is None:

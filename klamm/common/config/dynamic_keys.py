@@ -76,7 +76,7 @@ PER_BROKER = frozenset(_PER_BROKER.split())
 """Keys that can be set only for single brokers."""
 
 DYNAMIC_KEYS = frozenset({*_CLUSTER_WIDE.split(), *BROKER_SYNONYMS.values(), *PER_BROKER})
-"""All keys of files that can be changed while brokers run."""
+"""All keys from configuration files that can be changed at runtime."""
 
 KEY_BYTES_MAX = 1_024
 """The longest name of an unknown key that a request can set."""
@@ -90,8 +90,8 @@ def key_of(name: str) -> ConfigKey | None:
 
 
 def is_sensitive(key: ConfigKey | None) -> bool:
-    """Whether a key's value must not be shown. That of an unknown key, None, may be the password of
-    a plugin."""
+    """Whether a key's value must be hidden. An unknown key (None) might hold a plugin's
+    password."""
     return key is None or key.kind is Kind.PASSWORD
 
 
@@ -127,8 +127,8 @@ def over(defaults: TopicConfig, *own: Mapping[str, str]) -> TopicConfig:
 
 
 def violation(values: Mapping[str, str], *, for_all: bool) -> str | None:
-    """Why a request cannot set these values on one broker, or `for_all`, in Kafka's words; None if
-    it can."""
+    """Return why a request cannot set these values on one broker, or `for_all` brokers, in Kafka's
+    words. None if it can."""
     fixed = [name for name in values if not is_dynamic(name)]
     if fixed:
         return f"Cannot update these configs dynamically: [{', '.join(fixed)}]"
@@ -160,8 +160,8 @@ def _unknown_key_violation(name: str, text: str) -> str | None:
 
 
 def lockouts(values: Mapping[str, str]) -> list[str]:
-    """Why no client could connect to a broker with these configs, not even to change them; empty if
-    one can."""
+    """Return why these configs would keep every client from connecting to a broker, even to change
+    them. Empty if some client can."""
 
     def is_zero(name: str) -> bool:
         try:
@@ -212,11 +212,11 @@ _PARSERS: Mapping[str, Callable[[str], Mapping[str, int]]] = {OVERRIDES: connect
 
 @dataclass(slots=True)
 class DynamicConfig:
-    """The present values of keys that can be changed while the broker runs, except for defaults of
-    topics. Fields have the names of the keys, with `_` for `.`."""
+    """The current values of the keys that can be changed at runtime, except for topic defaults.
+    Fields are named after the keys, with `_` for `.`."""
 
     settings: Settings
-    """Of the broker's file."""
+    """The settings from the broker's file."""
     errors_deadletterqueue_auto_create_topics_enable: bool = field(init=False)
     errors_deadletterqueue_topic_name_prefix: str = field(init=False)
     log_cleaner_backoff_ms: int = field(init=False)
@@ -233,11 +233,12 @@ class DynamicConfig:
         self.update()
 
     def update(self, *own: Mapping[str, str]) -> list[str]:
-        """Use the changed keys in `own`, of which later ones override earlier ones, and the file's
-        values of all others.
+        """Apply the dynamic values in `own`, where later ones override earlier ones. All other keys
+        get their values from the file.
 
         Returns:
-            The keys with invalid values, which are ignored: another version has accepted them.
+            The keys whose values are invalid. They are ignored, because another version accepted
+            them.
         """
         ignored = []
         for name in _OF_BROKERS:

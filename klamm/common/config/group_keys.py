@@ -123,7 +123,7 @@ GROUP_KEYS: KeyTable = table(
 
 
 def broker_key(name: str) -> str:
-    """The broker key that has the default of a group's key, if there is one."""
+    """Return the broker key that supplies a group key's default, if there is one."""
     return f"group.{name}"
 
 

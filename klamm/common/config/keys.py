@@ -48,8 +48,7 @@ class Kind(Enum):
 
 
 class Scope(Enum):
-    """Which nodes read a key. All nodes accept keys of both kinds, so that they can share a
-    file."""
+    """Which nodes read a key. All nodes accept both kinds of key, so that they can share a file."""
 
     NODE = "both"
     BROKER = "broker"

@@ -57,7 +57,7 @@ def format_address(host: str, port: int) -> str:
 
 
 def is_host(host: str) -> bool:
-    """Whether `host` has the form of a host name or of an IP address. It raises nothing."""
+    """Whether `host` has the form of a host name or an IP address. Never raises."""
     return host.isprintable() and _ADDRESS.fullmatch(format_address(host, 0)) is not None
 
 

@@ -87,8 +87,8 @@ def load_controller(arguments: Arguments, environment: Mapping[str, str]) -> Con
 
 
 def gather(arguments: Arguments, environment: Mapping[str, str]) -> tuple[Given, ...]:
-    """All settings of the file, the environment and --override. Later ones override earlier ones.
-    If none has a cluster id, it is that of the data directory, if this is formatted.
+    """Collect the settings from the file, the environment and --override. Later ones override
+    earlier ones. If none sets a cluster id, it comes from the data directory, if that is formatted.
 
     Raises:
         StartError: The file cannot be read.
@@ -102,7 +102,8 @@ def gather(arguments: Arguments, environment: Mapping[str, str]) -> tuple[Given,
 
 
 def with_former_directory(given: tuple[Given, ...]) -> tuple[Given, ...]:
-    """A node with one role that has had both keeps the directory of that role, LOG_DIR/ROLE."""
+    """Let a node that once had both roles, and now has one, keep that role's directory,
+    LOG_DIR/ROLE."""
     settings = resolve(given, Problems())
     roles = settings.members("process.roles")
     base = node.log_dirs(settings)[0]

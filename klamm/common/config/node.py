@@ -180,7 +180,7 @@ def data_directories(settings: Settings) -> dict[str, str]:
 
 
 def topic_defaults(settings: Settings) -> TopicConfig:
-    """The configuration of topics without keys of their own."""
+    """The configuration of topics without overrides."""
     own: dict[str, str] = {}
     for key, broker_key in BROKER_SYNONYMS.items():
         for older, unit_ms in reversed(COARSER_UNITS.get(key, ())):

@@ -49,7 +49,7 @@ class TlsConfig:
     checks_hosts: bool
     principal_rules: str
     super_users: frozenset[str]
-    """Certificates with these subjects need none of the `principal_rules`."""
+    """Certificates with these subjects need not match any of the `principal_rules`."""
 
     @property
     def has_identity(self) -> bool:
@@ -89,7 +89,7 @@ class SaslConfig:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ListenerSecurity:
-    """The security of a listener. None stands for plain text, or for no authentication."""
+    """A listener's security. None means plaintext, or no authentication."""
 
     tls: TlsConfig | None = None
     sasl: SaslConfig | None = None
@@ -109,7 +109,7 @@ class LinkSecurity:
     """How a client connects to a broker."""
 
     tls: TlsConfig | None = None
-    """None stands for plain text."""
+    """None for plaintext."""
     login: Login | None = None
 
     @property
@@ -189,7 +189,7 @@ def tls_config(settings: Settings, listener: str) -> TlsConfig:
 def controller_tls(
     settings: Settings, problems: Problems, *, serves: bool = False
 ) -> TlsConfig | None:
-    """The TLS settings for gRPC between nodes; None stands for plain text.
+    """Return the TLS settings for gRPC between nodes, or None for plaintext.
 
     Clients authenticate with a certificate, because these ports do not support SASL.
 
@@ -252,7 +252,7 @@ def _check_grpc(settings: Settings, config: TlsConfig, problems: Problems, *, se
 
 
 def authorizer(settings: Settings) -> AuthorizerConfig | None:
-    """None if everybody may do everything."""
+    """Return the authorizer's settings, or None if everyone may do everything."""
     if not settings.text("authorizer.class.name"):
         return None
     return AuthorizerConfig(
@@ -262,7 +262,7 @@ def authorizer(settings: Settings) -> AuthorizerConfig | None:
 
 
 def http_tls(settings: Settings, problems: Problems) -> TlsConfig | None:
-    """The TLS settings for /metrics, /livez and /readyz; None stands for plain text."""
+    """Return the TLS settings for /metrics, /livez and /readyz, or None for plaintext."""
     if not settings.flag("klamm.http.tls"):
         return None
     config = tls_config(settings, "HTTP")
@@ -272,7 +272,7 @@ def http_tls(settings: Settings, problems: Problems) -> TlsConfig | None:
 
 
 def are_nodes_strangers(authorizer: AuthorizerConfig, tls: TlsConfig | None) -> bool:
-    """Whether nodes are ANONYMOUS to the controllers, and that is no super user."""
+    """Whether nodes are ANONYMOUS to the controllers, and ANONYMOUS is not a super user."""
     is_known = tls is not None and tls.client_auth == "required"
     return not is_known and ANONYMOUS not in authorizer.super_users
 
@@ -280,7 +280,8 @@ def are_nodes_strangers(authorizer: AuthorizerConfig, tls: TlsConfig | None) -> 
 def check_nodes_known(
     authorizer: AuthorizerConfig | None, tls: TlsConfig | None, problems: Problems
 ) -> None:
-    """With an authorizer, nodes must authenticate to the controllers, unless all are allowed."""
+    """Check that nodes authenticate to the controllers. An authorizer requires that, unless it
+    allows everyone."""
     if authorizer and are_nodes_strangers(authorizer, tls) and not authorizer.allows_without_acls:
         problems.add(
             "authorizer.class.name: nodes must authenticate to controllers. Set the protocol of "
@@ -290,7 +291,8 @@ def check_nodes_known(
 
 
 def warnings(settings: Settings) -> Iterator[str]:
-    """Sentences about settings that are accepted, but protect less than their author may think."""
+    """Yield warnings about settings that are accepted, but protect less than their author may
+    think."""
     names = [text.partition("://")[0] for text in settings.members("listeners")]
     protocols = protocol_map(settings, Problems())
     for name in map(str.upper, names):

@@ -44,14 +44,14 @@ _REFUSED_PREFIXES = {
     "cordoned.log.dirs": "Klamm does not support cordoned.log.dirs: all brokers get new replicas",
     "remote.log.storage.system.enable": "Klamm does not support tiered storage yet",
 }
-"""Unknown keys that Klamm refuses, because ignoring them could be unsafe. Without a value, or with
-`false`, they are ignored."""
+"""Unknown keys that Klamm rejects, because ignoring them could be unsafe. They are ignored if they
+are empty or `false`."""
 
 _RESEMBLES = 0.75
-"""Similarity to a key that is suggested."""
+"""The similarity at which a known key is suggested."""
 
 _MISSPELT = 0.89
-"""Similarity to a key that must have been meant. Variables of clients and plugins, such as
+"""The similarity at which a key counts as misspelt. Variables for clients and plugins, such as
 KAFKA_SASL_MECHANISM, are less similar."""
 
 HIDDEN = "[hidden]"
@@ -213,7 +213,8 @@ def _key_of_listener(name: str) -> ConfigKey | None:
 
 
 def _shown(given: Given) -> str:
-    """The value, unless it may be a secret. A misspelt key may have been meant for a password."""
+    """Return the value, unless it may be a secret. A misspelt key may have been meant to hold a
+    password."""
     secret = ("password", "jaas", "secret", "keystore.key")
     is_secret = any(word in given.key for word in secret)
     meant = (ALL_KEYS[similar_key].kind for similar_key in _similar_keys(given.key))
@@ -250,7 +251,8 @@ def _refusal(given: Given) -> str | None:
     """Why an unknown key prevents the start; None if it is ignored."""
     if given.key.startswith(tuple(_REFUSED_PREFIXES)):
         return reason_to_refuse(given.key, given.text)
-    # Options of --override are meant for this node. Files and environments may be for others, too.
+    # --override options are meant for this node, whereas files and environments may be shared with
+    # others.
     if not given.origin.startswith("--override") and not _similar_keys(given.key, _MISSPELT):
         return None
     near = _similar_keys(given.key)

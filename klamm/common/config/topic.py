@@ -2,8 +2,8 @@
 
     topic's own keys  ▶  broker's static keys (log.retention.ms, …)  ▶  Kafka's defaults
 
-`TopicConfig.effective` returns the result. `violations` checks the keys of a request before any is
-written.
+`TopicConfig.effective` returns the result. `violations` checks a request's keys before any of them
+is written.
 """
 
 from collections.abc import Mapping
@@ -23,8 +23,8 @@ _COMPACTION_LAGS = ("min.compaction.lag.ms", "max.compaction.lag.ms")
 class TopicConfig:
     """The configuration of a topic. Fields have the names of the keys, with `_` for `.`.
 
-    Without slots, so that copies are cheap (klamm/common/frozen.py): a request may set different
-    keys for a thousand topics.
+    The class has no slots, so that copies are cheap (klamm/common/frozen.py). One request may set
+    different keys for a thousand topics.
     """
 
     cleanup_policy: tuple[str, ...]
@@ -145,8 +145,8 @@ def _violation(name: str, value: str | None) -> str | None:
 
 
 def value_violation(key: ConfigKey, text: str) -> str | None:
-    """Why a request cannot set a key of topics, or the key with its default for all, to this value;
-    None if it can."""
+    """Return why a request cannot set a topic key, or its cluster-wide default, to this value. None
+    if it can."""
     if (why := key.violation(text)) is not None:
         return why
     invalid = f"Invalid value {text} for configuration {key.name}"

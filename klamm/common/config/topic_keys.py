@@ -223,7 +223,7 @@ BROKER_SYNONYMS: dict[str, str] = {
     "segment.ms": "log.roll.ms",
     "unclean.leader.election.enable": "unclean.leader.election.enable",
 }
-"""For each topic key, the broker key that has its default."""
+"""For each topic key, the broker key that supplies its default."""
 
 HOUR_MS = 3_600_000
 
@@ -232,7 +232,8 @@ COARSER_UNITS: dict[str, tuple[tuple[str, int], ...]] = {
     "segment.ms": (("log.roll.hours", HOUR_MS),),
     "segment.jitter.ms": (("log.roll.jitter.hours", HOUR_MS),),
 }
-"""For topic keys in ms, broker keys in larger units and their ms, the smallest first."""
+"""For topic keys in ms: the broker keys in larger units, each with its unit in ms, smallest
+first."""
 
 ALTERNATIVES: dict[str, tuple[str, ...]] = {
     "log.flush.interval.ms": ("log.flush.scheduler.interval.ms",),

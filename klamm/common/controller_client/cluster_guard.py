@@ -53,7 +53,8 @@ class ClusterGuard:
         self._binding = _Binding.TENTATIVE if is_ambiguous else _Binding.SETTLED
         self._absences: dict[str, _Absence] = {}
         self._alternatives: dict[str, Identity] = {}
-        """Other clusters that the user may mean, by the source at which they responded."""
+        """The other clusters that the user may have meant, keyed by the source at which each
+        responded."""
 
     @property
     def is_tentative(self) -> bool:
@@ -66,7 +67,7 @@ class ClusterGuard:
 
     @property
     def is_replaced(self) -> bool:
-        """Whether another cluster responds at a source, and this cluster at none of them."""
+        """Whether another cluster responds at one of the sources, while ours responds at none."""
         return self.is_absent_from(self._sources) and any(map(self._is_foreign, self._sources))
 
     def is_absent_from(self, addresses: Collection[str]) -> bool:

@@ -32,8 +32,8 @@ NODES_MAX = 64
 five controllers."""
 
 RECONNECT_PAUSE_S = 0.5
-"""The least age of a connection that is replaced because another node responds on it, or because
-queries fail on it."""
+"""The minimum age at which a connection is replaced because the wrong node responds on it, or
+because queries fail on it."""
 
 
 class Route(Enum):
@@ -129,7 +129,7 @@ class Connections:
         self._pinned = address
 
     def _drop_one(self) -> None:
-        """Drop the oldest learned address; one of those given at the start only if there is no
+        """Drop the oldest learned address. A bootstrap address is dropped only if there is no
         other."""
         others = [node for node in self._nodes if node != self._pinned]
         learned = (other for other in others if other not in self.bootstrap)
@@ -141,8 +141,8 @@ class Connections:
         self.mark_reachable(node.address)
 
     def any(self) -> Node:
-        """The current controller for queries. At first a random one, so that clients are
-        distributed."""
+        """The controller that queries currently go to. The first one is random, to spread the
+        load."""
         addresses = list(self._nodes)
         return self.node(addresses[self._next_any % len(addresses)])
 
@@ -155,8 +155,8 @@ class Connections:
         self._next_any += 1
 
     def avoid(self, node: Node) -> None:
-        """As `try_another`, unless `node` is no longer the current controller for queries. So
-        several queries that fail there together do not lead back to it."""
+        """Like `try_another`, but only if `node` is still the controller for queries. Otherwise
+        several queries that fail there together could rotate all the way back to it."""
         if self.any().address == node.address:
             self.try_another()
 
@@ -180,8 +180,8 @@ class Connections:
             self._reconnect(address)
 
     def on_wrong_node(self, address: str) -> None:
-        """Another node than the expected one has responded at `address`. If that has a host name, a
-        new connection may lead elsewhere."""
+        """Handle a response from the wrong node at `address`. If the address is a host name, a new
+        connection may lead elsewhere."""
         node = self._nodes[address] if address in self._following else None
         if node is not None and time.monotonic() - node.opened_s >= RECONNECT_PAUSE_S:
             self._reconnect(address)

@@ -98,7 +98,7 @@ class Controllers:
 
     @property
     def _latest_epoch(self) -> Epoch:
-        """The latest epoch of which this client has known the leader."""
+        """The latest epoch whose leader this client has known."""
         return self._lost.epoch if self._leader is None else self._leader.epoch
 
     def leader_lost(self, leader: Leader) -> None:
@@ -183,8 +183,7 @@ class Controllers:
                 self._cancel_search()  # It would reconnect for as long as the client is open.
 
     async def wait_successor(self, leader: Leader, after_ms: int) -> None:
-        """Wait for `after_ms`, then ask the others for a later leader than `leader` until there is
-        one.
+        """Wait for `after_ms`, then keep asking the other controllers for a successor to `leader`.
 
         A paused node keeps its connections, so only the election of another leader shows that it is
         gone. Cancel this when `leader` has responded.

@@ -11,10 +11,10 @@ if TYPE_CHECKING:  # Generated code and gRPC take a tenth of a second to import.
 
 
 class CurrentClient:
-    """Holds a client, and makes a new one when another cluster has taken the place of its own."""
+    """Holds a client, and creates a new one when its cluster has been replaced by another."""
 
     def __init__(self, connect: "Callable[[], ControllerClient]") -> None:
-        """`connect` makes a client that is not a node's. It is first called by `get`."""
+        """`connect` creates an application's client, and is first called by `get`."""
         self._connect = connect
         self._client: ControllerClient | None = None
 

@@ -31,8 +31,7 @@ from klamm.v1 import metadata_pb2 as pb
 LEARN_INTERVAL_S = 5.0
 
 ASK_WAIT_MS = 1_000
-"""A controller that knows no leader may delay its response for this time; then it is asked
-again."""
+"""A controller that knows no leader may hold a request for this long, and is then asked again."""
 
 ASK_GRACE_MS = 500
 """A controller that has not responded this long after ASK_WAIT_MS counts as unreachable."""
@@ -138,8 +137,8 @@ class Discovery:
     # ── FindController ────────────────────────────────────────────────────────────────────────
 
     async def identify(self, node: Node, timeout_ms: int) -> pb.FindControllerResponse | None:
-        """Ask who is at an address. This needs neither a majority nor a right. Returns None if the
-        call fails, or reaches another cluster.
+        """Ask who is at an address, which needs neither a majority nor any permission. Returns None
+        if the call fails or reaches another cluster.
 
         Raises:
             WrongClusterError: As `on_response`.
@@ -156,8 +155,8 @@ class Discovery:
         return None if response is None or response.header.leader_id == NO_NODE else response
 
     async def ask_for_leader(self, node: Node, after: Epoch) -> pb.FindControllerResponse | None:
-        """Ask for a leader of a later epoch than `after`, and learn the addresses that come with
-        one. Returns and raises as `identify`."""
+        """Ask for a leader with an epoch later than `after`, and learn the addresses in the
+        response. Returns and raises like `identify`."""
         request = pb.FindControllerRequest(after_epoch=after, max_wait_ms=ASK_WAIT_MS)
         response = await self._find_controller(node, request, ASK_WAIT_MS + ASK_GRACE_MS)
         if response is None:
@@ -213,7 +212,8 @@ class Discovery:
             await self.refresh()
 
     def refresh_soon(self) -> None:
-        """The voters may have changed. Those that are known now may be gone in a moment."""
+        """Refresh early because the voters may have changed, and the known ones may soon be
+        gone."""
         self._outdated.set()
 
     async def refresh(self) -> None:

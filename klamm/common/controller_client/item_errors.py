@@ -42,7 +42,7 @@ class RefusedItemsError(KlammError):
 
 
 def check_items(response: Response) -> Response:
-    """Return the response to a change if all of its items have succeeded.
+    """Return `response` if every item in it succeeded.
 
     Raises:
         RefusedItemsError: At least one item has an error code.

@@ -51,8 +51,8 @@ def remove_request(request: RemoveRaftVoterRequest) -> ChangeVotersRequest:
 def describe_response(quorum: quorum_pb2.DescribeQuorumResponse) -> DescribeQuorumResponse:
     """Kafka's response for the leader's description of the quorum.
 
-    As in Kafka, a node with both roles is listed once, as a controller. An observer with the id of
-    a voter would mean that this controller has a new disk.
+    As in Kafka, a node with both roles is listed once, as a controller. An observer with a voter's
+    id would suggest that the controller's disk was replaced.
     """
     replicas = (*quorum.current_voters, *quorum.observers)
     controllers = {replica.node_id for replica in replicas if not replica.is_reader}

@@ -46,8 +46,8 @@ class Node:
 
 
 class _WithHeaders:
-    """Stands in for a channel while stubs are created, and adds headers to all their calls. An
-    interceptor of grpcio would do the same with a further task for each call."""
+    """Stands in for a channel while stubs are created, and adds headers to all their calls. A
+    grpcio interceptor could do the same, but costs an extra task per call."""
 
     def __init__(self, channel: grpc.aio.Channel, headers: Callable[[], Headers]) -> None:
         self._channel = channel

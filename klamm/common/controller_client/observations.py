@@ -36,8 +36,8 @@ class Observations:
         self._failures.pop(address, None)
 
     def describe(self, addresses: Iterable[str]) -> str:
-        """What was seen at these addresses. If no controller knows a leader, their reason follows,
-        which says what to do."""
+        """Describe what was seen at these addresses. If no controller knows a leader, the text ends
+        with their reason, which tells the user what to do."""
         parts = [f"{address}: {self.at(address)}" for address in addresses]
         status = self.status()
         if status.state in (QuorumState.NO_MAJORITY, QuorumState.NO_LEADER) and status.explainer:
@@ -51,7 +51,7 @@ class Observations:
         return described or self._failures.get(address, "no response")
 
     def status(self) -> QuorumStatus:
-        """The state of the quorum by these responses, of which none confirms a leader."""
+        """The quorum's state according to these responses, none of which confirms a leader."""
         views = tuple(
             OwnView.of(address, response)
             for address, responses in self._responses.items()
@@ -65,7 +65,8 @@ def _describe(response: FindControllerResponse) -> str:
     responder = f"controller {header.responder_id}"
     if header.leader_id == NO_NODE and response.HasField("no_leader"):
         return f"{responder} knows no leader"
-    if header.leader_id == NO_NODE:  # It withholds one that is known to the client, or unconfirmed.
+    # A controller does not name a leader that is unconfirmed, or that the client already knows.
+    if header.leader_id == NO_NODE:
         return f"{responder} names no new leader that a majority confirms"
     if header.leader_id == header.responder_id:
         return f"{responder} says that it is the leader"

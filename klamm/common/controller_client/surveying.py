@@ -74,7 +74,7 @@ async def _ask(
 
 
 def _missing_addresses(views: list[OwnView]) -> set[str]:
-    """The advertised addresses of the voters and observers that have no view among these."""
+    """The advertised addresses of the voters and observers that are missing from `views`."""
     responders = {view.id for view in views}
     return {
         address
@@ -87,7 +87,7 @@ def _missing_addresses(views: list[OwnView]) -> set[str]:
 async def _forwarded(
     controllers: Controllers, views: list[OwnView], timeout_ms: int
 ) -> DescribeQuorumResponse | None:
-    """The description of a confirmed leader that has not given one itself, through a standby."""
+    """Ask a standby for the description of a confirmed leader that has not responded itself."""
     described = {view.id for view in views if view.description is not None}
     for view in views:
         is_needed = view.is_confirmed and view.leader_id not in described

@@ -22,7 +22,7 @@ class AddedTime:
     """All calls of `advance` so far."""
 
     calls: tuple[tuple[int, int], ...] = ()
-    """For each call, the oldest first: its time since 1970, and the added time, in milliseconds."""
+    """The Unix time of each call and the time that it added, in milliseconds, oldest first."""
 
     def plus(self, now_ms: int, by_ms: int) -> "AddedTime":
         """Returns a copy with one more call, which adds `by_ms` at the time `now_ms`."""

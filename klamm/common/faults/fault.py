@@ -28,7 +28,8 @@ APPLICATION_KILLED = "application killed"
 APPLICATION_STOPPED = "application stopped"
 OF_GROUPS = (REBALANCE, MEMBER_EXPELLED)
 OF_APPLICATIONS = (APPLICATION_KILLED, APPLICATION_STOPPED)
-"""These four do not happen to a request, but to consumers, before or after the request."""
+"""These four outcomes happen to consumers, before or after the request, rather than to the request
+itself."""
 
 PRODUCTION_LOG = "production log"
 TOMBSTONE = "tombstone"
@@ -37,7 +38,7 @@ NULL_HEADER = "null header"
 UNDECODABLE = "undecodable value"
 ODD_RECORDS = (TOMBSTONE, NO_KEY, NULL_HEADER, UNDECODABLE)
 OF_LOGS = (PRODUCTION_LOG, *ODD_RECORDS)
-"""These change what a log has; see `broker.faults.logs`."""
+"""These outcomes change a log's contents (see `broker.faults.logs`)."""
 
 OUTCOMES = (
     *(REQUEST_LOST, RESPONSE_LOST, REQUEST_HELD, RESPONSE_HELD, REQUEST_LATE, RESPONSE_LATE),
@@ -52,12 +53,12 @@ PRODUCTION_LOG_START = 5_000_000_000
 """The first offset of a "production log". It does not fit into 32 bits."""
 
 OBSERVER = "klamm-observer"
-"""The client id with which a test, or the web page, looks at the cluster. Faults do not affect its
-requests, which would otherwise use up the faults."""
+"""The client id that a test or the web console uses to inspect the cluster. Faults ignore its
+requests, which would otherwise use them up."""
 
 TEST_PRODUCER = "klamm-test"
-"""The client id with which a test itself produces records. A sweep tries no faults of these
-requests: they are not sent by the code under test."""
+"""The client id that a test uses to produce its own records. A sweep injects no faults into these
+requests, because they do not come from the code under test."""
 
 TEXT_CHARACTERS_MAX = 1_000
 COUNT_MAX = 1_000_000_000
@@ -84,7 +85,8 @@ class InvalidFaultError(KlammError, ValueError):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Fault:
-    """Affects the requests of clients that have all the given properties; None stands for any.
+    """A fault in the client requests that match every given field. A field of None matches
+    anything.
 
     Raises:
         InvalidFaultError: A field is invalid.
@@ -195,7 +197,8 @@ class Fault:
 
     @property
     def is_of_consumers(self) -> bool:
-        """Whether the request only says when something happens to a group or an application."""
+        """Whether the request merely triggers something that happens to a group or an
+        application."""
         return self.then in (*OF_GROUPS, *OF_APPLICATIONS)
 
     @property

@@ -34,14 +34,14 @@ _FIELDS = {
 }
 
 Place = Mapping[str, Any]
-"""Some of SELECTORS, with their values in a request. A topic can be given by its id."""
+"""Some of SELECTORS, with their values in a request. A topic may be identified by its id."""
 
 Affects = Callable[[Place], bool]
 
 
 def _selector(field: str, array: str) -> str | None:
-    """The selector that a field of an element of `array` holds, or None. An empty `field` stands
-    for the element itself, and an empty `array` for the request."""
+    """The selector that `field` holds in an element of `array`, or None. An empty `field` means the
+    element itself, and an empty `array` means the request."""
     if not field:
         return next((name for name in SELECTORS if array.startswith(name)), None)
     if field == "name":

@@ -42,13 +42,13 @@ class SetFaults:
     notices_reads: bool = False
     """Whether the broker sends a `ReadStart` when a client begins to read a partition."""
     watches_sessions: bool = False
-    """Whether the broker notes the connections of group members and transactional producers."""
+    """Whether the broker tracks the connections of group members and transactional producers."""
 
 
 @dataclass(frozen=True, slots=True)
 class AdvanceTime:
-    """A test has added time. The broker does the work that is due because of it, such as retention
-    and expiry."""
+    """A test has advanced time, so the broker does the work that is now due, such as retention and
+    expiry."""
 
     number: int
     """Identifies the command in `Done`."""
@@ -63,7 +63,7 @@ class AdvanceTime:
 
 @dataclass(frozen=True, slots=True)
 class Look:
-    """Asks for the records that were delivered to a share group, and are not finished."""
+    """Asks for the records that were delivered to a share group but are not finished yet."""
 
     number: int
     """Identifies the command in `Done`."""
@@ -72,7 +72,7 @@ class Look:
 
 @dataclass(frozen=True, slots=True)
 class EndSessions:
-    """An application has ended. The broker removes the group members, and aborts the transactions,
+    """An application has exited. The broker removes the group members and aborts the transactions
     whose connections are closed, as it would after their timeouts."""
 
     number: int
@@ -81,7 +81,7 @@ class EndSessions:
 
 @dataclass(frozen=True, slots=True)
 class Rebalance:
-    """Takes all partitions away from the members of consumer groups. They get them back."""
+    """Revokes all partitions from the members of consumer groups, and then assigns them again."""
 
     number: int
     """Identifies the command in `Done`."""
@@ -90,15 +90,16 @@ class Rebalance:
     expels: bool
     """Whether the members are removed from the group, as after their session timeout."""
     fetched: tuple[str, ...] = ()
-    """The topics of a Fetch response that waits for `Done`. Only groups that subscribe to one of
-    them are affected, and `Done` is sent a moment before their next heartbeat gets its response."""
+    """The topics of a Fetch response that is waiting for `Done`. Only groups that subscribe to one
+    of them are affected, and `Done` is sent just before their next heartbeat is answered."""
     written: tuple[str, ...] = ()
-    """The topics of a Produce that waits for `Done`. Only groups that subscribe to another topic
-    are affected, and `Done` is sent a moment after their next heartbeat has got its response."""
+    """The topics of a Produce request that is waiting for `Done`. Only groups that subscribe to
+    some other topic are affected, and `Done` is sent just after their next heartbeat is
+    answered."""
 
 
 MOMENT_S = 0.05
-"""The time in which a client gets a response, and begins to act on it."""
+"""Enough time for a client to receive a response and start acting on it."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -12,11 +12,11 @@ class RecordedRequest:
     """Kafka's name of the API."""
     client_id: str
     places: Sequence[Mapping[str, object]]
-    """The request's partitions, groups and transactional ids that this broker leads or
-    coordinates; see `matching.Place`. Topics are given by name."""
+    """The request's partitions, groups and transactional ids that this broker leads or coordinates
+    (see `matching.Place`). Topics are identified by name."""
     is_done: bool
-    """Whether the response had no error. For Fetch: whether it had records; `places` then has only
-    the partitions of these records."""
+    """Whether the response had no error. For Fetch, whether it contained records, in which case
+    `places` lists only the partitions of those records."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,8 +32,8 @@ class ReadStart:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AffectedPartition:
-    """The records or the offset that a request would write for one partition, if a fault has
-    affected the request. Its fields are JSON."""
+    """The records or offset that a request affected by a fault would write to one partition. Its
+    fields are JSON."""
 
     then: str
     """The fault's outcome; see `Fault.then`."""
@@ -50,7 +50,7 @@ class AffectedPartition:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SharedRecords:
-    """Consecutive records that were delivered to a share group, and are not finished. Its fields
+    """Consecutive records that were delivered to a share group but are not finished yet. Its fields
     are JSON."""
 
     topic: str

@@ -25,11 +25,11 @@ REPLICATION_OFFSET_CHECKPOINT = "replication-offset-checkpoint"
 RECOVERY_POINT_CHECKPOINT = "recovery-point-offset-checkpoint"
 LOG_START_CHECKPOINT = "log-start-offset-checkpoint"
 LOG_START_LABEL = ".from-"
-"""Precedes the log start offset in the name of a stray into which that file could not be
-written."""
+"""Precedes the log start offset in the name of a stray directory, if the offset could not be
+written to a file inside it."""
 RECREATED_SUFFIX = ".younger"
-"""A partition's directory has a file with this suffix while the offsets that the checkpoints have
-for its name belong to a deleted topic."""
+"""A partition's directory contains a file with this suffix for as long as the checkpoints' offsets
+under its name still belong to a deleted topic."""
 CLEAN_SHUTDOWN = ".kafka_cleanshutdown"
 TMP_SUFFIX = ".tmp"
 CHECKPOINT_BYTES_MAX = 64 * 1024 * 1024
@@ -49,8 +49,8 @@ def write_atomically(files: Files, path: Path, data: bytes, *, durably: bool = T
     """Replace `path` with a file that has this content.
 
     Args:
-        durably: The new content survives a power failure once this returns. If False, the file may
-            be damaged or missing after one.
+        durably: Whether the new content must survive a power failure once this returns. If not, a
+            power failure may leave the file damaged or missing.
 
     Raises:
         OSError: `path` is either the old file or the new one, and complete.
@@ -105,7 +105,7 @@ def read_whole(files: Files, path: Path) -> bytes | None:
 def write_cleaned(
     files: Files, directory: Path, end: OffsetAndEpoch, expiry: Expiry | None = None
 ) -> None:
-    """Write up to which offset a log was compacted, with the epoch of the record before it, and
+    """Record the offset up to which a log was compacted, the epoch of the record before it, and
     when the next tombstone or marker before that offset expires."""
     lines = [f"{end.epoch} {end.offset}"]
     if expiry is not None:
@@ -125,8 +125,8 @@ def read_cleaned(files: Files, directory: Path) -> OffsetAndEpoch | None:
 
 
 def withdraw_cleaned(files: Files, directory: Path, end_offset: Offset) -> None:
-    """Durably remove what `write_cleaned` has written, if that is beyond `end_offset`, where the
-    log ends or is about to end. Records that are fetched again may not be compacted, though they
+    """Durably remove what `write_cleaned` wrote if it lies beyond `end_offset`, where the log ends
+    or is about to end. Records that are fetched again may not have been compacted, even though they
     have the same offsets and epochs.
 
     Raises:
@@ -135,7 +135,7 @@ def withdraw_cleaned(files: Files, directory: Path, end_offset: Offset) -> None:
     try:
         cleaned = read_cleaned(files, directory)
     except CorruptCheckpointError:
-        return  # It says nothing.
+        return  # A damaged file makes no claim.
     if cleaned is not None and cleaned.offset > end_offset:
         files.remove(directory / CLEANER_CHECKPOINT)
         files.sync_directory(directory)
@@ -178,7 +178,7 @@ def read_offsets(files: Files, path: Path) -> dict[TopicPartition, Offset]:
 
 
 def decode_offsets(path: Path, data: bytes) -> dict[TopicPartition, Offset]:
-    """As `read_offsets`, for the content of the file at `path`."""
+    """Like `read_offsets`, but decodes `data`, the content of the file at `path`."""
     return {
         TopicPartition(topic, _number(path, partition)): Offset(_number(path, offset))
         for topic, partition, offset in _rows(path, data, 3)

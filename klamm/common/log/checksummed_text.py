@@ -37,8 +37,8 @@ def decode_json(data: bytes, kafkas_keys: frozenset[str] | None = None) -> dict[
 
     Args:
         data: The whole file.
-        kafkas_keys: If the file has exactly these fields, Kafka or a person has written it, and it
-            needs no checksum. A damaged checksum is still noticed, because it is one more field.
+        kafkas_keys: A file with exactly these fields was written by Kafka or by hand, and needs no
+            checksum. A damaged checksum is still detected, because it shows up as an extra field.
 
     Raises:
         ValueError: The file is damaged. The message says what is wrong.

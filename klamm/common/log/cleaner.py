@@ -98,9 +98,9 @@ class Expiry(NamedTuple):
     """When the tombstones of a batch, or its marker, may be purged."""
 
     horizon_ms: int
-    """Since 1970."""
+    """Milliseconds since the Unix epoch."""
     end_offset: Offset
-    """That of the batch."""
+    """The batch's end offset."""
 
 
 class _Run(NamedTuple):
@@ -108,8 +108,8 @@ class _Run(NamedTuple):
 
     start: Offset
     purged_end: Offset
-    """The end of the last purged batch; `start` if there is none. The run is split there, so that a
-    replica which has that batch does not get a purged filler."""
+    """The end of the last purged batch, or `start` if there is none. The run is split there, so
+    that a replica that still has that batch does not receive a purged filler."""
     end: Offset
     leader_epoch: Epoch
 
@@ -138,12 +138,13 @@ class Cleaner:
     ) -> None:
         """
         Args:
-            latest: The last offset of each key. Batches after its end stay as they are.
-            now_ms: Since 1970.
+            latest: The last offset of each key. Batches after its end are left unchanged.
+            now_ms: The current time, in milliseconds since the Unix epoch.
             delete_retention_ms: How long tombstones and markers are kept.
-            purge_before: From this offset on, they are kept even if that time is over.
-            last_of_producers: Base offsets of batches that are kept, even without records: from
-                them, a replica recognises duplicates of idempotent producers.
+            purge_before: Tombstones and markers from this offset on are kept even if they have
+                expired.
+            last_of_producers: The base offsets of batches to keep even if they have no records
+                left, because replicas use them to detect duplicates from idempotent producers.
             is_aborted: See `IsAborted`.
         """
         self.end = Offset(0)
@@ -151,7 +152,7 @@ class Cleaner:
         self.purged_end = Offset(0)
         """The end offset of the last batch that this pass has purged."""
         self.next_expiry: Expiry | None = None
-        """That of the remaining tombstone or marker which expires first."""
+        """The earliest expiry among the remaining tombstones and markers."""
         self.added_ms = 0
         """See `Segment.added_ms`."""
         self._latest = latest
@@ -161,7 +162,8 @@ class Cleaner:
         self._last_of_producers = last_of_producers
         self._is_aborted = is_aborted
         self._with_records: set[int] = set()
-        """Producers of which the current transaction still has records. For membership only."""
+        """The producers whose current transaction still has records. Used only for membership
+        tests."""
         self._run: _Run | None = None
 
     @property
@@ -261,8 +263,9 @@ class Cleaner:
         return header.is_purged or self.purged_end == header.next_offset
 
     def _keep_until_expiry(self, header: BatchHeader) -> int:
-        """The batch keeps a tombstone or its marker. Returns its delete horizon."""
-        # A producer may have set any horizon. The one of purged batches is not for it to choose.
+        """Keep the batch's tombstone or marker for now, and return its delete horizon."""
+        # A producer may have set any horizon, but must not be able to choose the one that marks
+        # purged batches.
         horizon_ms = header.delete_horizon_ms
         if horizon_ms is None or horizon_ms <= PURGED_HORIZON_MS:
             horizon_ms = self._horizon_ms

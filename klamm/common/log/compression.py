@@ -6,7 +6,7 @@
     3  lz4      frame format with independent blocks: Java cannot read others
     4  zstd
 
-Decompression has a limit for its output, because a batch of one megabyte may expand to gigabytes.
+The output of decompression is limited, because a one-megabyte batch may expand to gigabytes.
 
 Source: KIP-110 for zstd, https://github.com/xerial/snappy-java for its framing,
 https://github.com/lz4/lz4/blob/dev/doc/lz4_Frame_format.md

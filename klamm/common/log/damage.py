@@ -38,9 +38,9 @@ def base_offset_at(segment: Segment, position: int) -> Offset:
 
 
 def _batch_in_order(segment: Segment, position: int) -> tuple[int, Offset]:
-    """The position and offset of a batch before `position` that agrees with the index, or of the
-    first one."""
-    # What is damaged may keep the indexes from loading.
+    """The position and offset of a batch before `position` that agrees with the index, or else of
+    the segment's first batch."""
+    # The damage may prevent the indexes from loading.
     with suppress(CorruptLogError):
         entry = segment.indexes.entry_before(position)
         if entry is not None and (header := segment.file.header_of(entry)) is not None:
@@ -51,8 +51,8 @@ def _batch_in_order(segment: Segment, position: int) -> tuple[int, Offset]:
 def find_extent(
     segment: SegmentBytes, position: int, base_offset: Offset, end_offset: Offset | None
 ) -> Extent | None:
-    """See `extent_of`. `end_offset` is that of the segment; None at the end of a log that is being
-    recovered."""
+    """See `extent_of`. `end_offset` is the segment's end offset, or None at the end of a log that
+    is being recovered."""
     data = segment.read_some(position, WINDOW_BYTES)
     is_all = position + len(data) == segment.size_bytes
     extent = extent_of(data, base_offset, end_offset if is_all else None)
@@ -68,11 +68,11 @@ def let_readers_skip(
     base_offset: Offset,
     epoch: Epoch,
 ) -> tuple[BatchHeader, bool]:
-    """Give a damaged batch a header with which readers can step over it; see `header_to_skip`.
-    Durable after the next flush.
+    """Give a damaged batch a header that lets readers skip it (see `header_to_skip`). The change is
+    durable after the next flush.
 
     Returns:
-        The header, and whether the batch is whole with it.
+        The header, and whether the batch is intact with that header.
     """
     segment.file.is_damaged = True
     data = segment.file.read_some(position, extent.size_bytes)
@@ -83,7 +83,8 @@ def let_readers_skip(
 
 
 def append_damaged(segment: Segment, batch: bytes) -> BatchHeader:
-    """Append a batch that does not verify; returns its header. Durable after the next flush."""
+    """Append a batch that fails verification, and return its header. It is durable after the next
+    flush."""
     position = segment.size_bytes
     header = peek_header(batch)
     segment.append(batch, [header])

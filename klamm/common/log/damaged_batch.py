@@ -31,10 +31,10 @@ from klamm.common.log.record_batch import (
 from klamm.common.log.records import CorruptBatchError
 
 WINDOW_BYTES = 8 * 1024 * 1024
-"""Within this distance from the start of a damaged batch, another one must follow."""
+"""The next batch must start within this distance of a damaged batch's start."""
 SEARCH_PASSES_MAX = 16
-"""A search for whole batches after damage reads at most this many times the length of the data.
-Clients can store bytes that look like batch headers, for which the time would otherwise be
+"""A search for intact batches after damage reads at most this many times the length of the data.
+Clients can store bytes that look like batch headers, which would otherwise make the search
 quadratic."""
 SEARCH_OFFSETS_MAX = 2**31
 """If the offset of a batch exceeds the expected one by more than this, it does not belong to this
@@ -42,7 +42,7 @@ log."""
 
 _MISSING_BIT = 1
 _ALL_BITS = 0xFFFF_FFFF
-"""The wrong bits in the checksums of a missing batch, and of a lost one."""
+"""The bits that are flipped in the checksum of a missing batch, and in that of a lost batch."""
 
 
 class Extent(NamedTuple):
@@ -53,7 +53,8 @@ class Extent(NamedTuple):
 
 
 def extent_of(data: bytes, base_offset: Offset, end_offset: Offset | None = None) -> Extent | None:
-    """Where the damaged batch ends with which `data` begins; None if nobody can tell.
+    """Find the end of the damaged batch at the start of `data`. Returns None if there is no
+    telling.
 
     Args:
         data: The file from the start of the batch on, with at least the next batch's header.
@@ -71,7 +72,7 @@ def extent_of(data: bytes, base_offset: Offset, end_offset: Offset | None = None
             return Extent(size, following)
         after = None if behind is None else header_at(data, size + behind.size_bytes)
         if behind and after and after.base_offset == following + behind.last_offset_delta + 1:
-            # The base offset of the batch behind it is damaged; no checksum covers that.
+            # The next batch's base offset is damaged, and no checksum covers that field.
             return Extent(size, following)
     found = whole_batch_in(data, base_offset)
     if found is None and end_offset is not None:
@@ -82,11 +83,11 @@ def extent_of(data: bytes, base_offset: Offset, end_offset: Offset | None = None
 
 
 def extent_of_last(data: bytes, base_offset: Offset) -> Extent | None:
-    """Where the damaged batch ends that is the last one of a log; None if it is an unfinished
-    write, or no batch at all.
+    """Find the end of a damaged batch that is the last in its log. Returns None if it is an
+    unfinished write, or not a batch at all.
 
-    A batch whose length is too large looks like an unfinished write, but only the batch has the
-    right checksum. Otherwise nothing confirms the next offset, so the replica must not count as
+    A batch whose length field is too large looks like an unfinished write, except that its checksum
+    is correct. In any other case nothing confirms the next offset, so the replica must not count as
     complete.
 
     Args:
@@ -105,10 +106,10 @@ def extent_of_last(data: bytes, base_offset: Offset) -> Extent | None:
 
 
 def header_to_skip(data: bytes, extent: Extent, base_offset: Offset, epoch: Epoch) -> bytes:
-    """The header with which readers can step over a damaged batch.
+    """Build a header that lets readers skip a damaged batch.
 
-    If only fields were damaged that follow from the batches around it, the batch is whole with this
-    header. Otherwise the header has nothing from the old one, such as timestamps.
+    If the only damaged fields can be inferred from the neighbouring batches, this header makes the
+    batch intact again. Otherwise it keeps nothing from the old header, not even the timestamps.
 
     Args:
         data: As for `extent_of`, which returned `extent`.
@@ -123,7 +124,7 @@ def header_to_skip(data: bytes, extent: Extent, base_offset: Offset, epoch: Epoc
 
 
 def _repaired(data: bytes, extent: Extent, base_offset: Offset, epoch: Epoch) -> bytes | None:
-    """The header with these values; None unless the checksum of the batch is right with it."""
+    """The header with these values, or None unless it makes the batch's checksum correct."""
     size_bytes, next_offset = extent
     header = changed_header(
         data,
@@ -137,7 +138,7 @@ def _repaired(data: bytes, extent: Extent, base_offset: Offset, epoch: Epoch) ->
 
 
 def missing_batch(base_offset: Offset, next_offset: Offset, leader_epoch: Epoch) -> bytes:
-    """A damaged batch that stands for missing ones."""
+    """A damaged batch that stands in for missing ones."""
     return _without_records(base_offset, next_offset, leader_epoch, wrong_bits=_MISSING_BIT)
 
 
@@ -170,15 +171,15 @@ def _without_records(
 
 
 def whole_batch_in(raw: bytes, expected: Offset) -> tuple[int, Offset] | None:
-    """Find the first valid batch in damaged data. Returns its position and base offset; None: it is
-    a torn tail.
+    """Find the first valid batch in damaged data. Returns its position and base offset, or None if
+    the data is a torn tail.
 
     A batch at position 0 is valid, but does not continue the log: the epoch before it is wrong, or
     batches are missing. A torn write cannot explain that.
 
-    Since a damaged length cannot be used, the search tries every position that has the upper half
-    of a possible base offset, and the magic. After SEARCH_PASSES_MAX, the next one that looks like
-    a batch counts as one.
+    A damaged length is useless, so the search tries every position that holds the upper half of a
+    plausible base offset and the magic byte. After SEARCH_PASSES_MAX, the next thing that looks
+    like a batch counts as one.
     """
     data = memoryview(raw)
     budget_bytes = SEARCH_PASSES_MAX * len(raw)

@@ -37,7 +37,7 @@ class Operation(Enum):
     READ = auto()
     """A read. It may need a descriptor, because files are opened when they are first used."""
     WRITE = auto()
-    """A write that has no effect if it fails, or that its caller takes back."""
+    """A write that has no effect if it fails, or that its caller rolls back."""
     SYNC = auto()
     """An fsync of what was written before."""
     CHECKPOINT = auto()
@@ -69,7 +69,7 @@ def classify(
     path: object,
     needed_bytes: int = 0,
 ) -> StorageError:
-    """The error of Klamm for an error of the disk. A `StorageError` is classified already.
+    """Convert a disk error to one of Klamm's errors. A `StorageError` needs no conversion.
 
     Args:
         error: What the operation has raised.

@@ -40,7 +40,7 @@ from klamm.common.log.record_batch import BatchHeader
 LEADER_EPOCH_CHECKPOINT = "leader-epoch-checkpoint"
 
 LINE_BYTES = 40
-"""All lines have this length. That tells an unfinished last line from a damaged one."""
+"""Every line has this length, which distinguishes an unfinished last line from a damaged one."""
 
 _START = "start"
 
@@ -95,7 +95,8 @@ def decode(data: bytes) -> Contents:
 
 
 def encode(start: OffsetAndEpoch, starts: Iterable[EpochStart]) -> bytes:
-    """A file that says only where a log and its epochs begin. `start` is as in `EpochChain`."""
+    """Encode a file that records only where a log and its epochs start. `start` is as in
+    `EpochChain`."""
     before = b"" if start.epoch == NO_EPOCH else _epoch_line(start.epoch, Offset(start.offset - 1))
     return before + _start_line(start.offset) + b"".join(_epoch_line(*one) for one in starts)
 
@@ -108,8 +109,8 @@ class EpochCheckpoint:
 
     def __init__(self, files: Files, directory: Path, recovery_point: Offset = LOG_START) -> None:
         self.recovery_point = recovery_point
-        """The next start may take offsets below this one for flushed. If a truncation lets an epoch
-        begin there, its line is synced at once."""
+        """The next startup may assume that offsets below this one were flushed. If an epoch starts
+        there after a truncation, its line is therefore synced immediately."""
         self.log_start_offset: Offset | None = None
         """The log start offset in the file; None if it is unknown."""
         self.is_synced = False
@@ -131,12 +132,13 @@ class EpochCheckpoint:
         return contents
 
     def replace(self, start: OffsetAndEpoch, starts: Iterable[EpochStart]) -> None:
-        """Write the file anew, durably."""
+        """Durably replace the file."""
         write_atomically(self._files, self._path, encode(start, starts))
         self.log_start_offset = start.offset
 
     def clear(self) -> None:
-        """Remove all lines, which needs no room. That is durable after the next `sync`."""
+        """Remove all lines, which needs no disk space. The change is durable after the next
+        `sync`."""
         self._last = None
         self.log_start_offset = LOG_START
         self.is_synced = False

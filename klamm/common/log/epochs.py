@@ -38,8 +38,8 @@ class EpochChain:
     def from_entries(
         cls, start: OffsetAndEpoch, entries: Iterable[tuple[Epoch, Offset]], end: Offset
     ) -> "EpochChain":
-        """The epochs of a log between two offsets; see `entries`. Epochs without records between
-        these offsets are omitted."""
+        """Build the chain of a log between two offsets from `entries`. Epochs with no records in
+        that range are omitted."""
         first_offsets = {max(offset, start.offset): epoch for epoch, offset in entries}
         starts = tuple(offset for offset in first_offsets if offset < end)
         epochs = tuple(first_offsets[offset] for offset in starts)
@@ -108,7 +108,7 @@ class EpochChain:
         return OffsetAndEpoch(epoch=self.start.epoch if known else epoch, offset=self.start_offset)
 
     def common_end(self, diverging: OffsetAndEpoch) -> Offset:
-        """The end of what this log has in common with a leader's.
+        """The offset up to which this log agrees with a leader's log.
 
         Args:
             diverging: What `end_of` returned for the leader's log and this one's last epoch.

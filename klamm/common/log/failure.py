@@ -14,7 +14,8 @@ from klamm.common.log.disk_errors import Operation, classify, lacks_room
 
 
 class Failure:
-    """The failure of one log, if any. `where` returns the file that is currently written."""
+    """Remembers whether a log has failed. `where` returns the file that is currently being
+    written."""
 
     def __init__(self, where: Callable[[], Path]) -> None:
         self.reason: str | None = None

@@ -27,8 +27,8 @@ from klamm.common.log.disk_errors import NO_SPACE
 Buffer = bytes | bytearray | memoryview
 
 FSYNC_THREADS = ThreadPoolExecutor(8, thread_name_prefix="fsync")
-"""For fsyncs that somebody waits for. asyncio's own threads also look up host names, which takes
-long if no name server responds."""
+"""Threads for fsyncs that a caller is waiting for. asyncio's own threads also resolve host names,
+which can block them for a long time if no name server responds."""
 
 REWRITE_BYTES = 1024 * 1024
 """Bytes that `rewrite` holds in memory at a time."""
@@ -36,8 +36,8 @@ REWRITE_BYTES = 1024 * 1024
 
 @contextmanager
 def unless_disk_is_full() -> Iterator[None]:
-    """Do without a file that can be written later: only an open log can delete segments to get
-    space."""
+    """Skip a file that can be written later if the disk is full, because only an open log can free
+    space by deleting segments."""
     try:
         yield
     except OSError as error:
@@ -101,23 +101,24 @@ class Files(Protocol):
         ...
 
     def open_existing(self, path: Path) -> File | None:
-        """As `open`, but None if it does not exist, also if another thread has just deleted it."""
+        """Like `open`, but returns None if the file does not exist, even if another thread has only
+        just deleted it."""
         ...
 
     def open_to_read(self, path: Path) -> File | None:
-        """As `open_existing`, but it needs no permission to write, and must not be written."""
+        """Like `open_existing`, but needs no write permission. The file must not be written to."""
         ...
 
     def open_later(self, path: Path, size: int) -> File:
-        """As `open`, for a file that exists and has this size, but only when it is first needed: a
-        broker has thousands of logs that nobody uses."""
+        """Like `open`, for an existing file of this size, but deferred until the file is first
+        needed. A broker may have thousands of logs that nobody uses."""
         ...
 
     def exists(self, path: Path) -> bool: ...
 
     def stat(self, path: Path) -> tuple[int, int] | None:
-        """The size of a file in bytes, and when it or a directory was last modified, in
-        nanoseconds since 1970; None if it does not exist."""
+        """A file's size in bytes and its modification time in nanoseconds since the Unix epoch, or
+        None if it does not exist. Also works for a directory."""
         ...
 
     def set_modified(self, path: Path, modified_ns: int) -> None:
@@ -156,8 +157,8 @@ class Files(Protocol):
 
 
 def read_last_byte(files: Files, path: Path) -> None:
-    """Read the end of a file, if it exists. The kernel needs the last page in order to extend it,
-    so this tells whether an append would wait for the disk; see `page_cache`."""
+    """Read the end of a file, if it exists. The kernel needs the last page in order to extend the
+    file, so this reveals whether an append would wait for the disk (see `page_cache`)."""
     if (file := files.open_existing(path)) is not None:
         with closing(file):
             file.read_at(max(0, file.size - 1), 1)
@@ -238,7 +239,7 @@ class FileSlice:
         except ConnectionError:
             raise
         except OSError as error:
-            if error.errno == errno.ENOTCONN:  # macOS says so if the client is gone.
+            if error.errno == errno.ENOTCONN:  # macOS reports this if the client is gone.
                 raise ConnectionResetError(errno.ECONNRESET, error.strerror) from error
             self._on_unreadable()
             raise
@@ -272,8 +273,8 @@ class SystemFile:
     def __init__(
         self, path: Path, size: int | None = None, *, flags: int = os.O_RDWR | os.O_CREAT
     ) -> None:
-        """Open the file at once, with the `flags` of `os.open`. If `size` is given, it exists, and
-        is opened for reading and writing when it is first needed."""
+        """Open the file immediately, with the `flags` of `os.open`. If `size` is given, the file
+        must exist, and is only opened, for reading and writing, when it is first needed."""
         self._path: Path | None = path
         """None once the file was opened, or closed."""
         self._descriptor: Descriptor | None = None
@@ -285,7 +286,7 @@ class SystemFile:
     def _open_once(self, flags: int = os.O_RDWR) -> None:
         with _OPENING:  # Two threads may need the file at the same time.
             if self._path is not None:
-                # Without O_APPEND, with which Linux ignores the position that pwrite gets.
+                # Do not use O_APPEND, which makes Linux ignore the position passed to pwrite.
                 self._descriptor = Descriptor(os.open(self._path, flags, 0o644))
                 self._path = None
 

@@ -26,7 +26,8 @@ READS_MAX = 100
 class Filtered(NamedTuple):
     records: bytes | FileSlice
     end_offset: Offset | None
-    """That of the last batch; None if the batches are exactly those that `Log.slice` returns."""
+    """The last batch's end offset, or None if the batches are exactly those that `Log.slice`
+    returns."""
     markers: Container[int] = ()
     """The offsets of the transaction markers among the batches, if `end_offset` is set."""
 

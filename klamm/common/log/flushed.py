@@ -25,12 +25,13 @@ class FlushedSegment(NamedTuple):
 
 
 class FlushedLog(NamedTuple):
-    """A log whose segments and checkpoint were all flushed. It still has this state if its
-    directory and its segments have the same sizes and modification times, and its checkpoint has
-    the same size."""
+    """A log whose segments and checkpoint were all flushed. The description remains valid as long
+    as the directory and the segments keep their sizes and modification times, and the checkpoint
+    keeps its size."""
 
     modified_ns: int
-    """Of the directory. It changes when a file is created, renamed or removed there."""
+    """The directory's modification time, which changes when a file is created, renamed or
+    removed."""
     segments: tuple[FlushedSegment, ...]
     """The oldest first."""
     epoch_before_start: Epoch
@@ -45,8 +46,8 @@ class FlushedLog(NamedTuple):
 def describe(
     files: Files, directory: Path, segments: Iterable[Segment], epochs: EpochChain
 ) -> FlushedLog | None:
-    """The state of a log that is flushed. None: a file is missing, another process has changed it,
-    or a segment that has left the log still has its file, which `reopen` would not notice.
+    """Describe a flushed log. Returns None if a file is missing or was changed by another process,
+    or if a segment that has left the log still has its file, which `reopen` would not notice.
 
     Raises:
         OSError.
@@ -82,7 +83,7 @@ def _checkpoint_bytes(files: Files, directory: Path) -> int:
 def reopen(
     files: Files, directory: Path, config: LogConfig, flushed: FlushedLog
 ) -> Recovered | None:
-    """Open the segments of a log without reading them. None: its files have changed since.
+    """Open a log's segments without reading them. Returns None if its files have changed.
 
     Raises:
         OSError.

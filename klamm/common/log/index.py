@@ -56,7 +56,7 @@ class TimeEntry:
 
 
 class _Index:
-    """Entries of two numbers, each of which ascends from one entry to the next.
+    """A sequence of pairs of numbers, both of which increase from one entry to the next.
 
     Methods that need unloaded entries raise CorruptIndexError if the file no longer has them, and
     OSError if it cannot be read.
@@ -146,7 +146,7 @@ class _Index:
         return [array(code) for code in cls._ENTRY.format.removeprefix(">")]
 
     def encode(self, first: int = 0) -> bytes:
-        """The entries in memory as they are in the file, without the `first` ones."""
+        """Encode the entries in memory in the file format, skipping the `first` ones."""
         return b"".join(map(self._ENTRY.pack, *(column[first:] for column in self._columns)))
 
     def save(self, files: Files, path: Path) -> None:
@@ -193,10 +193,10 @@ class _Index:
             return entry(at) if at >= 0 else None
 
     def _count_below(self, column: int, limit: int) -> int:
-        """How many entries in memory have a number below `limit` in this column. The last such
-        entry of the index, and all later ones, are loaded for that."""
+        """Count the entries in memory whose number in this column is below `limit`. This first
+        loads the index's last such entry and all later ones."""
         if self._unloaded and limit <= self._columns[column][0]:
-            # All are checked: a search in a damaged file could find the wrong ones.
+            # Check them all, because a search in a damaged file could find the wrong entries.
             with self._opened() as file:
                 data = file.read_at(0, self._unloaded * self._ENTRY.size)
             self._columns = self._decode_columns(data + self.encode())

@@ -547,8 +547,8 @@ class Log:
         """Make all appended batches durable. May be called in another thread.
 
         Returns:
-            The offset up to which the log is durable: its end offset when the flush began. If the
-            log was closed before, nothing is flushed.
+            The offset up to which the log is durable, which is its end offset when the flush began.
+            If the log is already closed, nothing is flushed.
 
         Raises:
             UnflushedError: Too many files are open to sync the directory; the next flush repeats

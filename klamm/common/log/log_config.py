@@ -21,7 +21,7 @@ class LogConfig:
     segment_bytes: int = SEGMENT_BYTES
     """Limit for a segment, unless a single batch is larger."""
     segment_ms: int = SEGMENT_MS_MAX
-    """A new segment begins when the timestamps in a segment would span more than this."""
+    """A new segment starts when the timestamps in a segment would span more than this."""
     index_interval_bytes: int = INDEX_INTERVAL_BYTES
     index_bytes_max: int = INDEX_BYTES_MAX
     """Limit for a segment's offset index. When it is full, a new segment begins."""
@@ -29,8 +29,8 @@ class LogConfig:
     """What to do about damage other than a torn tail. With REFUSE, each segment is synced before
     the next one begins, so that a crash can only damage the last one."""
     epochs_checksummed: bool = False
-    """Whether batches repeat their epoch in a field that the checksum covers, as those of the
-    metadata log do. See `is_epoch_intact`."""
+    """Whether batches repeat their epoch in a field that the checksum covers, as the metadata log's
+    batches do. See `is_epoch_intact`."""
     stays_loaded: bool = False
     """Whether segments keep their files open and their indexes in memory, so that a read needs no
     free file descriptor. For the metadata log, which snapshots keep short."""

@@ -23,7 +23,7 @@ SECTOR_BYTES = 512
 
 
 def was_not_written(damaged: bytes, position: int, expected: Offset) -> bool:
-    """Whether some sectors of a batch have zeros that the batch cannot have had.
+    """Whether some sectors of a batch contain zeros where the batch must have had data.
 
     Args:
         damaged: The bytes from the start of the batch up to the next whole batch.
@@ -51,6 +51,6 @@ def _size_bytes(damaged: bytes, expected: Offset) -> int:
 
 
 def _had_more(size: int, expected: Offset) -> bool:
-    """Whether the first `size` bytes of a batch must have other values than zeros. The length
-    always has."""
+    """Whether the first `size` bytes of a batch must contain something other than zeros, as its
+    length always does."""
     return size >= LENGTH_END or any(expected.to_bytes(8)[:size])

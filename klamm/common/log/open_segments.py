@@ -9,8 +9,8 @@ can therefore be small, and it applies per log, so that logs never touch each ot
 from typing import Protocol
 
 OPEN_SEGMENTS_MAX = 2
-"""Closed segments of one log that keep a file descriptor for their readers. A segment also keeps
-its descriptor until its last writes are flushed, so that the fsync reports their errors."""
+"""How many of a log's closed segments keep a file descriptor for readers. A segment also keeps its
+descriptor until its last writes are flushed, so that the fsync reports their errors."""
 
 
 class Releasable(Protocol):
@@ -20,7 +20,7 @@ class Releasable(Protocol):
 
 
 class OpenSegments:
-    """The closed segments of one log that were read last. Belongs to the log's thread."""
+    """A log's most recently read closed segments. Use it only in the log's thread."""
 
     __slots__ = ("_recent",)
 

@@ -34,8 +34,8 @@ class NotCachedError(Exception):
 
     def __init__(self, load: Iterator[None]) -> None:
         self.load = load
-        """Each step reads a piece of that data from the disk, and may raise OSError. The steps
-        belong in a thread, and are harmless whatever has happened to the file meanwhile."""
+        """Each step reads a piece of that data from the disk, and may raise OSError. Run the steps
+        in a thread. They are harmless no matter what has happened to the file in the meantime."""
 
 
 class _Mode(threading.local):
@@ -80,7 +80,7 @@ class OpenFile(Protocol):
 
 
 def read(file: OpenFile, position: int, size: int) -> bytes:
-    """As `os.pread`: the result may be shorter than `size`, also before the end of the file.
+    """Like `os.pread`, this may return fewer than `size` bytes even before the end of the file.
 
     Raises:
         NotCachedError: Within `cached_only`, the first of these bytes is not cached.
@@ -106,8 +106,8 @@ def check(file: OpenFile, position: int, size: int) -> None:
 
 
 def _read_cached(file: OpenFile, position: int, size: int) -> bytes:
-    """The cached bytes from `position` on. Empty at the end of the file, and if the system cannot
-    tell; Linux 5.9 and 5.10 also return nothing in place of EAGAIN."""
+    """The cached bytes from `position` on. The result is empty at the end of the file or if the
+    system cannot tell, and also on Linux 5.9 and 5.10, which return nothing instead of EAGAIN."""
     if _NOWAIT is None:
         return b""
     buffer = bytearray(size)

@@ -57,8 +57,7 @@ DAMAGED_MAX = 100
 """Limit for the damaged batches that stay in a log. After that, it is truncated."""
 
 OBSOLETE_LINES_MAX = 100
-"""If leader-epoch-checkpoint has more lines than this that are no longer needed, it is written
-anew."""
+"""leader-epoch-checkpoint is rewritten if it has more obsolete lines than this."""
 
 _NOT_SYNCED = "some of its sectors were never written, and it was not known to be durable"
 
@@ -73,11 +72,11 @@ class Cut:
     bytes_cut: int
     reason: str
     followed_by: Offset | None
-    """The base offset of the first whole batch after the damage, which was removed, too. None: a
-    torn tail."""
+    """The base offset of the first intact batch after the damage, which was also removed. None for
+    a torn tail."""
     unfinished: bool = False
-    """The data looks like an unfinished write, or was not known to be durable. So it may be that
-    nothing is lost that was acknowledged, but that cannot be checked."""
+    """The data looks like an unfinished write, or was not known to be durable. It is possible that
+    nothing acknowledged was lost, but there is no way to check."""
 
     def __str__(self) -> str:
         what = (
@@ -96,13 +95,13 @@ class Recovery:
     bytes_checked: int = 0
     cuts: tuple[Cut, ...] = ()
     missing_from: Offset | None = None
-    """Where the log began before its first segments disappeared; None: they did not."""
+    """Where the log started before its first segments disappeared, or None if none did."""
     damaged: tuple[CorruptLogError, ...] = ()
     """Damaged batches that are still in the log, or whose headers were repaired."""
 
     @property
     def lost_something(self) -> bool:
-        """Whether batches are gone that were durable."""
+        """Whether any durable batches are gone."""
         is_cut = any(not cut.unfinished and cut.bytes_cut for cut in self.cuts)
         return is_cut or self.missing_from is not None
 
@@ -174,8 +173,8 @@ class Recoverer:
         accepted = 0
         if not written.is_damaged and written.starts and written.starts[0][1] <= base:
             self._known = EpochChain.from_entries(start, written.starts, Offset(OFFSET_MAX))
-            # Not one that ends at the recovery point: it may have been closed after the flush,
-            # which writes the index entries of its tail.
+            # Exclude a segment that ends at the recovery point. It may have been closed after the
+            # flush, and closing writes the index entries for its tail.
             flushed = sum(segment.base_offset < self._recovery_point for segment in segments) - 1
             count = len(segments) if clean_shutdown else max(flushed, 0)
             accepted, self._end = self._tails.accept(count, self._known)
@@ -196,9 +195,9 @@ class Recoverer:
         return Recovered(segments, epochs, report, self._checkpoint)
 
     def _rewrite_checkpoint(self, old: Contents, former_start: Offset, epochs: EpochChain) -> None:
-        """Write the checkpoint anew if it is damaged, lacks epochs, or has many obsolete lines.
-        Also if it has another start than the log, or its lines could later pass for the log's past.
-        """
+        """Rewrite the checkpoint if it is damaged, lacks epochs, has many obsolete lines, disagrees
+        with the log about its start, or has lines that could later be mistaken for the log's
+        history."""
         has_epochs = self._known is not None or not epochs.epochs
         fits = not old.is_damaged and has_epochs and old.log_start_offset == epochs.start_offset
         is_long = old.lines > len(epochs.epochs) + OBSOLETE_LINES_MAX
@@ -288,10 +287,11 @@ class Recoverer:
         return damage
 
     def _skip(self, segment: Segment, damage: Damage) -> int | None:
-        """Leave a damaged batch in the log, with a header that readers can use to skip it; or, if
-        nothing is left of it, one in its place, so that the next segment stays. Returns the
-        position at which to continue: that of the same batch if only its header was damaged. None:
-        the log has to be truncated.
+        """Leave a damaged batch in the log, with a header that lets readers skip it. If nothing is
+        left of the batch, write a placeholder, so that the next segment can stay.
+
+        Returns the position at which to continue, which is the batch's own position if only its
+        header was damaged, or None if the log has to be truncated.
         """
         position = damage.position
         end = self._end
@@ -395,8 +395,8 @@ class Recoverer:
         self._cuts.append(cut)
 
     def _proves_what_was_before(self, segment: Segment) -> bool:
-        """Whether the segments before this one must have been complete: it has batches itself, or
-        the log syncs each segment before it begins the next one."""
+        """Whether the segments before this one must have been complete, either because this one
+        contains batches or because the log syncs each segment before it starts the next."""
         return segment.size_bytes > 0 or self._refuses
 
     @property
@@ -405,7 +405,8 @@ class Recoverer:
         return self._known_durable is not None and self._end >= self._known_durable
 
     def _was_not_synced(self, at: int, position: int, damaged: bytes) -> bool:
-        """Whether a power failure may have lost this data, but not what was written after it."""
+        """Whether a power failure may have lost this data while keeping what was written after
+        it."""
         if not self._is_unflushed or at < len(self._segments) - 1:
             return False
         return was_not_written(damaged, position, self._end)

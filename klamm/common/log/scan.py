@@ -32,8 +32,8 @@ class Damage:
 
 
 class Scan:
-    """Yields each valid batch from a position on; then has the position and reason at which it
-    stopped."""
+    """Yields each valid batch from a position on, and then holds the position at which it stopped
+    and the reason."""
 
     def __init__(
         self,
@@ -44,14 +44,14 @@ class Scan:
         epochs_checksummed: bool,
         known_epochs: EpochChain | None = None,
     ) -> None:
-        """`offset` is that of the first batch, and `epoch` that of the batch before it. Without
-        `known_epochs`, any epochs are right that do not descend."""
+        """`offset` is the first batch's offset, and `epoch` is the preceding batch's epoch. Without
+        `known_epochs`, any epochs are accepted as long as they do not decrease."""
         self.position = position
         self.offset = offset
         self.epoch = epoch
         self.damage: Damage | None = None
         self.is_lost = False
-        """Whether the last batch has only taken the place of lost ones."""
+        """Whether the last batch is merely a placeholder for lost ones."""
         self._segment = segment
         self._known_epochs = known_epochs
         self._window = memoryview(b"")

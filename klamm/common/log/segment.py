@@ -48,7 +48,7 @@ from klamm.common.log.segment_file import FileState, SegmentFile
 from klamm.common.log.segment_indexes import SegmentIndexes
 
 FIRST_HEADERS_MAX = 1_000
-"""Batches among which the first timestamp is searched."""
+"""How many batches are searched for the first timestamp."""
 
 CLEANED_SUFFIX = ".cleaned"
 """Suffix of files that compaction is writing."""
@@ -59,13 +59,14 @@ def log_path(directory: Path, base_offset: Offset) -> Path:
 
 
 def base_offset_of(name: str) -> Offset | None:
-    """The base offset in the name of a segment's file; None if it is the name of another file."""
+    """The base offset in a segment file's name, or None for any other file."""
     match = re.fullmatch(r"([0-9]{20})\.log", name)
     return Offset(int(match[1])) if match and int(match[1]) < OFFSET_MAX else None
 
 
 class Segment:
-    """The batches from `base_offset` to before `end_offset`: their file, and its indexes."""
+    """The file and indexes for the batches from `base_offset` up to, but excluding,
+    `end_offset`."""
 
     def __init__(
         self,
@@ -92,9 +93,9 @@ class Segment:
         )
         self.open_segments = open_segments
         self.opened_ms: int | None = None
-        """When the first batch was appended, since 1970; set by the log's owner."""
+        """The Unix time at which the first batch was appended. The log's owner sets it."""
         self.added_ms = 0
-        """A test has made the segment older by this."""
+        """How much a test has added to the segment's age."""
         self._files = files
         self._first_timestamp_ms: int | None = None
 
@@ -112,8 +113,8 @@ class Segment:
 
     @property
     def first_timestamp_ms(self) -> int:
-        """The timestamp of the first batch that has one; NO_TIMESTAMP if there is none. If very
-        many lack one, the largest timestamp takes its place."""
+        """The timestamp of the first batch that has one, or NO_TIMESTAMP. If too many batches lack
+        one, the largest timestamp is used instead."""
         if self._first_timestamp_ms is None and self.indexes.max_timestamp_ms != NO_TIMESTAMP:
             headers = (header for _, header in islice(self.file.walk(0), FIRST_HEADERS_MAX))
             times = (header.max_timestamp_ms for header in headers if header.max_timestamp_ms >= 0)
@@ -140,7 +141,8 @@ class Segment:
             return False  # Reads report the damage, and no more is written to this segment.
 
     def _spans(self, headers: list[BatchHeader], span_ms: int) -> bool:
-        """Whether one of these batches would be more than `span_ms` younger than the first one."""
+        """Whether one of these batches would be more than `span_ms` newer than the segment's
+        first."""
         first_ms = self.first_timestamp_ms
         for header in headers:
             if first_ms < 0:
@@ -164,8 +166,8 @@ class Segment:
         return self.file.end_unsynced and self.indexes.is_loaded
 
     def rehearse_append(self) -> None:
-        """Read what the next append reads first: the ends of the indexes, the first timestamp, and
-        the last page, which the kernel needs in order to extend it."""
+        """Do the reads that the next append needs: the ends of the indexes, the first timestamp,
+        and the last page, which the kernel needs in order to extend the file."""
         if self.size_bytes:
             self.indexes.load()
             _ = self.first_timestamp_ms
@@ -199,9 +201,8 @@ class Segment:
     # Reads.
 
     def read_batches(self, start: int, end: int, offset: Offset, epoch: Epoch) -> bytes:
-        """The batches between two positions. The first must contain `offset` and have this leader
-        epoch. That is checked at each read, since no checksum lets the reader do so.
-        """
+        """Read the batches between two positions. The first must contain `offset` and have this
+        leader epoch. Every read checks this, because no checksum covers those fields."""
         data = self.file.read(start, end)
         self._check_first(data, start, end, offset, epoch)
         return data
@@ -236,8 +237,7 @@ class Segment:
     # Sealing, replacing and removing.
 
     def seal(self) -> None:
-        """Another segment follows this one, so nothing is appended any more: release what it
-        holds."""
+        """Release this segment's resources, because a newer segment now receives the appends."""
         if self.open_segments is not None and self.file.state is FileState.ACTIVE:
             self.file.seal(on_use=partial(self.open_segments.use, self))
             self.release()
@@ -249,8 +249,8 @@ class Segment:
             self.file.release()
 
     def create_cleaned(self) -> "Segment":
-        """Create a segment for what compaction keeps of this one, and perhaps of later ones. It is
-        to be filled, synced, and passed to `Log.replace`."""
+        """Create a segment for what compaction keeps of this one, and perhaps of later ones. The
+        caller fills it, syncs it, and passes it to `Log.replace`."""
         cleaned = Segment(
             self._files,
             self.path.parent,
@@ -266,7 +266,7 @@ class Segment:
     def take_place(self) -> None:
         """Rename the files without their suffix, so that they replace the segment with that name.
 
-        The .log file is renamed last. After a crash in between, the indexes do not belong to it,
+        The .log file is renamed last. A crash in between leaves indexes that do not belong to it,
         which is detected when their entries are used.
         """
         for path in (self.indexes.time_index_path, self.indexes.offset_index_path):

@@ -32,11 +32,12 @@ from klamm.common.log.record_batch import (
 from klamm.common.log.records import CorruptBatchError
 
 WALK_BYTES = 4_096 + HEADER_BYTES
-"""Bytes that are read at a time from an index entry on; about the distance of two entries."""
+"""How much is read at a time from an index entry on, which is about the distance between two
+entries."""
 
 
 class SegmentBytes(Protocol):
-    """What is needed of a segment to check its batches, without indexes and without changing it."""
+    """What is needed to check a segment's batches, without using its indexes or changing it."""
 
     @property
     def base_offset(self) -> Offset: ...
@@ -68,7 +69,7 @@ class SegmentFile:
         self.base_offset = base_offset
         self.state = FileState.ACTIVE
         self.end_unsynced = False
-        """This process has changed the file, and has not synced that."""
+        """Whether this process has changed the file since the last sync."""
         self.verified = Ranges()
         """Positions of batches that this process has verified or written."""
         self.is_damaged = False
@@ -191,8 +192,8 @@ class SegmentFile:
             expected = header.next_offset
 
     def _damage_at(self, position: int, before: int, reason: str) -> CorruptLogError:
-        """The error for a header that is wrong. The batch at position `before` has led to it, with
-        its length and its offsets. If its checksum does not confirm them, that batch is damaged."""
+        """Build the error for an invalid header. We got here by following the length and offsets of
+        the batch at `before`, so if that batch fails its checksum, it is the damaged one."""
         data = self.read_some(before, position - before)
         if data and not verify_checksum(data) and not is_placeholder(data):
             return CorruptLogError(str(self.path), before, "the checksum does not match the data")
@@ -225,7 +226,7 @@ class SegmentFile:
         """Write everything from `position` on again. Durable after the next `sync`."""
         modified_ms = self.modified_ms
         self._in_use().rewrite(position, self.size_bytes - position)
-        if self.modified_ms != modified_ms:  # It is the age of records without timestamps.
+        if self.modified_ms != modified_ms:  # Records without timestamps take their age from it.
             with suppress(PermissionError):  # Only the file's owner may set it.
                 self.set_modified(modified_ms)
 
@@ -236,7 +237,7 @@ class SegmentFile:
         self.verified.cut(position)
 
     def sync(self) -> None:
-        """Make all batches durable that were written so far, and the end of the file."""
+        """Make the batches written so far, and the file's size, durable."""
         file = self._file
         self.end_unsynced = False
         file.sync()

@@ -48,7 +48,7 @@ default they cover the last megabyte, where most readers are. A sealed segment k
 
 BLOCK_RECORDS = 64
 BLOCK_BYTES = 64 * 1024
-"""See `Log.block`. A start reads so much in about a millisecond."""
+"""See `Log.block`. Startup reads this much in about a millisecond."""
 
 
 class _Loaded(NamedTuple):
@@ -75,7 +75,7 @@ class SegmentIndexes:
         self.flushed_timestamp_ms: int | None = None
         """The largest timestamp according to `FlushedLog`, until the indexes are loaded."""
         self.may_have_fillers = False
-        """False: there are no fillers among the batches that are `verified` in the file."""
+        """If False, there are no fillers among the file's `verified` batches."""
         self.unsynced = False
         """The index files were written, but not synced."""
         self._files = files
@@ -196,8 +196,8 @@ class SegmentIndexes:
     def _walk_from(
         self, find: Callable[[OffsetIndex], OffsetEntry | None], start: int = 0
     ) -> Iterator[tuple[int, BatchHeader]]:
-        """Yield batches from the index entry on that `find` returns, or from the batch at `start`
-        if that is later. If the entry is wrong, rebuild the indexes."""
+        """Yield batches starting at the index entry that `find` returns, or at `start` if that is
+        later. Rebuild the indexes if the entry is wrong."""
         index = self._offset_index
         with suppress(CorruptLogError, CorruptIndexError):
             entry = find(index)
@@ -244,9 +244,13 @@ class SegmentIndexes:
         return self.position_of(youngest.last_offset)
 
     def confirm_timestamp(self) -> bool:
-        """Compare `max_timestamp_ms` with some more of the batches after its own, and rebuild the
-        indexes if one is younger: a time index that has lost its end looks whole. Returns whether
-        all were compared. If timestamps ascend, or this process has seen all batches, they are."""
+        """Compare `max_timestamp_ms` with a few more of the batches that follow its own, and
+        rebuild the indexes if one of them is newer. This is needed because a time index that has
+        lost its end still looks intact.
+
+        Returns whether all batches have been compared, which is always the case if timestamps
+        increase or this process has seen every batch.
+        """
         if self._confirmed_to >= self.end_offset:
             return True
         youngest = self._youngest_entry()
@@ -287,7 +291,7 @@ class SegmentIndexes:
         self._memo.clear()
 
     def note_batch(self, header: BatchHeader, position: int) -> None:
-        """Update the indexes with a batch at this position. To be called once for each batch, in
+        """Update the indexes with the batch at this position. Call it once for each batch, in
         order."""
         last_offset = header.last_offset
         if not header.records_count:
@@ -306,7 +310,8 @@ class SegmentIndexes:
         """Rebuild both indexes from the headers of the batches."""
         end_offset = self.end_offset
         position = 0
-        # A segment that is only a tail may have no index files yet, and needs a single load.
+        # A segment that is smaller than a block may have no index files yet, and takes a single
+        # read.
         is_tail = self._log_file.size_bytes < BLOCK_BYTES
         try:
             self.begin()
@@ -341,7 +346,8 @@ class SegmentIndexes:
         return True
 
     def truncate(self, position: int, to: Offset, *, is_index_right: bool) -> None:
-        """Follow a truncation of the .log file at `position`, where offset `to` began.
+        """Update the indexes after the .log file was truncated at `position`, where offset `to`
+        began.
 
         Args:
             is_index_right: What `is_time_index_right_at(to)` returned before the file was
@@ -385,7 +391,7 @@ class SegmentIndexes:
             if entry is None or (header := self._log_file.header_of(entry)) is None:
                 return None
             position = entry.position + header.size_bytes
-            # With a damaged length, everything behind it would seem to be damaged.
+            # If its length is damaged, everything after it would appear to be damaged.
             if not verify_checksum(self._log_file.read(entry.position, position)):
                 return None
             offset_index.truncate(position)
@@ -394,7 +400,7 @@ class SegmentIndexes:
             return None
         youngest = time_index.last() or TimeEntry(NO_TIMESTAMP, self._base_offset)
         if youngest.timestamp_ms < header.max_timestamp_ms:
-            return None  # The time index lacks its end.
+            return None  # The end of the time index is missing.
         self._loaded = _Loaded(offset_index, time_index)
         self._youngest = youngest
         self._bytes_since_entry = header.size_bytes
@@ -439,7 +445,7 @@ class SegmentIndexes:
         entry of the offset index may be newer than both files.
 
         Raises:
-            CorruptIndexError: The batch of that entry is younger, so the time index lacks its end.
+            CorruptIndexError: That entry's batch is newer, so the end of the time index is missing.
         """
         entry = self._offset_index.last()
         for position, header in self._walk_from(OffsetIndex.last):
@@ -470,7 +476,7 @@ class SegmentIndexes:
             self._save()
 
     def rehearse_save(self) -> None:
-        """Read what `save` reads first, and the last pages of the files."""
+        """Do the reads that `save` needs, including the last pages of the files."""
         self.load()
         read_last_byte(self._files, self.time_index_path)
         read_last_byte(self._files, self.offset_index_path)
@@ -478,7 +484,8 @@ class SegmentIndexes:
     def _save(self) -> None:
         youngest = self._youngest_entry()
         self._time_index.add(youngest)
-        # The time index first: it is taken to cover all batches that the offset index covers.
+        # Save the time index first, because it is assumed to cover every batch that the offset
+        # index covers.
         self._time_index.save(self._files, self.time_index_path)
         self._offset_index.save(self._files, self.offset_index_path)
         self.unsynced = True
@@ -511,8 +518,8 @@ class SegmentIndexes:
 
 
 def _last_entry_before_tail(index: OffsetIndex, recovery_point: Offset) -> OffsetEntry | None:
-    """The last entry before the block in which the recovery point is; see `Log.block`. Later
-    entries were not synced with their records. They may be those of records that were lost, or the
+    """The last entry before the block that contains the recovery point (see `Log.block`). Later
+    entries were not synced with their records, so they may describe records that were lost, or the
     time index may lack their timestamps."""
     last = index.at_or_before(Offset(recovery_point - 1))
     if last is None:

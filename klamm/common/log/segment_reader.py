@@ -21,13 +21,13 @@ from klamm.common.log.verify import find_damage
 
 
 class SegmentReader:
-    """One segment, as it can be read now. Made for each read.
+    """Reads one segment in its current state. A new reader is created for each read.
 
     All methods raise CorruptLogError for a damaged batch, and StorageError if the disk fails.
     """
 
     def __init__(self, segment: Segment, epochs: EpochChain, config: LogConfig) -> None:
-        """`epochs` are those of the log."""
+        """`epochs` are the log's leader epochs."""
         self.segment = segment
         self._epochs = epochs
         self._config = config
@@ -41,7 +41,8 @@ class SegmentReader:
         *,
         verify: bool = False,
     ) -> bytes:
-        """See `Log.read`. `verify`: verify the batches again."""
+        """See `Log.read`. If `verify` is set, batches that were verified before are verified
+        again."""
         with reading(self.segment):
             first, end = self._find(start, max_bytes, up_to, min_one_batch)
             return self._read(first, end, start, verify=verify)
@@ -95,8 +96,8 @@ class SegmentReader:
                     return end
 
     def _skip(self, error: CorruptLogError) -> tuple[Offset, Offset]:
-        """The offsets of the damaged batch because of which a read has failed: its base offset, and
-        its end offset. They are equal if only its header was damaged."""
+        """The base offset and end offset of the damaged batch that made a read fail. They are equal
+        if only its header was damaged."""
         segment = self.segment
         if error.position >= segment.size_bytes:
             raise error
@@ -116,8 +117,8 @@ class SegmentReader:
     def _find(
         self, start: Offset, max_bytes: int, up_to: Offset | None, min_one_batch: bool
     ) -> tuple[int, int]:
-        """The positions at which the batches begin and end that a read returns; equal if there are
-        none."""
+        """The start and end positions of the batches that a read returns. They are equal if there
+        are none."""
         segment = self.segment
         end_offset = segment.indexes.end_offset
         stop = end_offset if up_to is None else min(up_to, end_offset)
@@ -141,8 +142,8 @@ class SegmentReader:
     def _find_end(
         self, first: int, start: Offset, stop: Offset, max_bytes: int, min_one_batch: bool
     ) -> int:
-        """The position at which a read ends that begins at position `first`, and may return offsets
-        before `stop`."""
+        """The end position of a read that starts at position `first` and may return offsets below
+        `stop`."""
         segment = self.segment
         end = segment.indexes.position_of(stop)
         if end < first:
@@ -160,8 +161,8 @@ class SegmentReader:
         return end
 
     def _read(self, first: int, end: int, start: Offset, *, verify: bool = False) -> bytes:
-        """The batches between two positions; of those that have to be verified, the ones before the
-        first damaged one."""
+        """Read the batches between two positions. If they need verifying, return only those before
+        the first damaged one."""
         if first == end:
             return b""
         segment = self.segment
@@ -179,8 +180,7 @@ class SegmentReader:
         return data
 
     def _verify(self, position: int, data: bytes, start: Offset) -> None:
-        """Verify batches that were read from `position` on, of which the first contains
-        `start`."""
+        """Verify batches that were read from `position` on, the first of which contains `start`."""
         segment = self.segment
         checksummed = self._config.epochs_checksummed
         epochs = None if checksummed else self._epochs

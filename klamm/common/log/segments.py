@@ -37,12 +37,13 @@ class Segments:
         self._detached: list[Segment] = []
         """Expired segments whose files still exist, the oldest first."""
         self._removing = threading.Lock()
-        """Held while these are deleted. The log's own lock would hold up its flushes meanwhile."""
+        """Held while those files are deleted. Using the log's own lock would delay its flushes."""
         self.seal_closed()
         self.active.indexes.unload()
 
     def __iter__(self) -> Iterator[Segment]:
-        """Those that exist now: another thread may add and remove some meanwhile."""
+        """Iterate over the current segments. Another thread may add or remove some in the
+        meantime."""
         return iter(tuple(self._all))
 
     def __len__(self) -> int:
@@ -87,8 +88,8 @@ class Segments:
         self.active = segment
 
     def remove_all(self) -> None:
-        """Delete the files of all segments, before `begin_anew`. Until then the segments stay in
-        the list: a log that fails in between is still asked for its offsets."""
+        """Delete the files of all segments, before `begin_anew`. The segments stay in the list
+        until then, because a log that fails in between is still asked for its offsets."""
         self.remove_detached()  # A new segment may get one of their names.
         self._remove_files(self._all)
 
@@ -125,7 +126,7 @@ class Segments:
         of the old ones until `remove_replaced`.
 
         Returns:
-            False: The old segments were changed or deleted in the meantime; nothing was done.
+            False if nothing was done because the old segments have since changed or been deleted.
         """
         first = bisect_right(self._bases, new.base_offset) - 1
         behind = first + len(old)
@@ -141,15 +142,15 @@ class Segments:
         return True
 
     def remove_replaced(self) -> None:
-        """Delete the files of segments that were replaced. Necessary before a truncation: otherwise
-        they would be the log's end after a crash."""
+        """Delete the files of replaced segments. This must happen before a truncation, or they
+        would become the end of the log after a crash."""
         if self._replaced:
             self._files.sync_directory(self._directory)
         while self._replaced:
             self._replaced.pop().remove()
 
     def sync(self, end: Offset) -> None:
-        """Make all batches before `end` durable, and the undoing of an append."""
+        """Make all batches before `end` durable, along with any rollback of an append."""
         if self._names_unsynced:
             self._names_unsynced = False  # A new segment may set it again during the sync.
             try:
@@ -167,7 +168,7 @@ class Segments:
         self.durable_end = end
 
     def sync_indexes(self) -> None:
-        """Make the index entries durable that were written so far."""
+        """Make the index entries written so far durable."""
         for segment in self:
             if segment.indexes.unsynced:
                 segment.indexes.sync()

@@ -105,7 +105,7 @@ class SnapshotFiles:
         return tuple(sorted((position for position in found if position is not None), key=_order))
 
     def clean(self) -> None:
-        """Delete files that an earlier process has left unfinished. To be called at the start."""
+        """Delete the files that an earlier process left unfinished. Call this at startup."""
         for name in self._files.list(self._directory):
             if name.endswith((PART_SUFFIX, DELETED_SUFFIX)):
                 self._files.remove(self._directory / name)
@@ -162,7 +162,7 @@ class SnapshotFiles:
         self._files.sync_directory(self._directory)
 
     def delete(self, snapshot_id: OffsetAndEpoch) -> None:
-        """Delete a snapshot, unless it does not exist."""
+        """Delete a snapshot, if it exists."""
         path = self._directory / format_name(snapshot_id)
         if not self._files.exists(path):
             return
@@ -201,7 +201,7 @@ def format_name(snapshot_id: OffsetAndEpoch) -> str:
 
 
 def parse_name(name: str) -> OffsetAndEpoch | None:
-    """The id in the name of a file; None if it is not that of a complete snapshot."""
+    """The snapshot id in a file name, or None if the name is not that of a complete snapshot."""
     match = _NAME.fullmatch(name)
     if match is None:
         return None

@@ -30,8 +30,7 @@ PIECE_RECORDS = 20_000
 
 
 class UnreadableRecordsError(DefiniteError):
-    """The records of a batch cannot be decoded, or have too many bytes, although the log is not
-    damaged."""
+    """A batch's records cannot be decoded or are too large, although the log is not damaged."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -53,8 +52,8 @@ def next_batch(log: Log, timestamp_ms: int, start: Offset) -> tuple[Offset, byte
         start: The offset at which to begin.
 
     Returns:
-        The offset at which to continue, and the batch. It is empty if none of the next HEADERS_MAX
-        batches matches; at the end of the log, there is none.
+        The offset at which to continue, and the batch. The batch is empty if none of the next
+        HEADERS_MAX batches matches, or at the end of the log.
 
     Raises:
         CorruptLogError: The log is damaged.
@@ -88,12 +87,12 @@ def youngest_batch(log: Log) -> bytes:
 
 
 def youngest_header(log: Log, start: Offset) -> tuple[Offset, BatchHeader | None]:
-    """One step of a search for the largest timestamp that leaves out what `youngest_batch` may
-    find: batches before `start`, and batches without records.
+    """Do one step of a search for the largest timestamp. Unlike `youngest_batch`, it ignores
+    batches before `start` and batches without records.
 
     Returns:
-        The offset at which to continue, and the first header with the largest timestamp before
-        that offset. None if no batch there has a timestamp.
+        The offset at which to continue, and the first header with the largest timestamp before that
+        offset, or None if no batch there has a timestamp.
 
     Raises:
         CorruptLogError, StorageError: As `next_batch`.

@@ -13,11 +13,11 @@ from klamm.common.log.records import CorruptBatchError
 def find_damage(
     data: bytes, start: Offset, *, epochs_checksummed: bool, epochs: EpochChain | None = None
 ) -> tuple[int, str] | None:
-    """Find the first damaged batch. Returns its position in `data`, and what is wrong; None if
-    there is none.
+    """Find the first damaged batch. Returns its position in `data` and what is wrong with it, or
+    None.
 
     Args:
-        data: Consecutive batches, of which the first contains `start`.
+        data: Consecutive batches, the first of which contains `start`.
         start: The offset from which the reader wants to read.
         epochs_checksummed: See `LogConfig`.
         epochs: The epochs of the log, if the checksums do not cover them.

@@ -120,7 +120,7 @@ class AccessControlEntry(NamedTuple):
 
 
 class ScramCredential(NamedTuple):
-    """What a server stores of a password (RFC 5802). It cannot be used to log in."""
+    """What a server stores in place of a password (RFC 5802). It cannot be used to log in."""
 
     salt: bytes
     stored_key: bytes

@@ -16,11 +16,11 @@ from collections.abc import Iterable
 from klamm.common.metadata.records import AssignmentCount, AssignmentCountsRecord
 
 LEADERSHIPS_MAX = 32
-"""The counts of earlier leaderships are dropped. One that assigns no replica has no count."""
+"""Counts for older leaderships are dropped. A leadership that assigns no replicas has no count."""
 
 
 def next_record(counts: Iterable[AssignmentCount], leadership_id: int) -> AssignmentCountsRecord:
-    """The record that goes with the next decision of this leadership that assigns replicas."""
+    """The record that accompanies this leadership's next decision to assign replicas."""
     decisions = dict(counts)
     decisions[leadership_id] = decisions.get(leadership_id, 0) + 1
     raised = tuple(AssignmentCount(*item) for item in decisions.items())
@@ -28,5 +28,6 @@ def next_record(counts: Iterable[AssignmentCount], leadership_id: int) -> Assign
 
 
 def includes(counts: Iterable[AssignmentCount], seen: AssignmentCount) -> bool:
-    """Whether metadata with these counts have all assignments up to the one that was `seen`."""
+    """Whether metadata with these counts includes every assignment up to the one that was
+    `seen`."""
     return dict(counts).get(seen.leadership_id, 0) >= seen.decisions

@@ -69,7 +69,8 @@ CONTROLS_OF_A_SNAPSHOT = frozenset(
 _CAUSES_KEPT = 256
 """Cached headers, since a few principals send most requests."""
 _TOPIC_IDS_KEPT = 65_536
-"""Cached topic ids: records name the same ones again and again, and making a UUID is slow."""
+"""The number of cached topic ids. Records name the same ones repeatedly, and creating a UUID is
+slow."""
 _RESOURCE_TYPES: dict[int, ResourceType] = {
     int(resource_type): resource_type for resource_type in ResourceType
 }
@@ -154,11 +155,11 @@ def _check_feature(delta: MetadataDelta, record: FeatureLevelRecord, offset: Off
 
 
 def check_controls(batch: memoryview, known: frozenset[ControlType]) -> None:
-    """Check that this version knows all control records of a batch. To ignore one could mean to
-    follow other rules than the other nodes.
+    """Check that this version knows every control record in a batch. Ignoring one could mean
+    following different rules from the other nodes.
 
     Raises:
-        UnknownRecordError: It does not know one.
+        UnknownRecordError: A control record is unknown.
         CorruptBatchError: The batch is damaged.
     """
     for record in read_records(batch, limit=len(batch)):  # Control batches are not compressed.
@@ -592,5 +593,5 @@ def _topic_id(data: bytes) -> TopicId:
 
 
 def _nodes(ids: Sequence[int]) -> tuple[NodeId, ...]:
-    # Protobuf copies a slice in one call, which is twice as fast as to iterate.
+    # Protobuf copies a slice in one call, which is twice as fast as iterating.
     return tuple(ids[:]) if ids else ()  # type: ignore[arg-type]

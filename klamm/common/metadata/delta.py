@@ -252,7 +252,7 @@ class MetadataDelta:
         return self.image.topics.by_id[topic_id] if changed is None else changed
 
     def _is_known(self, topic_id: TopicId) -> bool:
-        """Whether the id is in use, or was used by a topic that is removed."""
+        """Whether the id is in use, or belonged to a removed topic."""
         changed = topic_id in self.topics_changed or topic_id in self.topics_removed
         return changed or topic_id in self.image.topics.by_id
 

@@ -34,8 +34,8 @@ ALWAYS_ON = {
     "kraft.version": 1,
     "share.version": 2,
 }
-"""Kafka's features for what Klamm always does, with Kafka's levels. Clients are told that they are
-finalized. They are neither in the log nor in registrations, since nothing depends on them."""
+"""Kafka's features for behaviour that Klamm always has, at Kafka's levels. Clients are told that
+they are finalized. Nothing depends on them, so they appear in neither the log nor registrations."""
 
 _LOWEST = {METADATA_VERSION: METADATA_VERSION_MIN}
 """The lowest level is 1 for all other features."""
@@ -64,14 +64,15 @@ def supported() -> Supported:
 
 
 def advertised() -> Supported:
-    """The features that clients are told of, by name: `supported`, and those that are always on."""
+    """The features that are advertised to clients, by name: `supported`, plus those that are always
+    on."""
     always_on = (SupportedFeature(name, 1, level) for name, level in ALWAYS_ON.items())
     return tuple(sorted((*supported(), *always_on)))
 
 
 def lacking(features: Iterable[SupportedFeature], name: str, level: int) -> str | None:
-    """Why a node with these features does not support a level, as the end of a sentence; None if it
-    does."""
+    """Why a node with these features does not support a level, phrased as the end of a sentence, or
+    None if it does."""
     for feature in features:
         if feature.name == name:
             if feature.min_level <= level <= feature.max_level:

@@ -3,8 +3,8 @@
     batches ──▶ records ──▶ delta ──▶ image ──▶ publishers, in their order
     snapshot ─▶ new image ─▶ difference as a delta ─┘
 
-If a publisher fails, or a record cannot be read, the node stops. Otherwise it would continue with a
-different state than its peers, or report changes as applied that it has not applied.
+If a publisher fails or a record cannot be read, the node stops. Otherwise its state would differ
+from its peers', or it would report changes as applied when they were not.
 """
 
 import asyncio
@@ -26,13 +26,13 @@ from klamm.common.turns import Turns
 
 
 class Publisher(Protocol):
-    """Gets every change, synchronously and in order. Must be fast."""
+    """Receives every change, synchronously and in order. It must be fast."""
 
     def publish(self, delta: MetadataDelta, image: MetadataImage) -> None: ...
 
 
 class MetadataLoader:
-    """Holds a node's present image. Must get each batch once, in order."""
+    """Holds a node's current image. It must receive each batch exactly once, in order."""
 
     def __init__(self, publishers: Sequence[Publisher] = ()) -> None:
         self.image: MetadataImage = EMPTY
@@ -93,8 +93,8 @@ class MetadataLoader:
             self._publish(delta, delta.apply(end))
 
     def skip(self, batches: Sequence[memoryview], image: MetadataImage) -> None:
-        """Take `image` as the result of the next batches, without replaying or publishing them. For
-        the node that has written them."""
+        """Accept `image` as the result of the next batches, without replaying or publishing them.
+        This is for the node that wrote them."""
         self.image = image
         self.loaded_bytes += sum(map(len, batches))
         self.last_timestamp_ms = peek_header(batches[-1]).max_timestamp_ms
@@ -105,7 +105,7 @@ class MetadataLoader:
     ) -> None:
         """Replace the image by a snapshot, and publish the difference as one delta.
 
-        The old image stays until the end, and also if `batches` raise an error.
+        The old image stays in place until the end, and is kept if `batches` raises an error.
 
         Raises:
             CorruptSnapshotError: The snapshot is damaged or incomplete.
@@ -129,7 +129,7 @@ class MetadataLoader:
         self._publish(delta, image)
 
     def wake(self) -> None:
-        """Wake the callers of `wait_for` whose offset is included by now."""
+        """Wake the callers of `wait_for` whose offset has been reached."""
         while self._waiting and self._waiting[0][0] <= self.end.offset:
             future = heapq.heappop(self._waiting)[2]
             if not future.done():
@@ -154,8 +154,8 @@ class MetadataLoader:
             raise
 
     def _remove_cancelled(self) -> None:
-        """Remove cancelled entries once they are half of all. Otherwise those for an offset that is
-        never reached would stay for ever."""
+        """Remove cancelled entries once they make up half of the list. Otherwise entries for an
+        offset that is never reached would stay forever."""
         if 2 * self._cancelled_count > len(self._waiting):
             self._waiting = [waiter for waiter in self._waiting if not waiter[2].done()]
             heapq.heapify(self._waiting)

@@ -36,8 +36,7 @@ from klamm.common.metadata.records import (
 from klamm.common.persistent_map import Map
 
 PARTITIONS_MAX = 100
-"""Partitions in one record. Encoding one record is the longest time without a pause for other
-tasks."""
+"""The most partitions in one record. Other tasks cannot run while a record is being encoded."""
 
 
 def records(image: MetadataImage) -> Iterator[MetadataRecord]:

@@ -43,9 +43,9 @@ BATCH_RECORDS_MAX = 250
 """A batch also ends after this many records."""
 
 FIRST_BATCH_BYTES_MAX = 32 * 1024 * 1024
-"""The most that is read of a snapshot's first batch, which contains the voters. It usually has less
-than a kilobyte, but endpoints were once limited only by the size of a request: 2 MiB for each of up
-to 15 voters."""
+"""The most that is read of a snapshot's first batch, which contains the voters. It is usually under
+a kilobyte, but endpoints were once limited only by the size of a request: 2 MiB for each of up to
+15 voters."""
 
 
 def image_batches(
@@ -187,7 +187,7 @@ def last_timestamp_ms(first_batch: bytes | memoryview) -> int:
 
 
 def check_file_format(path: Path, first_batch: bytes) -> None:
-    """Refuse a snapshot or a backup of another data format. Damage is left to its reader.
+    """Reject a snapshot or backup in another data format. Detecting damage is left to its reader.
 
     Raises:
         FormatError.

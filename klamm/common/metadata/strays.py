@@ -24,7 +24,7 @@ def is_foreign(
     log_dirs: Collection[DirectoryId],
     stored: Iterable[TopicId],
 ) -> bool:
-    """Whether the broker has partitions, and `image` knows neither its log directory nor any of
+    """Whether the broker has partitions, yet `image` knows neither its log directory nor any of
     their topics.
 
     Args:

@@ -10,7 +10,7 @@ _LEGAL_NAME = re.compile(r"[a-zA-Z0-9._-]+")
 
 
 def violation(name: str) -> str | None:
-    """Why a topic cannot have this name; None if it can."""
+    """Why a topic cannot have this name, or None if it can."""
     if not name:
         return "the name is empty"
     if name in (".", ".."):

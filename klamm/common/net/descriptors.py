@@ -21,7 +21,8 @@ from typing import Any
 from klamm.common.errors import lacks_descriptor
 
 RESERVE = 128
-"""Descriptors that connections cannot use; with a low limit, a quarter of it."""
+"""The number of descriptors that connections may not use, or a quarter of the limit if that is
+low."""
 
 OPEN_MAX = 10_240
 """The soft limit on macOS, where the hard limit is infinite but the soft one must not be: see
@@ -38,8 +39,8 @@ PAUSE_S = 0.5
 class ListeningSocket(socket.socket):
     """A listening socket that fails only once when too many files are open.
 
-    asyncio handles an error by trying again at once, up to ACCEPTED_AT_ONCE times, and for each
-    error once more after a second. So there were thousands of errors after ten seconds.
+    asyncio handles an error by retrying immediately, up to ACCEPTED_AT_ONCE times, and then once
+    more per error a second later. That added up to thousands of errors within ten seconds.
     """
 
     _again_s = 0.0
@@ -104,8 +105,8 @@ def raise_limit() -> None:
 
 
 def connections_max(wanted: int) -> int:
-    """The limit for a server that counts its connections itself: `wanted`, but at most half of the
-    open files."""
+    """The connection limit for a server that counts its own: `wanted`, but at most half of the
+    limit on open files."""
     soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     return wanted if soft == resource.RLIM_INFINITY else min(wanted, soft // 2)
 
@@ -120,7 +121,7 @@ def are_scarce(transport: asyncio.BaseTransport) -> bool:
 
 
 def is_reserved(number: int) -> bool:
-    """Whether a descriptor is one of the last, which are not for connections."""
+    """Whether a descriptor is one of the highest, which connections may not use."""
     soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     return soft != resource.RLIM_INFINITY and number >= soft - _reserve(soft)
 

@@ -27,7 +27,8 @@ REQUEST_TIMEOUT_S = 5.0
 CONNECTIONS_MAX = 128
 """Nobody logs in here, so all connections are `Strangers`."""
 SCRAPES_MAX = 64
-"""Requests for metrics that wait for their turn, which they do even if their client has left."""
+"""The most scrapes that may wait for their turn. They keep waiting even if their client has
+left."""
 BACKLOG = 100
 """Connections that the kernel queues until they are accepted."""
 
@@ -67,7 +68,7 @@ class HealthServer:
         self._formatting = asyncio.Lock()
 
     async def start(self, host: str, port: int, tls: ssl.SSLContext | None = None) -> int:
-        """Start to listen, and return the port. Without `tls`, in plain text.
+        """Start listening, and return the port. Without `tls`, the server uses plain text.
 
         Raises:
             StartError: The address cannot be used.
@@ -108,7 +109,7 @@ class HealthServer:
         )
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        # So that `drain` waits until all is sent, and no connection outlasts its deadline.
+        # Make `drain` wait until everything is sent, so that no connection outlasts its deadline.
         writer.transport.set_write_buffer_limits(high=1, low=0)
         try:
             async with asyncio.timeout(REQUEST_TIMEOUT_S):
@@ -154,7 +155,7 @@ class HealthServer:
     async def _metrics(self) -> _Answer:
         if self._scrapes.locked():
             return _Answer("503 Service Unavailable", b"too many requests for metrics\n")
-        # Only one thread at a time, since others flush the log.
+        # Use one thread at a time, because the others flush the log.
         async with self._scrapes, self._formatting:
             text = await asyncio.to_thread(self._pages.metrics())
         return _Answer("200 OK", text, self._pages.metrics_content_type)

@@ -22,7 +22,7 @@ from klamm.common.protocol.schema import Buffer
 from klamm.common.security import certificates, scram
 
 FRAME_BYTES_MAX = 128 * 1024 * 1024
-"""More than the largest response with one batch beyond its limit."""
+"""Larger than any response, even one that exceeds its size limit by a batch."""
 
 _SIZE_BYTES = 4
 
@@ -178,7 +178,8 @@ class KafkaLink(asyncio.BufferedProtocol):
     # Called by the event loop.
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._transport = cast("asyncio.Transport", transport)  # Those of uvloop are no subclass.
+        # uvloop's transports are not subclasses.
+        self._transport = cast("asyncio.Transport", transport)
 
     def get_buffer(self, sizehint: int) -> memoryview:
         if self._frame is None:

@@ -111,8 +111,8 @@ async def _addresses(listener: Listener) -> list[tuple[socket.AddressFamily, str
 def _bind(
     family: socket.AddressFamily, address: str, port: int, send_bytes: int, receive_bytes: int
 ) -> ListeningSocket:
-    # With IPPROTO_TCP asyncio disables Nagle's algorithm for accepted connections. Otherwise
-    # pipelined responses are delayed by 40 ms, until the client's acknowledgement.
+    # With IPPROTO_TCP, asyncio disables Nagle's algorithm for accepted connections. Otherwise
+    # pipelined responses would wait 40 ms for the client's acknowledgement.
     made = ListeningSocket(family, socket.SOCK_STREAM, socket.IPPROTO_TCP)
     try:
         # Allows a restarted broker to reuse its port at once. Two listening sockets are still

@@ -45,20 +45,21 @@ class _Name:
 async def wait_moved(
     host: str, ip: str | None = None, is_connected: Callable[[], bool] = lambda: False
 ) -> None:
-    """Wait until `host` resolves to other IP addresses than before, or resolves again after it did
-    not. Unless it `is_name`, that is never.
+    """Wait until `host` resolves to different IP addresses than before, or resolves again after
+    failing to. This never returns unless `is_name(host)`.
 
     Args:
-        host: The name.
-        ip: The address of an open connection. If given, wait until the name resolves without it.
-        is_connected: While this is true, a failed lookup changes nothing: a name server that fails
-            for a moment is no reason to replace a connection.
+        host: The host name.
+        ip: The address of an open connection. If given, wait until the name no longer resolves to
+            it.
+        is_connected: While this is true, failed lookups are ignored, because a brief name server
+            outage is no reason to replace a connection.
     """
     if not is_name(host):
         await asyncio.get_running_loop().create_future()
     before = frozenset([ip]) if ip else await _look_up(host)
     while True:
-        # All who wait wake up together, and share one lookup.
+        # All waiters wake up together and share one lookup.
         await asyncio.sleep(INTERVAL_S - time.monotonic() % INTERVAL_S)
         found = await _look_up(host)
         if found and found.isdisjoint(before) and (before or not is_connected()):
@@ -68,8 +69,8 @@ async def wait_moved(
 
 
 async def connect(host: str, attempt: Callable[[], Awaitable[Connection]]) -> Connection:
-    """The result of `attempt`, which connects to `host`. It begins anew if the name moves
-    meanwhile, because an address that nobody has any more may not even refuse connections."""
+    """Return the result of `attempt`, which connects to `host`. The attempt is restarted if the
+    name moves in the meantime, because an abandoned address may not even refuse connections."""
     while is_name(host):
         limit = asyncio.timeout(None)
         watch = asyncio.create_task(_expire_when_moved(host, limit))
@@ -90,7 +91,8 @@ async def _expire_when_moved(host: str, limit: asyncio.Timeout) -> None:
 
 
 def is_name(host: str) -> bool:
-    """Whether `host` can get another IP address: it is none itself, and it is not localhost."""
+    """Whether `host` can move to another IP address, which is true unless it is an IP address or
+    localhost."""
     try:
         ipaddress.ip_address(host)
     except ValueError:

@@ -22,8 +22,8 @@ from contextlib import suppress
 from klamm.common.net import descriptors
 
 TLS_BUFFER_BYTES = 32 * 1024
-"""The buffer of a TLS connection, from its first byte on. asyncio's default is 256 KiB: three
-thousand clients that had sent nothing took a gigabyte."""
+"""The size of a TLS connection's buffer, which is allocated immediately. With asyncio's default of
+256 KiB, three thousand clients that had sent nothing took a gigabyte."""
 
 TLS_UNSENT_BYTES_MAX = 512 * 1024
 """Limit for encrypted bytes that wait for a full socket. Servers stop writing at half of this, but
@@ -32,18 +32,19 @@ OpenSSL does not: it responds to every attempt to renegotiate with an alert."""
 TLS_SHUTDOWN_TIMEOUT_S = 2.0
 
 SCARCE_COUNT_MAX = 8
-"""The strangers of a server while only reserved descriptors are left: enough for health checks."""
+"""How many strangers a server allows while only reserved descriptors are left: enough for health
+checks."""
 
 
 class Strangers:
-    """The strangers of one server, which calls `on_closed` for each connection that it closes or
-    loses."""
+    """Tracks one server's strangers. The server calls `on_closed` for each connection that it
+    closes or loses."""
 
     def __init__(self, count_max: int) -> None:
-        """With a low limit for open files, they get at most a quarter of them."""
+        """If the limit on open files is low, strangers get at most a quarter of it."""
         self._count_max = descriptors.connections_max(2 * count_max) // 2
         self._hosts: dict[asyncio.Transport, object] = {}
-        """The address of each connection's client, the oldest first."""
+        """The client address of each connection, oldest first."""
 
     def add(self, transport: asyncio.BaseTransport) -> None:
         """Count a connection that was just accepted."""
@@ -68,8 +69,8 @@ class Strangers:
         vars(transport).pop("_read_ready_cb", None)
 
     def close_one(self) -> bool:
-        """Close the oldest connection of the host that has the most, so that a flood displaces only
-        itself. Returns False if there is no stranger."""
+        """Close the oldest connection from the host that has the most, so that a flood displaces
+        only itself. Returns False if there are no strangers."""
         self._forget_closed()
         if not self._hosts:
             return False
@@ -130,12 +131,12 @@ class TlsServerProtocol(SSLProtocol):
 
     max_size = TLS_BUFFER_BYTES
     _incoming: ssl.MemoryBIO
-    """Of the base class: what the socket has received, and OpenSSL has not read yet."""
+    """From the base class: data that the socket has received but OpenSSL has not read yet."""
     _outgoing: ssl.MemoryBIO
-    """Of the base class: what OpenSSL has written, and the socket has not got yet."""
+    """From the base class: data that OpenSSL has written but the socket has not taken yet."""
     _state: SSLProtocolState
     _ssl_reading_paused: bool
-    """Of the base class: it has paused the socket, because `_incoming` is full."""
+    """From the base class: whether it has paused the socket because `_incoming` is full."""
 
     def __init__(
         self,
@@ -151,11 +152,10 @@ class TlsServerProtocol(SSLProtocol):
         Args:
             inner: Gets the connection after the handshake.
             on_accepted: Gets the TCP connection before the handshake, and may abort it.
-            on_closed: Gets the error with which that has ended, also if `inner` never got it.
+            on_closed: Gets the error that ended it, even if `inner` never received it.
             take_turn: Runs one step of TLS, now or later. A step can take milliseconds, even after
                 the handshake: one read can contain a thousand key updates.
-            is_stranger: Whether the steps after the handshake still have to take turns.
-        """
+            is_stranger: Whether the steps after the handshake still have to take turns."""
         super().__init__(
             asyncio.get_running_loop(),
             inner,
@@ -243,6 +243,6 @@ class TlsServerProtocol(SSLProtocol):
         super().connection_lost(exc)
         self._on_closed(exc)
         if exc is not None:
-            # The error of a handshake is in a reference cycle with this object, which has 80 KB of
-            # memory, but few objects. So Python would collect it very late.
+            # A handshake error forms a reference cycle with this object, which holds 80 KB of
+            # memory in only a few objects, so Python would collect it very late.
             exc.__traceback__ = None

@@ -19,15 +19,15 @@ from collections.abc import Callable
 from klamm.common.turns import TURN_MS
 
 TURN_S_MAX = TURN_MS / 1_000
-"""Seconds that requests of all connections may take in one iteration of the loop. A request that
-has begun is finished."""
+"""How many seconds all connections' requests may take in one iteration of the loop. A request that
+has started is always finished."""
 
 REQUESTS_MAX = 32
 """Requests of one connection that are handled in one iteration."""
 
 SHARE = 8
-"""The same while other connections wait. Apache Kafka takes one request at a time; here it is more,
-because responses that are ready together are sent together, which is cheaper."""
+"""Replaces REQUESTS_MAX while other connections are waiting. Apache Kafka takes one request at a
+time, but taking more lets responses be sent together, which is cheaper."""
 
 
 class ConnectionTurns:
@@ -45,8 +45,8 @@ class ConnectionTurns:
         """Whether `_serve` is calling the connections that waited."""
 
     def share(self) -> int:
-        """Returns how many requests the calling connection may handle now, for at most TURN_S_MAX.
-        0: it has to call `wait`."""
+        """Return how many requests the calling connection may handle now, within TURN_S_MAX. If the
+        result is 0, it must call `wait`."""
         if self._is_serving:
             return SHARE if self._waiting else REQUESTS_MAX
         return 0 if self._waiting or self._spent_s >= TURN_S_MAX else REQUESTS_MAX
@@ -55,7 +55,8 @@ class ConnectionTurns:
         """Add the time that handling requests has taken."""
         before_s = self._spent_s
         self._spent_s = self._spent_s + seconds
-        if before_s < TURN_S_MAX / 2 <= self._spent_s:  # Not always: `call_soon` is expensive.
+        # Only when needed, because `call_soon` is expensive.
+        if before_s < TURN_S_MAX / 2 <= self._spent_s:
             self._loop.call_soon(self._on_turn)
 
     def _on_turn(self) -> None:

@@ -11,8 +11,8 @@ NEVER = VERSION_MAX + 1
 
 
 class ApiKey(IntEnum):
-    """For each API its key, first and last version, and the first flexible version: that with
-    compact lengths and tagged fields (KIP-482)."""
+    """Each API's key, its first and last version, and its first flexible version, which has compact
+    lengths and tagged fields (KIP-482)."""
 
     versions: range
     flexible_version: int

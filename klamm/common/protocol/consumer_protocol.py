@@ -51,8 +51,8 @@ def subscription(metadata: bytes) -> Subscription | None:
 
 
 def subscribed_topics(metadata: bytes) -> list[str] | None:
-    """The topics in a member's metadata; None if it is not in this format. As in Kafka, it needs
-    only the fields of version 0, whichever version it states."""
+    """The topics in a member's metadata, or None if it is not in this format. As in Kafka, only the
+    fields of version 0 are required, whichever version the metadata states."""
     try:
         return _FIRST_SUBSCRIPTION.read(metadata).topics
     except MalformedFrameError:
@@ -68,7 +68,7 @@ def assignment(data: bytes) -> list[TopicPartitions]:
 
 
 def has_user_data(data: bytes) -> bool:
-    """Whether an assignment has data of its assignor besides the partitions."""
+    """Whether an assignment includes data from its assignor as well as the partitions."""
     try:
         return bool(_ASSIGNMENT.read(data).user_data)
     except MalformedFrameError:

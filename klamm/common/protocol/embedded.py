@@ -27,8 +27,8 @@ class Embedded(Generic[Message]):
         is_flexible: bool = False,
         from_client: bool = False,
     ) -> None:
-        """`from_client`: it is read as leniently as a request, and a later version as the last one,
-        to which it can only have added fields."""
+        """With `from_client`, the struct is read as leniently as a request. A later version is then
+        read as the last known one, since it can only have added fields."""
         self._cls = cls
         self._last_version = last_version
         self._is_flexible = is_flexible

@@ -22,5 +22,5 @@ class UnsupportedVersionError(DefiniteError):
 class UnwritableMessageError(KlammError):
     """A value cannot be encoded in this version, such as a string over 32,767 bytes, or null.
 
-    This is a bug of the program that has created the message.
+    This is a bug in the code that created the message.
     """

@@ -48,9 +48,9 @@ from klamm.common.protocol.varint import (
 )
 
 ELEMENTS_MAX = 200_000
-"""Limit for the structs, strings and tagged fields in all arrays of one message; in a request, also
-for the numbers. Each takes half a microsecond and up to a hundred bytes of memory, but may be only
-two bytes of a frame."""
+"""The limit on the structs, strings and tagged fields in all arrays of one message. In a request,
+numbers count too. Each element takes half a microsecond and up to a hundred bytes of memory, yet
+may occupy only two bytes of a frame."""
 
 UUIDS_CACHED_MAX = 4_096
 
@@ -92,8 +92,10 @@ def compile_reader(
 ) -> Reader:
     """Generate a reader. It returns a complete message, or raises one of READ_ERRORS.
 
-    `from_client`: it accepts what Kafka accepts (see above), and the numbers in arrays count as
-    elements, too. A request may ask something about each, for example the offset of a partition."""
+    With `from_client`, the reader accepts whatever Kafka accepts (see above), and the numbers in
+    arrays count as elements, because a request may ask for something about each one, such as a
+    partition's offset.
+    """
     generator = _ReaderGenerator(layout, traced, from_client)
     reader: Reader = generator.compile(description)
     return reader

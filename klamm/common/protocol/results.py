@@ -52,8 +52,8 @@ def _results_of(request: StructLayout, response: StructLayout) -> Results | None
 
 @cache
 def error_finder(api_key: int, api_version: int) -> Callable[[Any], Sequence[int]]:
-    """A function that lists the error codes in a response of this version, other than NONE: that
-    of the whole response, and that of each result, such as a partition.
+    """Return a function that lists the error codes other than NONE in a response of this version,
+    both at the top level and in each result, such as a partition.
 
     It is generated like the writers, because a broker calls it for every response.
     """

@@ -121,7 +121,7 @@ NO_VERSIONS = Versions(VERSION_MAX + 1, VERSION_MAX)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Wire:
-    """What a field's annotation does not tell."""
+    """What a field's annotation does not say."""
 
     versions: Versions
     nullable: Versions | None
@@ -138,8 +138,8 @@ WIRE = "wire"
 
 @dataclass_transform(kw_only_default=True)
 def message(cls: type[_Message]) -> type[_Message]:
-    """As `dataclass(slots=True, kw_only=True)`, in half of the time: that compiles three methods
-    and a docstring for each class. A broker creates some 300 of them when it starts."""
+    """Like `dataclass(slots=True, kw_only=True)`, which compiles three methods and a docstring for
+    each class, but twice as fast. A broker creates some 300 of these classes at startup."""
     cls.__doc__ = cls.__doc__ or cls.__name__
     cls.__eq__ = _is_equal  # type: ignore[method-assign]  # As dataclasses do.
     cls.__repr__ = _represent  # type: ignore[method-assign]

@@ -18,8 +18,8 @@ os.environ.setdefault("GRPC_VERBOSITY", "NONE")
 import grpc.aio
 
 REQUEST_BYTES_MAX = 2 * 1024 * 1024
-"""A change of 10,000 partitions has about 1 MiB. Deserializing as many empty rows as fit into a
-request takes 0.1 s per MiB, and nothing else runs on the event loop meanwhile."""
+"""A change to 10,000 partitions takes about 1 MiB. Deserializing a request full of empty rows takes
+0.1 s per MiB, during which nothing else runs on the event loop."""
 
 RESPONSE_BYTES_MAX = 16 * 1024 * 1024
 """More than the 8 MiB of records that one Fetch response of the metadata log may have."""
@@ -35,11 +35,11 @@ CONNECT_TIMEOUT_MS = 1_000
 """For one attempt: a few round trips to a distant node, on a busy machine."""
 
 SLOW_CONNECT_TIMEOUT_MS = 6_000
-"""For the attempts of `Transport.connect_slowly`: a round trip for TCP, and all the time that a
+"""The timeout for `Transport.connect_slowly`: one round trip for TCP, plus all the time that a
 server allows for the handshakes."""
 
 KEEPALIVE_TIME_MS = 5_000
-"""Between two pings on a connection, from either end, also if there are no calls."""
+"""The interval between pings from either end of a connection, even if there are no calls."""
 
 KEEPALIVE_TIMEOUT_MS = 3_000
 """A connection without a response to a ping for this time is closed."""
@@ -49,11 +49,12 @@ PING_STRIKES_MAX = 10
 gRPC's default is 2, but the pings of a node that was paused may arrive together."""
 
 CONNECTIONS_MAX = 512
-"""For one server. A hundred brokers have a few each.
+"""The limit for one server. Each of a hundred brokers has a few connections.
 
-grpcio accepts new connections sooner than it handles them, and all others wait meanwhile. With
-4,096, a client that opened and closed connections in a loop delayed them by more than 5 s, and an
-active controller lost its leadership."""
+grpcio accepts new connections faster than it handles them, and everything else waits in the
+meantime. With a limit of 4,096, a client that opened and closed connections in a loop delayed the
+others by more than 5 s, and an active controller lost its leadership.
+"""
 
 CALLS_MAX = 512
 """Concurrent calls on a connection; others wait at the client. A broker has about four, and one for
@@ -124,8 +125,8 @@ SERVER_OPTIONS: Options = (
 
 
 def broker_agent(cluster_id: str) -> str:
-    """The first word in the user agent of a broker's channels. That is the only header which gRPC
-    adds to each call by itself, and it lets the controllers of other clusters refuse the calls."""
+    """The first word of the user agent on a broker's channels, which lets the controllers of other
+    clusters reject its calls. It is the only header that gRPC adds to every call by itself."""
     return BROKER_AGENT + quote(cluster_id)
 
 
@@ -138,12 +139,12 @@ def open_channel(
 ) -> grpc.aio.Channel:
     """Open a channel to `host:port`, in plain text if there are no credentials.
 
-    It connects at its first call. The caller has to close it or let go of it. Closing raises
-    CancelledError in all tasks that wait for its calls.
+    The channel connects on its first call. The caller must close it or drop its reference. Closing
+    raises CancelledError in every task that is waiting for one of its calls.
 
     Args:
-        more_options: They replace those of CHANNEL_OPTIONS with the same names.
-        main_port: The port by which the proxy knows the node, if `address` has another one.
+        more_options: These override the CHANNEL_OPTIONS with the same names.
+        main_port: The port by which the proxy knows the node, if `address` has a different one.
     """
     proxy = os.environ.get(PROXY_VARIABLE)
     if proxy and main_port is not None:

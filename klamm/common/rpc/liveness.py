@@ -26,7 +26,7 @@ PING_INTERVAL_MS = 150
 """The interval of the server's pings."""
 
 CALLER_PING_AFTER_MS = 250
-"""The caller sends a ping if it has received none for this time. That has to be rare, because gRPC
+"""The caller sends a ping if it has received none for this long. That must be rare, because gRPC
 lets a caller send only one ping per second."""
 
 PING_TIMEOUT_MS = 400
@@ -34,14 +34,15 @@ PING_TIMEOUT_MS = 400
 longer than this is too slow for pings, and only the usual timeouts apply to it."""
 
 PINGS_END_MS = CALLER_PING_AFTER_MS + PING_TIMEOUT_MS
-"""The longest time from the loss of a machine until the other end has closed the connection."""
+"""The longest time between losing a machine and the other end closing the connection."""
 
 PINGS_RETRY_MS = 1_000
 """The pause after a controller has responded, but its liveness port could not be used."""
 
 PINGS_REOPEN_MS = 250
-"""The least time from the end of a broker's pings until it is lost. A healthy broker reconnects
-meanwhile; and if the controller itself is cut off, the pings of the other brokers end, too."""
+"""The minimum time between the end of a broker's pings and declaring it lost. A healthy broker
+reconnects within this time, and if it is the controller that is cut off, the other brokers' pings
+end too."""
 
 PINGS_TOGETHER_MS = 1_000
 """Pings of several brokers that end within this time may have ended for the same reason."""
@@ -53,15 +54,15 @@ off for each connection separately, so one may work seconds before another does.
 # ── Silence ───────────────────────────────────────────────────────────────────────────────────────
 
 HEARTBEAT_INTERVAL_MS = 200
-"""The interval of a broker's heartbeats, unless it has Kafka's timing and wants no lease. Also
-without pings, since the controller may see them end later than the broker does."""
+"""The interval between a broker's heartbeats, unless it uses Kafka's timing and wants no lease. It
+applies even without pings, since the controller may see them end later than the broker does."""
 
 BROKER_SILENCE_MS = 850
 """A broker whose pings have ended is lost this long after its last heartbeat."""
 
 FOLLOWER_FETCH_WAIT_MS = 200
-"""The longest time for which the quorum's leader holds a fetch that finds no records, unless it has
-Kafka's timing."""
+"""The longest that the quorum's leader holds a fetch that finds no records, unless it uses Kafka's
+timing."""
 
 LEADER_SILENCE_MS = 500
 """A leader whose pings have ended is lost when a fetch has had no response for this time."""
@@ -72,7 +73,7 @@ PROBE_TIMEOUT_MS = 1_000
 """For one attempt to connect to a broker's Kafka port."""
 
 PROBE_PAUSES_MS = (0, 5, 20, 50, 100, 200)
-"""The pauses before the attempts to find that port closed: a process may close it last."""
+"""The pauses between attempts to find that port closed, since a dying process may close it last."""
 
 # ── Leases ────────────────────────────────────────────────────────────────────────────────────────
 
@@ -80,7 +81,7 @@ LEASE_MS = 400
 """The duration of a broker's lease, in which it acknowledges `acks=1` without its followers."""
 
 LEASE_COPY_MS = 100
-"""The time after the end of a lease in which followers copy what their leader has acknowledged."""
+"""How long after a lease ends the followers have to copy what their leader acknowledged."""
 
 LEASE_WANTED_MS = 10_000
 """A broker asks for a lease for this long after a write with `acks=1`. Each lease costs the
@@ -147,5 +148,5 @@ CHANNEL_OPTIONS = (
 )
 
 FOLLOWER_SILENCE_MS = 10_000
-"""A partition leader resigns when the fetches of all its broker's followers are this late. That is
-longer than the default session timeout, so followers that have died are fenced first."""
+"""A partition leader resigns when all of its broker's followers have been silent for this long.
+That is longer than the default session timeout, so dead followers are fenced first."""

@@ -56,23 +56,23 @@ VIOLATIONS_MAX = 100
 """Limit for the field violations in a response. A request may have thousands of invalid entries."""
 
 NEVER_SENT = ("failed to connect to all addresses", "errors resolving", "DNS resolution failed")
-"""Messages of grpcio for UNAVAILABLE if there was no connection, so that nothing was sent."""
+"""grpcio's messages for UNAVAILABLE when there was no connection, so nothing was sent."""
 
 REFUSED_STREAM = "Received RST_STREAM with error code 7"
-"""Message of grpcio for UNAVAILABLE if a connection has too many calls. No handler has run (RFC
+"""grpcio's message for UNAVAILABLE when a connection has too many calls. No handler has run (RFC
 9113, section 8.7)."""
 
 NEVER_HANDLED = "CANCELLED"
-"""Message of grpcio for CANCELLED if a server stopped before the handler ran. If it had run, the
+"""grpcio's message for CANCELLED when a server stopped before the handler ran. If it had run, the
 code would be UNAVAILABLE."""
 
 REQUEST_TOO_LARGE = (
     "CLIENT: Sent message larger than max",
     "SERVER: Received message larger than max",
 )
-"""Messages of grpcio for RESOURCE_EXHAUSTED if the request is too large, so that no handler has
-run. For a response that is too large, CLIENT and SERVER are exchanged. Old versions such as 1.62
-name neither, so with them the error is indefinite."""
+"""grpcio's messages for RESOURCE_EXHAUSTED when the request is too large, so no handler has run. If
+the response is too large, CLIENT and SERVER are swapped. Old versions such as 1.62 name neither, so
+with them the error is indefinite."""
 
 _CLOSED_AT_ONCE = (
     "the connection was closed before the handshake (usually the controller is down, and a relay "
@@ -91,7 +91,7 @@ _PROBLEMS = (
     ),
     ("UNAVAILABLE: failed to connect.*(Socket closed|reset by peer|Broken pipe)", _CLOSED_AT_ONCE),
 )
-"""Patterns for the errors of grpcio, and the same in fewer words."""
+"""Patterns for grpcio's errors, each with a shorter wording."""
 
 
 class BadRequestError(DefiniteError):

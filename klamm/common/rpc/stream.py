@@ -30,7 +30,7 @@ class MessageStream(Generic[Req, Res]):
         """`host:port` of the server."""
 
     async def send(self, request: Req) -> None:
-        """Send a request. That it returns does not mean that the server has read it.
+        """Send a request. The server may not have read it yet when this returns.
 
         Raises:
             KlammError: The server ended the stream with this error, or ConnectionLostError.

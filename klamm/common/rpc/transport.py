@@ -31,10 +31,12 @@ from klamm.v1.controller_pb2_grpc import LivenessServiceStub
 _log = logs.logger(__name__)
 
 FAILURES_BEFORE_WARNING = 5
-"""Attempts in a row to reach a liveness port. One may fail because a machine is busy."""
+"""Consecutive attempts to reach a liveness port. A single one may fail because a machine is
+busy."""
 
 _POLL_S = 0.1
-"""Between two looks at a channel's state. A cancelled wait for a change would keep it open."""
+"""How often a channel's state is polled. Waiting for a change instead would keep the channel open
+after the wait is cancelled."""
 
 _PORT_UNREACHABLE = (
     f"there was no connection within {liveness.PING_TIMEOUT_MS} ms, so the link or the name server "
@@ -52,8 +54,9 @@ class Transport:
     def __init__(self, config: TlsConfig | None = None, cluster_id: str = "") -> None:
         """
         Args:
-            config: None stands for plain text.
-            cluster_id: A broker's. The controllers of other clusters then refuse its calls.
+            config: The TLS settings, or None for plain text.
+            cluster_id: A broker's cluster id, which makes the controllers of other clusters reject
+                its calls.
 
         Raises:
             StartError: A key or a certificate cannot be used.
@@ -78,8 +81,8 @@ class Transport:
         return material.certificates
 
     def open_channel(self, address: str) -> grpc.aio.Channel:
-        """Open a channel to `host:port`. It connects at its first call. The caller has to close it
-        or let go of it; see `channel.open_channel`."""
+        """Open a channel to `host:port`, which connects on its first call. The caller must close it
+        or drop its reference (see `channel.open_channel`)."""
         return self._open(address, ())
 
     def _open(self, address: str, more_options: channel.Options) -> grpc.aio.Channel:
@@ -101,8 +104,8 @@ class Transport:
         one, and would notice a healed cut seconds later.
 
         Returns:
-            A connected channel to replace `usual`, if only the long attempt succeeds. It
-            `is_outdated` when it loses its connection. Otherwise None, after a pause.
+            A connected channel to replace `usual`, if the long attempt was the only one to succeed.
+            That channel `is_outdated` once it loses its connection. Otherwise None, after a pause.
         """
         states = grpc.ChannelConnectivity
         await asyncio.sleep(_POLL_S)
@@ -115,7 +118,7 @@ class Transport:
         is_connected = slow.get_state() is states.READY
         if not is_connected:
             await slow.close()
-        # If the node has only come back, the next short attempt succeeds, too.
+        # If the node has merely come back, the next short attempt succeeds too.
         await asyncio.sleep((channel.CONNECT_TIMEOUT_MS + 2 * channel.RECONNECT_MS) / 1_000)
         if not is_connected or usual.get_state() is states.READY:
             return None
@@ -134,8 +137,8 @@ class Transport:
             usual: A channel to that address. This waits until it is connected.
 
         Yields:
-            None, after a pause for the next attempt, if connecting fails, takes too long, or
-            reaches another controller.
+            The channel. If connecting fails, takes too long or reaches another controller, it
+            yields None instead, after pausing before the next attempt.
         """
         async with AsyncExitStack() as stack:
             pause_ms = liveness.PINGS_RETRY_MS
@@ -195,8 +198,8 @@ class Transport:
     async def wait_lost(
         self, address: str, usual: grpc.aio.Channel, on_connected: Callable[[], None]
     ) -> bool:
-        """Wait until a controller no longer responds to pings. The arguments are those of `pinged`.
-        Returns False if there was no connection; then `on_connected` was not called."""
+        """Wait until a controller stops responding to pings. The arguments are as for `pinged`.
+        Returns False, without having called `on_connected`, if there never was a connection."""
         async with self.pinged(address, usual) as opened:
             if opened is None:
                 return False
@@ -241,7 +244,8 @@ class Transport:
         await asyncio.get_running_loop().create_future()  # Without TLS there are no files.
 
     async def explain(self, address: str) -> str:
-        """Why TLS or its absence prevents a connection to `host:port`; empty if it does not."""
+        """Explain how TLS, or the lack of it, prevents a connection to `host:port`. Returns "" if
+        it does not."""
         return await handshake.explain(address, self._config, self._material)
 
 

@@ -38,8 +38,8 @@ CACHED_MAX = 10_000
 """Results that are cached, because clients need the same permissions for every request."""
 
 CACHED_NAME_CHARACTERS_MAX = 256
-"""Longer names are not cached, since clients could fill the memory with them. No resource has a
-longer name."""
+"""Longer names are not cached, since clients could fill the memory with them. No real resource has
+a longer name."""
 
 _IMPLIED = {
     AclOperation.DESCRIBE: {
@@ -119,8 +119,8 @@ class _Index:
         self.literal: dict[str, _Pattern] = defaultdict(_Pattern)
         self.prefixed: dict[str, _Pattern] = defaultdict(_Pattern)
         self.lengths: set[int] = set()
-        """Lengths of all prefixes. To find the ACLs for a name, it is looked up cut to each length,
-        which is quick even with thousands of prefixes."""
+        """The lengths of all prefixes. A name's ACLs are found by looking it up truncated to each
+        length, which is quick even with thousands of prefixes."""
 
     def add(self, entry: AccessControlEntry) -> None:
         if entry.pattern_type is PatternType.PREFIXED:
@@ -169,7 +169,7 @@ class Authorizer:
 
     @property
     def acls(self) -> Acls:
-        """The present ACLs: the same object for as long as they do not change."""
+        """The current ACLs. It returns the same object for as long as they do not change."""
         return self._latest()
 
     def is_super_user(self, who: Requester) -> bool:
@@ -200,7 +200,7 @@ class Authorizer:
     def allows_any(
         self, who: Requester, operation: AclOperation, resource_type: AclResourceType
     ) -> bool:
-        """Whether there could be a resource of this type with which the user may do this. It need
+        """Whether the user may do this with at least one possible resource of this type, which need
         not exist."""
         return self._cached((who, operation, resource_type, _Scope.ANY, ""))
 
@@ -299,8 +299,9 @@ def _fits(entry: AccessControlEntry, who: Requester) -> bool:
 
 @lru_cache(CACHED_MAX)
 def _includes(acl_host: str, address: str) -> bool:
-    """Whether an ACL's host is this address in any notation, or a network such as 10.0.0.0/8 that
-    contains it. Cached, because parsing an address takes longer than all the rest."""
+    """Whether an ACL's host is this address, in any notation, or a network such as 10.0.0.0/8 that
+    contains it. The result is cached, because parsing an address takes longer than everything
+    else."""
     if "/" not in acl_host:
         return normal_address(acl_host) == address
     try:

@@ -37,7 +37,7 @@ Stamp = tuple[int, int, int] | None
 class Certificates:
     """The last good key and certificates of one `TlsConfig`. Get it from `of`.
 
-    Its synchronous methods read files, so a node that serves must call them in a thread.
+    Its synchronous methods read files, so a running node must call them in a thread.
     """
 
     def __init__(self, config: TlsConfig) -> None:
@@ -52,7 +52,7 @@ class Certificates:
         """Replaced by another object at each renewal."""
         self._reload_at_s = self.material.reload_at_s
         self._failure: str | None = None
-        """Why the present files could not be loaded; None if they were."""
+        """Why the current files could not be loaded, or None if they were."""
         self._client: ssl.SSLContext | None = None
         self._servers: WeakSet[tls.ServerContext] = WeakSet()
         self._lock = threading.Lock()
@@ -86,8 +86,8 @@ class Certificates:
             await asyncio.to_thread(self.renew)
 
     def renew(self) -> None:
-        """Load the files again if they have changed, or if that has failed the last time: the
-        reason may be gone, such as their rights, although their stamps are the same."""
+        """Reload the files if they have changed or if the last attempt failed. The cause of a
+        failure, such as wrong permissions, may go away without changing their stamps."""
         with self._lock:
             stamps = _stamps(self.config)
             is_same = stamps == self._stamps
@@ -133,7 +133,7 @@ _shared_lock = threading.Lock()
 
 
 def of(config: TlsConfig) -> Certificates:
-    """The certificates of this process for these settings, up to date. It reads files.
+    """Return this process's up-to-date certificates for these settings. This reads files.
 
     Raises:
         StartError: They have never been loaded, and cannot be; see `tls.load`.
@@ -149,8 +149,8 @@ def of(config: TlsConfig) -> Certificates:
 
 
 def seconds_to_expiry() -> dict[str, float]:
-    """For each listener with a certificate: the time until it, or an authority on which it depends,
-    expires. Negative if that has happened."""
+    """For each listener with a certificate, the time until the certificate or an authority that it
+    depends on expires. The value is negative if that has already happened."""
     now_s = time.time()
     return {
         certificates.config.listener: certificates.material.expires_at_s - now_s

@@ -56,7 +56,7 @@ async def _explain_plain_text(address: str) -> str:
 
 async def _explain_tls(address: str, config: TlsConfig, material: Material) -> str:
     context = client_context(config, material)
-    context.check_hostname = True  # gRPC does.
+    context.check_hostname = True  # As gRPC does.
     context.set_alpn_protocols(["h2"])
     try:
         # Tried twice, because a server that is shutting down behaves the same.
@@ -73,7 +73,7 @@ async def _explain_tls(address: str, config: TlsConfig, material: Material) -> s
 
 
 def _rejected(material: Material) -> str:
-    """What the server probably does not accept about the client's certificate."""
+    """The server's most likely objection to the client's certificate."""
     from cryptography import x509
 
     if not material.certificates:

@@ -53,7 +53,7 @@ def salted_password(
 def credential(
     mechanism: ScramMechanism, salted: bytes, salt: bytes, iterations: int
 ) -> ScramCredential:
-    """What a server stores of a salted password."""
+    """What a server stores in place of a salted password."""
     client_key = _hmac(mechanism, salted, b"Client Key")
     stored = hashlib.new(_HASHES[mechanism], client_key).digest()
     return ScramCredential(salt, stored, _hmac(mechanism, salted, b"Server Key"), iterations)

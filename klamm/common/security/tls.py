@@ -46,7 +46,7 @@ class Material(NamedTuple):
     certificates: bytes
     """The node's own certificate first, then those of its issuers; empty if it has none."""
     authorities: bytes
-    """Certificate authorities that are trusted; empty: those of the operating system."""
+    """The trusted certificate authorities. If empty, the operating system's are used."""
     expires_at_s: float
     """The Unix time at which the node's certificate, or one of its issuers, expires."""
     reload_at_s: float
@@ -167,8 +167,9 @@ def _load_chain(context: ssl.SSLContext, config: TlsConfig, path: str) -> None:
     try:
         context.load_cert_chain(path)
     except ssl.SSLError as error:
-        # Like Java, show a certificate that was signed with SHA-1: clients decide whether they
-        # accept it. But the security level also applies to the certificates that a node verifies.
+        # Like Java, present a certificate that was signed with SHA-1, and let clients decide
+        # whether to accept it. But the security level also applies to the certificates that a node
+        # verifies.
         verifies = context.protocol == ssl.PROTOCOL_TLS_CLIENT or config.client_auth != "none"
         if error.reason != "CA_MD_TOO_WEAK" or verifies:
             raise
@@ -202,8 +203,8 @@ def _check_key(config: TlsConfig, key: bytes, own: "x509.Certificate") -> None:
 def _without_superseded(
     authorities: Sequence["x509.Certificate"], now_s: float
 ) -> list["x509.Certificate"]:
-    """Of the certificates with the same subject and key, the one that has begun and ends last. gRPC
-    tries only the first of them, even if that has expired."""
+    """Among certificates with the same subject and key, keep the one that is already valid and
+    expires last. gRPC tries only the first of them, even if it has expired."""
 
     def rank(certificate: "x509.Certificate") -> tuple[bool, float]:
         return _begins_at_s(certificate) <= now_s, _ends_at_s(certificate)
@@ -221,7 +222,8 @@ def _without_superseded(
 def _expires_at_s(
     chain: Sequence["x509.Certificate"], authorities: Sequence["x509.Certificate"]
 ) -> float:
-    """When the first certificate of `chain` expires, or one of its issuers up to a trusted one."""
+    """The earliest expiry among the first certificate of `chain` and its issuers up to a trusted
+    one."""
     expires_at_s = NEVER_S
     for certificate in chain:
         expires_at_s = min(expires_at_s, _ends_at_s(certificate))

@@ -27,8 +27,8 @@ FETCH_AGAIN_MS = 10_000
 """Minimum time between two fetches because of unknown keys."""
 
 ALGORITHMS = ("RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512")
-"""Only algorithms with a public and a private key are accepted: with the others, everybody who can
-verify a token could also create one."""
+"""Only public-key algorithms are accepted. With the others, anyone who can verify a token could
+also forge one."""
 
 _MESSAGE = re.compile(rb"n,(?:a=([^,]*))?,\x01(.*)\x01\x01", re.DOTALL)
 _BEARER = re.compile(rb"(?i:bearer) +([A-Za-z0-9_.~+/=-]+)")
@@ -84,7 +84,7 @@ class TokenVerifier:
         self._fetching = asyncio.Lock()
 
     async def verify(self, token: str) -> Token:
-        """Verify a token. Returns whose it is.
+        """Verify a token, and return whose it is.
 
         Raises:
             TokenError.

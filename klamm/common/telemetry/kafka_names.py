@@ -52,10 +52,11 @@ RATES = {
 """Klamm's counters, and the names of their rates per second."""
 
 UNDER_MIN_ISR = "broker_under_min_isr_partitions"
-"""Kafka has it for each partition (see RENAMED) and as a count. Strimzi's alert uses the count."""
+"""Kafka reports this both per partition (see RENAMED) and as a count. Strimzi's alert uses the
+count."""
 UNUSABLE = "broker_unusable_partitions"
-"""After a disk error, Kafka takes the whole log directory offline, and Klamm only the partition. So
-the broker's one directory counts as offline while any of its partitions is."""
+"""After a disk error, Kafka takes the whole log directory offline, whereas Klamm takes only the
+partition. The broker's one directory therefore counts as offline while any of its partitions is."""
 COMMIT_LATENCY = "raft_commit_latency_seconds"
 IDLE = (
     "kafka_network_socketserver_networkprocessoravgidle_percent",
@@ -101,8 +102,8 @@ class KafkaNames:
         return _gauge("kafka_server_raftmetrics_commit_latency_avg", average_ms)
 
     def _rate(self, name: str, value: float) -> float:
-        """The growth per second since the newest value that is at least WINDOW_S old, or since the
-        oldest."""
+        """The growth per second since the newest value that is at least WINDOW_S old, or else since
+        the oldest value."""
         now_s = time.monotonic()
         earlier = self._earlier.setdefault(name, deque())
         while len(earlier) > 1 and earlier[1][0] <= now_s - WINDOW_S:

@@ -31,13 +31,13 @@ QUIET_S = 4.0
 """How long attempts may fail before a `RetryLog` warns; longer than an election."""
 
 LINES_OF_A_CHANGE_MAX = 50
-"""A change of more partitions than this is one line at INFO; see `log_for_each`."""
+"""A change to more partitions than this is logged as a single line at INFO (see `log_for_each`)."""
 
 LEVELS = {"FATAL": 50, "ERROR": 40, "WARN": 30, "INFO": 20, "DEBUG": 10, "TRACE": 5}
 """Kafka's names for the levels, and Python's numbers. Nothing is logged with TRACE."""
 
 ROOT = "root"
-"""The name of the logger from which all others have their level by default."""
+"""The name of the logger from which all others inherit their level."""
 
 _SECRET = re.compile(r"password|passwd|secret|token|jaas|credential", re.IGNORECASE)
 _HIDDEN = "[hidden]"
@@ -85,8 +85,8 @@ class EventLogger:
 
 
 class RateLimitedLogger:
-    """Logs warnings that any client can cause, at most `lines` in `interval_s` seconds, so that a
-    flood of connections does not fill the disk. The next line has the number of omitted ones."""
+    """Logs warnings that any client can cause, but at most `lines` every `interval_s` seconds, so
+    that a flood of connections cannot fill the disk. The next line says how many were omitted."""
 
     def __init__(
         self,
@@ -117,7 +117,7 @@ class RateLimitedLogger:
 
 
 class RepeatedFailures:
-    """Logs the failure of work that is retried only once, until that work has succeeded."""
+    """Logs only the first failure of work that is being retried, until that work succeeds."""
 
     def __init__(self, log: EventLogger, event: str) -> None:
         self._log = log
@@ -125,7 +125,7 @@ class RepeatedFailures:
         self._failing: set[str] = set()
 
     def failed(self, work: str, /, **fields: object) -> None:
-        """Log a warning with these fields, unless the last attempt of `work` has failed, too."""
+        """Log a warning with these fields, unless the previous attempt at `work` also failed."""
         if work not in self._failing:
             self._failing.add(work)
             self._log.warning(self._event, **fields)
@@ -137,8 +137,8 @@ class RepeatedFailures:
 
 
 class RetryLog:
-    """Logs the attempts to work with another node. A failure is usual during a failover, so the
-    first one is logged at INFO. If they last for QUIET_S, there is one warning, and another line
+    """Logs failed attempts to work with another node. Failures are normal during a failover, so the
+    first one is logged at INFO. If they last for QUIET_S, it logs one warning, and another line
     when the work succeeds again. Use it in an event loop."""
 
     def __init__(self, log: EventLogger, work: str, /, **fields: object) -> None:
@@ -184,8 +184,9 @@ def log_for_each(
 ) -> Callable[..., None]:
     """Return the method with which to log each of the `count` partitions of one change.
 
-    That is `log.info` for a few. For many it is `log.debug`, and `summary` is logged at INFO now,
-    with their number and `fields`: thousands of lines would hide all others, and delay a failover.
+    That is `log.info` for a few partitions. For many it is `log.debug`, and `summary` is logged at
+    INFO now, with the count and `fields`. Thousands of lines would bury all others, and delay a
+    failover.
     """
     if count <= LINES_OF_A_CHANGE_MAX:
         return log.info
@@ -226,7 +227,7 @@ def levels() -> dict[str, str]:
 
 
 def set_level(name: str, level: str | None) -> None:
-    """Change the level of a logger. None: it has that of its parent again."""
+    """Change a logger's level. With None, it inherits its parent's level again."""
     logging.getLogger(name).setLevel(logging.NOTSET if level is None else LEVELS[level])
 
 
@@ -237,10 +238,10 @@ def _level_name(number: int) -> str:
 def _is_relevant(record: logging.LogRecord) -> bool:
     """Drops two errors of gRPC, except at level DEBUG.
 
-    gRPC's server logs a traceback if an operation of a call fails before it has noticed that the
-    caller has closed it (grpc/_cython/_cygrpc/aio/server.pyx.pxi, `_handle_exceptions`). And its
-    client logs one if the text of an error is not valid UTF-8: with too many open files, some
-    random bytes follow it (grpc/_cython/_cygrpc/grpc_string.pyx.pxi, `_decode`).
+    gRPC's server logs a traceback if an operation on a call fails before the server notices that
+    the caller has closed it (grpc/_cython/_cygrpc/aio/server.pyx.pxi, `_handle_exceptions`). Its
+    client logs one if an error's text is not valid UTF-8, which happens when too many files are
+    open and random bytes follow the text (grpc/_cython/_cygrpc/grpc_string.pyx.pxi, `_decode`).
     """
     error = record.exc_info[1] if record.exc_info else None
     is_caller_gone = type(error).__name__ == "ExecuteBatchError"
@@ -288,7 +289,8 @@ def _fields(record: logging.LogRecord) -> dict[str, object]:
     if record.exc_info and record.exc_info[1] is not None:
         exception = record.exc_info[1]
         fields["error"] = _truncated(f"{type(exception).__name__}: {exception}")
-        if not lacks_descriptor(exception):  # That is no bug, and where it is met is chance.
+        # That is not a bug, and its traceback would be arbitrary.
+        if not lacks_descriptor(exception):
             fields["stack"] = "".join(traceback.format_exception(exception))
     return fields
 

@@ -64,7 +64,7 @@ BAD_REQUEST = 400, 40002
 
 
 def status_of(error: Exception) -> tuple[int, int, str]:
-    """The HTTP status, the `error_code` and the message. 504 alone means that a change may have
+    """The HTTP status, the `error_code` and the message. Only 504 means that a change may have
     happened."""
     match error:
         case ApiError():
@@ -81,7 +81,7 @@ def status_of(error: Exception) -> tuple[int, int, str]:
 
 
 def problems(errors: Iterable[Any], begin: int = 0) -> str:
-    """The errors of pydantic in one line. `begin`: where the name of a field begins in its path."""
+    """Format pydantic's errors as one line. `begin` is where a field's name starts in its path."""
     return "; ".join(
         f"{'.'.join(map(str, error['loc'][begin:])) or 'body'}: {error['msg']}" for error in errors
     )
@@ -135,7 +135,7 @@ class Cluster:
         rows: Iterable[Json],
         following: str | None = None,
     ) -> Json:
-        """`following`: the address of what comes next, if there can be more."""
+        """`following` is the URL of the next page, if there can be more."""
         metadata = {"self": self._url(path), "next": following}
         return {"kind": f"{kind}List", "metadata": metadata, "data": list(rows)}
 

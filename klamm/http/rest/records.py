@@ -63,7 +63,7 @@ class Header(Body):
     @field_validator("name")
     @classmethod
     def check_name(cls, name: str) -> str:
-        """librdkafka would end this process because of a name that is no text."""
+        """librdkafka would abort this process if a name were not valid text."""
         name.encode()
         return name
 
@@ -207,8 +207,8 @@ def _producer(servers: str, security: LinkSecurity) -> Producer:
     properties = {
         "delivery.timeout.ms": str(round(TIMEOUT_S * 1_000)),
         "max.request.size": str(BODY_BYTES_MAX),
-        # The producer outlives topics, and an idempotent one can fail for good if a topic is
-        # created again. One request at a time keeps the order of records.
+        # The producer outlives topics, and an idempotent producer can fail permanently if a topic
+        # is recreated. Sending one request at a time keeps the records in order.
         "enable.idempotence": "false",
         "max.in.flight.requests.per.connection": "1",
     }

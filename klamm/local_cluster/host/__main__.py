@@ -21,7 +21,7 @@ def main() -> None:
     # If the test ignores SIGCHLD, this process would inherit that, and get no exit statuses.
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
     collect_rarely()
-    fork_server.prepare()  # It takes as long as the other imports, at the same time.
+    fork_server.prepare()  # Its imports take as long as ours, so run them in parallel.
     asyncio.run(_serve(parent))
 
 
@@ -30,7 +30,8 @@ async def _serve(parent: int) -> None:
     from klamm.local_cluster.host.server import Server
 
     clusters = Clusters()
-    # With a copy, standard input stays open until the process ends: the parent waits for that.
+    # Use a copy, so that standard input stays open until the process ends, which the parent waits
+    # for.
     serving = asyncio.create_task(Server(socket.socket(fileno=os.dup(STDIN)), clusters).serve())
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, serving.cancel)
     # The control socket stays open if the test's process is killed while a fork of it lives.

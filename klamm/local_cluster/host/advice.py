@@ -21,7 +21,8 @@ _REPLACEMENTS = (
 
 
 def for_tests(message: str) -> str:
-    """The message with methods and arguments of `Cluster` instead of commands and options."""
+    """Rewrite a message to mention `Cluster`'s methods and arguments instead of commands and
+    options."""
     for pattern, replacement in _REPLACEMENTS:
         message = re.sub(pattern, replacement, message)
     return message

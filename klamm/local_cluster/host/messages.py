@@ -1,8 +1,8 @@
 """The messages between a test process and the host process that runs its clusters.
 
-Each call has a connection of its own, with one `Call` and one `Response`. So threads need no lock,
-and a caller cancels its call by closing the connection. The caller creates the connection as a pair
-of sockets, and passes one of them over the control socket, which is the host's standard input.
+Each call uses its own connection, which carries one `Call` and one `Response`. Threads therefore
+need no lock, and a caller cancels its call by closing the connection. The caller creates a socket
+pair, and passes one end over the control socket, which is the host's standard input.
 
 A message is a pickle, preceded by its size. Pickles are safe here, because these sockets have no
 address to which another process could connect.
@@ -80,8 +80,8 @@ def decode(data: bytes) -> Any:
 
 class _Pickler(pickle.Pickler):
     def reducer_override(self, value: Any) -> Any:
-        """Send a test's own kinds of text and numbers as plain ones, because the host cannot
-        import the test's modules. The names of topics are often members of an enum."""
+        """Send a test's own subclasses of strings and numbers as plain values, because the host
+        cannot import the test's modules. Topic names are often enum members."""
         if isinstance(value, KlammError):  # Its constructor may take other arguments than `args`.
             return _error, (type(value), value.args), vars(value)
         if type(value).__module__.startswith("klamm.") or isinstance(value, signal.Signals):

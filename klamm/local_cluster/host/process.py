@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from klamm.local_cluster.host.clusters import Clusters
 
 OUTPUT_BYTES_MAX = 4_096
-"""How much of the end of the host's output an error message has."""
+"""How much of the end of the host's output an error message includes."""
 
 
 class _Host:
@@ -31,7 +31,8 @@ class _Host:
     def __init__(self) -> None:
         self._parent = os.getpid()
         self._output = tempfile.TemporaryFile("ab+")  # noqa: SIM115 - `_end` closes it.
-        self._control, stdin = _socket.socketpair()  # `remote` says why not those of `socket`.
+        # `remote` explains why this does not use `socket`.
+        self._control, stdin = _socket.socketpair()
         with closing(stdin):
             self._process = subprocess.Popen(  # noqa: S603 - this interpreter, our module
                 [sys.executable, "-P", "-m", __package__],
@@ -48,9 +49,9 @@ class _Host:
 
     @property
     def is_usable(self) -> bool:
-        """Whether the host responds. Its exit status cannot tell, because a process that is killed
-        closes its sockets some time before it has one. A fork needs a host of its own, so that
-        its clusters end when it ends."""
+        """Whether the host responds. Its exit status is no guide, because a killed process closes
+        its sockets some time before it has one. A fork needs its own host, so that its clusters end
+        when it does."""
         if os.getpid() != self._parent:
             return False
         try:

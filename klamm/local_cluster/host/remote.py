@@ -43,14 +43,13 @@ class HostEndedError(CommandError):
 
 
 class Link:
-    """The control socket of a host. Threads and forks of this process can use it at once."""
+    """A host's control socket. This process's threads and forks can use it concurrently."""
 
     def __init__(self, control: _socket.socket, last_words: Callable[[], str] = str) -> None:
         """
         Args:
             control: The control socket, which the caller closes.
-            last_words: Returns what the host has printed, for the error after its end.
-        """
+            last_words: Returns what the host has printed, for the error raised after it exits."""
         self._control = control
         self._last_words = last_words
         self._pid = os.getpid()
@@ -126,7 +125,7 @@ class Link:
 
 
 class Remote(Generic[Target]):
-    """An object in the host. The host keeps it as long as this one exists.
+    """An object in the host, which keeps it for as long as this handle exists.
 
     A function that is run with the object must be defined in one of Klamm's modules, and may be a
     method of the object's class. All methods raise what the function raises, and the errors of
@@ -205,8 +204,8 @@ class Remote(Generic[Target]):
             return self._link.exchange(connection, call)
 
     async def _await(self, call: Call) -> Any:
-        """Wait in a thread, because the timers of the test's event loop may stand still. The thread
-        is a new one, so that long calls do not use up the event loop's own threads."""
+        """Wait in a thread, because the timers of the test's event loop may be frozen. Use a new
+        thread, so that long calls do not use up the event loop's own."""
         require_asyncio()
         with self._link.connect() as connection:
             thread = ThreadPoolExecutor(1, "klamm")
@@ -240,7 +239,7 @@ def _passing(passed: _socket.socket) -> tuple[int, int, bytes]:
 
 
 def _wait_for_response(connection: _socket.socket) -> None:
-    """Wait in a selector: gevent replaces that by one that lets other greenlets run meanwhile.
+    """Wait in a selector, which gevent replaces with one that lets other greenlets run.
 
     Raises:
         TimeoutError: There is no response within `OPERATION_TIMEOUT_S`.
@@ -261,7 +260,7 @@ def _receive(connection: _socket.socket, size: int) -> bytes:
 
 
 def _hang_up(connection: _socket.socket) -> None:
-    """End the call. Closing the socket would neither wake a thread that reads it, nor reach the
-    host while a fork has a copy of it."""
+    """End the call. Merely closing the socket would not wake a thread that is reading it, and would
+    not reach the host while a fork has a copy."""
     with suppress(OSError):
         connection.shutdown(socket.SHUT_RDWR)

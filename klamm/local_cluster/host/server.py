@@ -12,11 +12,12 @@ from klamm.local_cluster.host import advice, messages
 from klamm.local_cluster.host.messages import SIZE, Call, Response
 
 CANCEL_TIMEOUT_S = 5.0
-"""How long the server waits at its end for the calls that it has cancelled."""
+"""How long the server waits for cancelled calls when it shuts down."""
 
 
 class Server:
-    """Serves the calls that arrive on a control socket, and has the objects that they refer to."""
+    """Serves the calls that arrive on a control socket, and holds the objects that they refer
+    to."""
 
     def __init__(self, control: socket.socket, root: object) -> None:
         """
@@ -96,8 +97,8 @@ class Server:
 
 
 def _encode_error(error: BaseException) -> bytes:
-    """A response with this error. An error that Klamm does not document comes with its traceback,
-    and becomes a RuntimeError unless it is one of Python's own."""
+    """Build a response with this error. An error that Klamm does not document includes its
+    traceback, and becomes a RuntimeError unless it is one of Python's own."""
     trace = f"In the cluster's process:\n{''.join(traceback.format_exception(error))}"
     if not isinstance(error, KlammError | TimeoutError | ValueError):
         error.add_note(trace)

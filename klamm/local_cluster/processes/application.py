@@ -3,7 +3,7 @@
     start ─▶ runs ─┬─ fails, or a fault ends it ─▶ its sessions are ended ─▶ start
                    └─ exit status 0, or the test ends it ─▶ its sessions are ended ─▶ waits
 
-The process leads a process group of its own, and signals go to the whole group: commands such as
+The process leads its own process group, and signals go to the whole group, because commands such as
 `npm start` do not pass them on.
 """
 
@@ -21,10 +21,10 @@ from typing import NamedTuple
 from klamm.common.errors import StartError
 
 STOP_S = 10.0
-"""After SIGTERM, an application has this time to end. Then it is killed, as by `docker stop`."""
+"""How long an application has to exit after SIGTERM before it is killed, as with `docker stop`."""
 
 POLL_S = 0.02
-"""How often to look whether the children of a stopped process have ended."""
+"""How often to check whether the children of a stopped process have exited."""
 
 RESTARTS_MAX = 3
 """An application that has failed more often than this is not started again."""
@@ -35,11 +35,11 @@ OUTPUT_BYTES_MAX = 1024 * 1024
 NAME_CHARACTERS_MAX = 40
 
 _GUARD = ("/bin/sh", "-c", 'read _; kill -s KILL -- "-$0"')
-"""Kills a process group when its standard input ends: when this process was killed itself."""
+"""Kills a process group when its standard input ends, which means that this process was killed."""
 
 
 class Failure(NamedTuple):
-    """A process has ended by itself, with an exit status other than 0."""
+    """A process exited on its own with a nonzero status."""
 
     status: int
     """Negative for a signal."""
@@ -48,7 +48,7 @@ class Failure(NamedTuple):
 
 
 class ApplicationProcess:
-    """A command, and the process that runs it now. All methods belong to one event loop."""
+    """A command, and the process that currently runs it. Use it in a single event loop."""
 
     def __init__(
         self,
@@ -76,7 +76,7 @@ class ApplicationProcess:
         """For the timeline, with the time in seconds since the Unix epoch."""
         self.failures: list[Failure] = []
         self.is_gone = False
-        """Whether it has ended by itself, and is not started again."""
+        """Whether it exited on its own and will not be restarted."""
         self._output = tempfile.TemporaryFile("ab+")  # noqa: SIM115 - `close` closes it.
         self._last_output = ""
         self._process: asyncio.subprocess.Process | None = None
@@ -110,7 +110,8 @@ class ApplicationProcess:
         Raises:
             StartError: The program or the directory does not exist, or the application is closed.
         """
-        # Shielded: a process that is started must be supervised, or nobody would end it.
+        # Shield this, because a process that has started must be supervised, or nobody would stop
+        # it.
         await asyncio.shield(self._start())
 
     async def _start(self) -> None:
@@ -176,7 +177,8 @@ class ApplicationProcess:
                 return
 
     def interrupt(self, number: signal.Signals) -> None:
-        """Send SIGKILL, or SIGTERM and after STOP_S SIGKILL. The application is started again."""
+        """Send SIGKILL, or SIGTERM followed by SIGKILL after STOP_S. The application is then
+        restarted."""
         if (process := self._process) is None:
             return
         self._note("killed" if number is signal.SIGKILL else "gets SIGTERM")
@@ -215,12 +217,12 @@ class ApplicationProcess:
 
 
 def _has_processes(group: int) -> bool:
-    """Whether a process of this group has not ended."""
+    """Whether any process in this group is still running."""
     try:
         os.killpg(group, 0)
     except (ProcessLookupError, PermissionError):
         return False
-    # In a container, often nobody removes the zombies whose parent has ended.
+    # In a container, there is often nobody to reap zombies whose parent has exited.
     states = []
     for directory in Path("/proc").glob("[0-9]*"):
         with suppress(OSError, ValueError):

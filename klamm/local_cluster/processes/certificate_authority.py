@@ -11,8 +11,7 @@ if TYPE_CHECKING:
 
 AUTHORITY_DAYS = 3650
 CLOCK_SKEW = datetime.timedelta(hours=1)
-"""Certificates are valid from this long before their creation on, in case another machine's clock
-is slow."""
+"""Certificates are backdated by this much, in case another machine's clock is slow."""
 
 
 class Certificate(NamedTuple):
@@ -31,8 +30,8 @@ class Authority:
 
     @classmethod
     def new(cls, name: str) -> Self:
-        """Create an authority with a new key. It is trusted by those who have its certificate in
-        their truststore."""
+        """Create an authority with a new key. Anyone with its certificate in their truststore
+        trusts it."""
         from cryptography.hazmat.primitives.asymmetric import ec
 
         key = ec.generate_private_key(ec.SECP256R1())

@@ -69,14 +69,15 @@ NODE_START_TIMEOUT_S = 30.0
 LAYOUT_NAME = "layout.json"
 
 EVENTS_KEPT = 100
-"""How many events of nodes `cluster.json` has."""
+"""How many node events `cluster.json` keeps."""
 
 EVENTS = {
     ("down", "running"): NodeEventKind.STARTED,
     ("running", "paused"): NodeEventKind.PAUSED,
     ("paused", "running"): NodeEventKind.RESUMED,
 }
-"""What happened to a node, by its states before and after. Otherwise it has ended."""
+"""What happened to a node, keyed by its states before and after. Any other change means that it
+exited."""
 
 OnReady = Callable[[NodeProcess], None]
 
@@ -117,7 +118,8 @@ class LocalCluster:
         self._nodes = {node.name: self._process(node) for node in layout.nodes}
         self._states: dict[str, str] = {}
         self._killed_ms: dict[str, int] = {}
-        """When nodes were killed whose end is not known yet. Others may notice it earlier."""
+        """The kill time of each node whose exit we have not seen yet. Other nodes may notice it
+        first."""
         self._events: deque[NodeEvent] = deque(maxlen=EVENTS_KEPT)
 
     @classmethod
@@ -138,15 +140,15 @@ class LocalCluster:
         """Lock a directory, and write the nodes' configuration. Starts no node.
 
         Args:
-            directory: Created if it is missing. If it has a cluster, that one is opened.
-            controllers: Their number. None for three, or as many as the cluster has.
-            brokers: Their number, likewise.
+            directory: Created if it is missing. If it contains a cluster, that cluster is opened.
+            controllers: The number of controllers. None means three, or as many as the cluster has.
+            brokers: The number of brokers, with the same default.
             base_port: See `ports.choose_ports`.
             overrides: Configuration keys for all nodes.
-            topics: Created by `start` if they do not exist; see `parse_topics`.
+            topics: Created by `start` if they do not exist (see `parse_topics`).
             secure: Whether to use TLS on all ports, and ACLs. An existing cluster cannot change
                 this.
-            command: Returns the command line of a node; replaced in tests.
+            command: Returns a node's command line. Tests replace it.
             advertised_host: The name by which clients on other machines find the brokers.
             can_cut: Whether to simulate a network in which nodes can be cut off.
 
@@ -190,7 +192,7 @@ class LocalCluster:
 
     @property
     def port_passed_over(self) -> int | None:
-        """A default port that was in use, so that the cluster has other ports."""
+        """The default port that was in use, if that made the cluster choose other ports."""
         return self._port_locks.passed_over
 
     @property
@@ -266,7 +268,7 @@ class LocalCluster:
         """Start a node, and wait until it is ready; see `NodeProcess.wait_ready`.
 
         Raises:
-            StartError: It has ended, or is not ready in time. In the second case it still runs.
+            StartError: The node exited, or is still running but was not ready in time.
         """
         node = self.node(name)
         await self.faults.start()
@@ -399,7 +401,7 @@ class LocalCluster:
     def _processes(
         self,
     ) -> tuple[dict[str, int | None], list[str], Iterable[NodeEvent]]:
-        """The pids of all nodes, the names of those that are paused, and what has happened."""
+        """The pids of all nodes, the names of the paused ones, and the nodes' events."""
         nodes = self._nodes.values()
         for node in nodes:
             change = self._states.get(node.name, "down"), node.state
@@ -438,7 +440,7 @@ def _first_start_error(errors: ExceptionGroup) -> Exception:
 
 
 def check_data_format(directory: Path, start_anew: str | None = None) -> None:
-    """Refuse a cluster in which a node has data of another format, without writing anything.
+    """Reject a cluster in which a node has data in another format, without writing anything.
 
     Args:
         start_anew: See `FormatError`. By default, the advice is for users of `klamm up`.
@@ -563,7 +565,7 @@ def _check_same(
 
 
 def _check_nothing_runs(layout: ClusterLayout) -> None:
-    """Raise an error if nodes are running whose supervisor was killed."""
+    """Raise an error if nodes are still running after their supervisor was killed."""
     try:
         rows = cluster_file.read(layout.directory).nodes
     except CommandError:

@@ -46,7 +46,7 @@ class ClusterFile:
 
     cluster_id: str
     events: tuple[NodeEvent, ...]
-    """The latest, the oldest first."""
+    """The latest events, oldest first."""
     controllers: tuple[RunningNode, ...]
     brokers: tuple[RunningNode, ...]
     can_cut: bool
@@ -54,7 +54,7 @@ class ClusterFile:
     cuts: tuple[str, ...]
     """The current network partitions, in words."""
     cut_links: frozenset[frozenset[str]]
-    """The pairs of a node and a controller, by name, whose link they interrupt."""
+    """The links that the cuts interrupt, as pairs of a node's name and a controller's."""
 
     @property
     def nodes(self) -> tuple[RunningNode, ...]:
@@ -88,8 +88,8 @@ def write(
     cuts: Iterable[str] = (),
     cut_links: Iterable[frozenset[str]] = (),
 ) -> None:
-    """Write the file. `pids` has the process ids by the nodes' names, and `paused` the names of
-    those that are paused. See `ClusterFile` for the rest."""
+    """Write the file. `pids` maps node names to process ids, and `paused` names the paused nodes.
+    See `ClusterFile` for the rest."""
 
     def process(node: NodeLayout) -> dict[str, object]:
         return {"id": node.node_id, "pid": pids.get(node.name), "paused": node.name in paused}
@@ -113,8 +113,8 @@ def write(
 
 
 def read(directory: Path) -> ClusterFile:
-    """Read DIR/cluster.json. Processes that have ended have no pid: the file is not updated if
-    `klamm up` was killed.
+    """Read DIR/cluster.json. The pids of processes that have exited are dropped, because nobody
+    updates the file if `klamm up` is killed.
 
     Raises:
         CommandError: The file is missing or invalid.
@@ -204,7 +204,7 @@ def local_controllers(directory: Path | None) -> LocalControllers | None:
 
 
 def used_controller_ids(directory: Path) -> set[int]:
-    """The ids of a local cluster's controllers, also of the removed ones, whose directories are
+    """The ids of a local cluster's controllers, including removed ones, whose directories are
     kept."""
     ids = (controller_id(path.name) for path in directory.glob(f"{NodeKind.CONTROLLER.value}-*"))
     return {node_id for node_id in ids if node_id is not None}

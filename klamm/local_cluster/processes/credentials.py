@@ -15,7 +15,7 @@ LIBRDKAFKA_NAME = "librdkafka.properties"
 
 ADMIN = "CN=admin"
 NODE = "CN=node"
-"""Subjects of the certificates. All nodes have the same one, so that nodes can be added later."""
+"""The certificates' subjects. All nodes share one, so that nodes can be added later."""
 
 SUPER_USERS = f"User:{ADMIN};User:{NODE}"
 
@@ -159,7 +159,7 @@ def _write_properties(path: Path, keys: Mapping[str, str]) -> None:
 
 
 def _write_secret(path: Path, data: bytes) -> None:
-    """Write a file atomically, readable only by its owner from the beginning."""
+    """Write a file atomically, so that it is never readable by anyone but its owner."""
     beside = path.with_name(f".{path.name}.{os.getpid()}")
     beside.unlink(missing_ok=True)
     descriptor = os.open(beside, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)

@@ -28,15 +28,15 @@ _OF_PYTHON = (
     "PYTHONINSPECT",  # A process would read commands from its standard input instead of exiting.
 )
 _OF_NODES = ("KAFKA_", "KLAMM_")
-"""Each of these tuples has the beginnings of names."""
+"""Each of these tuples lists name prefixes."""
 
 _TRACING_AGENTS = (
     "/opentelemetry/instrumentation/auto_instrumentation",
     "/ddtrace/bootstrap",
     "/newrelic/bootstrap",
 )
-"""The ends of the directories that tracing agents add to PYTHONPATH. Each has a sitecustomize.py
-that patches gRPC."""
+"""The suffixes of the directories that tracing agents add to PYTHONPATH. Each contains a
+sitecustomize.py that patches gRPC."""
 
 
 def helper_environment() -> dict[str, str]:
@@ -57,7 +57,8 @@ def helper_environment() -> dict[str, str]:
 
 
 def node_environment() -> dict[str, str]:
-    """`helper_environment`, also without the variables that change a node's configuration."""
+    """Like `helper_environment`, but also without the variables that change a node's
+    configuration."""
     return {
         name: value
         for name, value in helper_environment().items()

@@ -54,10 +54,10 @@ class InjectedFault:
     hits: int = 0
     """The number of requests that the fault has affected."""
     first_hits: list[tuple[float, str]] = field(default_factory=list)
-    """For each of the first hits: its time in seconds since 1970, and the broker's name."""
+    """The Unix time in seconds and the broker's name for each of the first hits."""
     is_meant: Callable[[Sequence[str]], bool] = lambda _: True
-    """Gets the topics that a matching request writes to. If it says no, the request is neither
-    counted nor affected."""
+    """Called with the topics that a matching request writes to. If it returns False, the request is
+    neither counted nor affected."""
     waiting: list[Callable[[], None]] | None = field(default_factory=list)
     """One callback for each held request, which releases it. None after `release`."""
 
@@ -123,8 +123,8 @@ class FaultService:
         """What the brokers have reported since `start_recording`."""
         self._notices_reads = self._watches_sessions = False
         self.noticed: list[recorded.AffectedPartition | recorded.ReadStart] = []
-        """The writes that faults have affected, and the offsets at which clients have begun to
-        read, in the order of their arrival."""
+        """The writes that faults affected, and the offsets at which clients started reading, in
+        order of arrival."""
         self._fault_numbers = count(1)
         self._commands = count(1)
         self._stored = self._clients = AddedTime()
@@ -224,7 +224,7 @@ class FaultService:
             await self.remove(*ended)
 
     async def start_recording(self) -> None:
-        """Let the brokers record the requests of clients.
+        """Make the brokers record client requests.
 
         Raises:
             TimeoutError: A broker does not confirm the change in time.
@@ -245,7 +245,7 @@ class FaultService:
         return self.requests
 
     async def notice_reads(self) -> None:
-        """Let the brokers report the offsets at which clients begin to read; see `noticed`.
+        """Make the brokers report the offsets at which clients start reading (see `noticed`).
 
         Raises:
             TimeoutError: A broker does not confirm the change in time.
@@ -254,8 +254,8 @@ class FaultService:
         await self._apply()
 
     async def watch_sessions(self, is_wanted: bool = True) -> None:
-        """Let the brokers note the connections of clients, which `end_sessions` needs, and their
-        heartbeats, which faults of groups need.
+        """Make the brokers track client connections, which `end_sessions` needs, and heartbeats,
+        which group faults need.
 
         Raises:
             TimeoutError: A broker does not confirm the change in time.
@@ -311,8 +311,8 @@ class FaultService:
         }
 
     def _send(self, command: Callable[[int, str], messages.Command]) -> int:
-        """Send a command to all brokers, and return its number. `command` makes it from this number
-        and a broker's name."""
+        """Send a command to all brokers, and return its number. `command` builds it from that
+        number and a broker's name."""
         number = next(self._commands)
         for broker in self._brokers:
             broker.send(command(number, broker.name))
@@ -464,8 +464,8 @@ class FaultService:
     ) -> None:
         """Carry out a fault of groups or applications, and let its request continue.
 
-        Fetched records reach the client a moment before the fault does. Every other request is
-        still under way when the fault reaches the client.
+        Fetched records reach the client just before the fault does. Any other request is still in
+        flight when the fault reaches the client.
         """
         number = signal.SIGKILL if fault.then == APPLICATION_KILLED else signal.SIGTERM
         if fault.then in OF_GROUPS:

@@ -39,8 +39,8 @@ COMMON = (
 """Most of what controllers and brokers both import."""
 
 ANSWER_S = 300.0
-"""The imports take half a second, and much longer on a busy machine. Giving up starts them over, so
-this is no shorter than the cluster's startup deadline."""
+"""The imports take half a second, and much longer on a busy machine. Giving up would restart them,
+so this is no shorter than the cluster's startup deadline."""
 ANSWER_BYTES_MAX = 32
 REQUEST_BYTES_MAX = 1024 * 1024
 """The kernel has a lower limit for such a message."""
@@ -70,7 +70,8 @@ class ForkServer:
         self._process: subprocess.Popen[bytes] | None = None
 
     def prepare(self) -> None:
-        """Start it unless it runs. That takes a moment, while this process does something else."""
+        """Start the fork server unless it is running. It starts up while this process does other
+        work."""
         if not self._requests and can_fork():
             with self._lock:
                 self._start()
@@ -101,7 +102,7 @@ class ForkServer:
             self._process.wait()
 
     def leave(self) -> None:
-        """Leave it to a fork of this process, which continues to use it."""
+        """Hand the fork server over to a fork of this process, which continues to use it."""
         while self._requests:
             self._requests.popitem()[1].close()
 
@@ -163,8 +164,8 @@ atexit.register(fork_server.end)
 
 
 def main() -> None:
-    """Standard input is a socket with the requests for controllers, and standard output one with
-    those for brokers."""
+    """Standard input is a socket that carries the requests for controllers, and standard output is
+    one for brokers."""
     gc.disable()
     signal.signal(signal.SIGCHLD, _forget_ended)
     run_node.find_packages()
@@ -207,7 +208,7 @@ def _import(module: str) -> None:
 
 
 def _forget_ended(*_: object) -> None:
-    """Wait for nodes that have ended. Otherwise they would still have a process id."""
+    """Reap the nodes that have exited, which would otherwise keep their process ids."""
     with suppress(ChildProcessError):
         while os.waitpid(-1, os.WNOHANG)[0]:
             pass
@@ -241,7 +242,7 @@ def _become_node(environment: dict[str, str], stdin: int, output: int, directory
 
 
 def _send_process(requests: socket.socket) -> None:
-    """Answer with the id of this process, and a file that is readable when it has ended."""
+    """Respond with this process's id, and a file that becomes readable when it exits."""
     if sys.platform == "linux":
         pidfd = os.pidfd_open(os.getpid())
         socket.send_fds(requests, [str(os.getpid()).encode()], [pidfd])

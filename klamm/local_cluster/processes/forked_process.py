@@ -71,5 +71,5 @@ async def start(
             fork_server.fork, command[words:], environment, log_file, directory
         )
     except OSError:
-        return None  # The command fails for the same reason, or works.
+        return None  # Executing the command either works, or fails for the same reason.
     return ForkedProcess(*started)

@@ -14,7 +14,8 @@ NO_RESPONSE = (NotReady("it is not responding"),)
 async def not_ready(
     host: str, port: int, tls: ssl.SSLContext | None = None
 ) -> tuple[NotReady, ...]:
-    """Returns why the node is not ready; nothing if it is. Without `tls`, it asks in plain text."""
+    """Return the reasons why the node is not ready, if any. Without `tls`, it asks in plain
+    text."""
     try:
         async with asyncio.timeout(TIMEOUT_S):
             return _reasons(await _get(host, port, "/readyz?format=json", tls))

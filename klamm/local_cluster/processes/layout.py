@@ -19,11 +19,11 @@ CONTROLLER_IDS_ABOVE = 100
 brokers."""
 HOST = "127.0.0.1"
 RACKS = 3
-"""Brokers are in this number of racks in turn, so that replicas can be spread over racks."""
+"""Brokers are assigned to this many racks in turn, so that replicas can be spread across racks."""
 
 COORDINATOR_PARTITIONS = "3"
-"""Of each internal topic. They are created with the first group or transactional id after each
-reset, and 50 take ten times as long."""
+"""The partition count of each internal topic. They are recreated for the first group or
+transactional id after each reset, and 50 partitions would take ten times as long."""
 
 
 class NodeKind(Enum):
@@ -83,11 +83,12 @@ class ClusterLayout:
     overrides: Mapping[str, str] = field(default_factory=dict)
     """Config keys for every node. They override those of the layout."""
     grown: bool = False
-    """Controllers were added or removed since the first start, so only the log has the voters."""
+    """Whether controllers were added or removed since the first start, so that only the log knows
+    the voters."""
     secure: bool = False
     """All ports use TLS, and ACLs are enforced; see `credentials`."""
     faults_socket: Path | None = None
-    """See `FaultService`. Another one after each start."""
+    """See `FaultService`. The path is new after each start."""
     advertised_host: str | None = None
     """The name by which clients on other machines find the brokers; None if there are none."""
 
@@ -169,8 +170,8 @@ class ClusterLayout:
 
     def _quorum_keys(self, node: NodeLayout) -> dict[str, str]:
         """The keys that name the other controllers. A controller that is added later gets bootstrap
-        servers instead of voters: the list of voters changes, and a controller with an empty disk
-        must not use an old one."""
+        servers instead of voters, because the voter list changes, and a controller with an empty
+        disk must not use an outdated one."""
         others = [controller.address for controller in self.controllers if controller != node]
         if self.grown and others:
             return {"controller.quorum.bootstrap.servers": ",".join(others)}

@@ -37,7 +37,7 @@ class RelayEndedError(CommandError):
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Cut:
-    """A network partition. Ids are used again, so cuts are compared by identity."""
+    """A network partition. Ids are reused, so cuts are compared by identity."""
 
     id: int
     side: Sequence[str]
@@ -47,7 +47,8 @@ class Cut:
 
     @property
     def other_side(self) -> str:
-        """For people. Nodes that are cut off together are not cut off from all."""
+        """Describe the other side for people. Nodes that are cut off together are not cut off from
+        "all"."""
         return ", ".join(self.others) or ("all" if len(self.side) == 1 else "the other side")
 
     def __str__(self) -> str:
@@ -60,7 +61,7 @@ class _Links(NamedTuple):
     by_relay: set[Pair]
     """Pairs of nodes of which at least one is a controller."""
     at_brokers: set[Pair]
-    """Pairs of a broker and a caller to whom it does not respond."""
+    """Pairs of a broker and a caller that it does not respond to."""
 
     @property
     def pairs(self) -> set[frozenset[str]]:
@@ -174,8 +175,8 @@ class Network:
         return cut
 
     async def join(self, cut: Cut) -> bool:
-        """End a cut. Links that another cut interrupts stay so. Returns False if the cut had ended
-        already."""
+        """End a cut. Links that another cut also interrupts stay interrupted. Returns False if the
+        cut had already ended."""
         async with self._changing:
             if (links := self._cuts.pop(cut, None)) is None:
                 return False

@@ -27,12 +27,12 @@ from klamm.local_cluster.processes.time_limit import time_limit
 STOP_TIMEOUT_S = 15.0
 """The time in which a node must end after SIGTERM. `close` then kills it."""
 NOTICE_S = 0.25
-"""The event loop learns within this time that a process has ended, also on a busy machine."""
+"""The event loop notices within this time that a process has exited, even on a busy machine."""
 LOG_TAIL_BYTES = 4_096
 FIRST_POLL_S = 0.01
 POLL_S_MAX = 0.025
 SAY_S = 2.0
-"""The time until a node that is not ready is reported, and the time between two such reports."""
+"""How long before an unready node is first reported, and the interval between reports."""
 
 
 Say = Callable[[str], None]
@@ -75,8 +75,8 @@ class NodeProcess:
         self._watch: asyncio.Task[None] | None = None
         self._paused = False
         self.is_left_waiting = False
-        """Whether the last `wait_ready` has returned early because of an obstacle, and the node
-        was not killed or stopped since."""
+        """Whether the last `wait_ready` returned early because of an obstacle, and the node has not
+        been killed or stopped since."""
         self._starting = asyncio.Lock()
         """Two tests may start the same node at once."""
 
@@ -160,11 +160,13 @@ class NodeProcess:
         obstacle: Obstacle = str,
         started_at: float | None = None,
     ) -> None:
-        """Wait until the node is ready, and report from time to time why it is not. While a broker
-        checks its logs, the timeout begins again with each progress. For a controller that only
-        waits to be added to the voters, report that and return. Do not wait until a broker is in
-        sync. If there is an obstacle, report it, and return as soon as the node responds.
-        The timeout counts from `started_at` on the event loop's clock, or else from now.
+        """Wait until the node is ready, and report from time to time why it is not.
+
+        The timeout counts from `started_at` on the event loop's clock, or else from now, and
+        restarts whenever a broker makes progress checking its logs. A broker need not be in sync.
+
+        Two cases are reported and end the wait early: a controller that is only waiting to be added
+        to the voters, and a node that responds but faces an obstacle.
 
         Raises:
             StartError: The node exited, or is not ready in time. The message includes its reason.

@@ -28,7 +28,7 @@ class PortLocks:
     def __init__(self) -> None:
         self._locks: dict[int, socket.socket] = {}
         self.passed_over: int | None = None
-        """A default port that is in use, so that the cluster has other ports."""
+        """The default port that was in use, if that made the cluster choose other ports."""
 
     def close(self) -> None:
         self.release(*self._locks)

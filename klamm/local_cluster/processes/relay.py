@@ -2,12 +2,12 @@
 
     broker-2 ── CONNECT address of controller-1, by "broker-2" ──▶ relay ──▶ controller-1
 
-gRPC supports HTTP proxies, and its requests name both ends (gRPC proposal A1). During a partition
-the relay holds the data of the affected connections, as if TCP had to send lost packets again.
+gRPC supports HTTP proxies, and its proxy requests name both ends (gRPC proposal A1). During a
+partition the relay holds the affected connections' data, as if TCP had to retransmit lost packets.
 
-It runs in a process of its own, so that neither a busy test nor a debugger delays the nodes. The
-process runs this file as a script, which imports nothing of Klamm. It reads commands from standard
-input as lines of JSON, and confirms each with a line:
+It runs in its own process, so that neither a busy test nor a debugger delays the nodes. The process
+runs this file as a script, which imports nothing from Klamm. It reads commands from standard input
+as lines of JSON, and confirms each with a line:
 
     {"names": {"127.0.0.1:9093": "controller-1"}}     the names of the controllers' addresses
     {"cut": [["broker-2", "controller-1"]]}           all pairs that are cut off from now on
@@ -30,7 +30,8 @@ REQUEST_TIMEOUT_S = 10.0
 """For a CONNECT request, and for the relay's confirmation."""
 
 STRANGERS_MAX = 128
-"""Connections that have not sent their request yet. For one more, the oldest is closed."""
+"""The most connections that may not have sent their request yet. Beyond that, the oldest is
+closed."""
 
 CHUNK_BYTES = 64 * 1024
 """How much data the relay holds for a connection that is cut off. The kernel buffers some, too."""
@@ -167,7 +168,7 @@ def _parsed(request: bytes, password: str) -> tuple[str, str]:
     """The name of the client, and the address that it requests.
 
     Raises:
-        ValueError: It is no CONNECT request, or lacks the password.
+        ValueError: The request is not a CONNECT, or lacks the password.
     """
     first, *headers = request.decode().split("\r\n")
     method, address, _ = first.split(" ")

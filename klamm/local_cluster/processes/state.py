@@ -37,8 +37,8 @@ def state_directory() -> Path:
 
 
 def default_directory(*, secure: bool = False) -> Path:
-    """The directory that `klamm up` uses by default. Clusters with TLS have another one, because a
-    cluster cannot change between plain text and TLS."""
+    """The directory that `klamm up` uses by default. Clusters with TLS use a different one, because
+    a cluster cannot switch between plain text and TLS."""
     return state_directory() / ("secure-cluster" if secure else "cluster")
 
 
@@ -73,8 +73,8 @@ def remember_http_address(directory: Path, address: str | None) -> None:
 
 
 def last_directory() -> Path | None:
-    """Returns the running cluster that was started last; if none runs, the cluster that was started
-    last; if the list is empty, a cluster in a default directory."""
+    """Return the most recently started cluster that is running, or else the most recently started
+    one, or else a cluster in a default directory."""
     usual = (default_directory(), default_directory(secure=True))
     there = [*_started(), *filter(_holds_cluster, usual)]
     return next(filter(is_running, there), next(iter(there), None))
@@ -109,15 +109,16 @@ def already_running(directory: Path) -> StartError:
 
 
 def is_node_running(directory: Path, node: RunningNode) -> bool:
-    """Whether a node runs although the supervisor of its cluster was killed: it has locked its data
-    directory. Its pid alone proves nothing, since another process may have it by now."""
+    """Whether a node is still running after its supervisor was killed, which shows in the lock on
+    its data directory. Its pid alone proves nothing, since another process may have it by now."""
     return node.pid is not None and is_running(directory / node.name / "data")
 
 
 @contextlib.contextmanager
 def socket_path(directory: Path, name: str) -> Iterator[Path]:
-    """The path for a new Unix socket of the cluster in `directory`, which is locked. If it would be
-    too long there, the socket gets a directory of its own, which is deleted after the block.
+    """Provide the path for a new Unix socket of the cluster in `directory`, which must be locked.
+    If the path would be too long there, the socket gets its own directory, which is deleted after
+    the block.
 
     Raises:
         StartError: There is no directory with a short path that can be written.
