@@ -29,7 +29,7 @@ from pathlib import Path
 from typing import NamedTuple
 from unittest import mock
 
-from broker.replica import maintenance, producer_state
+from broker.replica import producer_state, verification
 from broker.replica.context import FetchRow
 from broker.replica.disk import log_directory
 from broker.replica.partition import Partition
@@ -475,7 +475,7 @@ def run_case(bit: int, profile: str) -> None:
 
     try:
         with (
-            mock.patch.object(maintenance, "PASS_MS_MIN", 2_000),
+            mock.patch.object(verification, "PASS_MS_MIN", 2_000),
             # Otherwise so few records would be one tail, for which no derived file is read.
             mock.patch.object(log, "BLOCK_RECORDS", 1),
             mock.patch.object(segment_indexes, "BLOCK_RECORDS", 1),

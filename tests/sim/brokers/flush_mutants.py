@@ -1,6 +1,6 @@
 """Planted bugs that call something flushed which is not. `claims` finds them with no power cut."""
 
-from broker.replica import maintenance
+from broker.replica import recovery_points
 from broker.replica.disk.log_directory import LogDirectory, Stored
 from broker.replica.partition import Partition
 from klamm.common.ids import Offset
@@ -9,7 +9,7 @@ from klamm.common.log.log import Log
 from klamm.common.log.segments import Segments
 from tests.sim.planting import Mutant
 
-_checkpoint = maintenance._checkpoint
+_checkpoint = recovery_points._checkpoint
 
 
 async def _despite_appends(partition: Partition, log_directory: LogDirectory) -> Offset:
@@ -34,7 +34,7 @@ MUTANTS = (
     Mutant(
         "an append during a flush counts as flushed",
         "a log that then goes idle is never flushed, although its recovery point is its end",
-        lambda: [(maintenance, "_checkpoint", _despite_appends)],
+        lambda: [(recovery_points, "_checkpoint", _despite_appends)],
         "records",
     ),
     Mutant(
@@ -58,7 +58,7 @@ MUTANTS = (
     Mutant(
         "a checkpoint leaves out the producers",
         "a start has to read the whole of a log that is noted as flushed",
-        lambda: [(maintenance, "producers_saver", _without_snapshot)],
+        lambda: [(recovery_points, "producers_saver", _without_snapshot)],
         "leaders",
     ),
 )

@@ -1,7 +1,7 @@
 """Planted bugs in the resignation of a leader that no follower reaches."""
 
-from broker.replica import leader, maintenance
-from broker.replica.manager import ReplicaManager
+from broker.replica import leader, resignation
+from broker.replica.follower_silence import FollowerSilence
 from broker.replica.partition import Partition
 from controller.active.failure_detector import FailureDetector
 from tests.sim.planting import Mutant
@@ -20,13 +20,13 @@ MUTANTS = (
     Mutant(
         "unreachable leader stays",
         "as in Kafka, a leader that no follower reaches blocks writes with acks=all",
-        lambda: [(Partition, "resign_if_silent", lambda *_: False)],
+        lambda: [(Partition, "resign", lambda *_: False)],
         PROFILE,
     ),
     Mutant(
         "reachable leader resigns",
         "the fetches of followers do not count as a sign that the leader is reachable",
-        lambda: [(ReplicaManager, "on_follower_fetch", lambda _: None)],
+        lambda: [(FollowerSilence, "on_follower_fetch", lambda _: None)],
         PROFILE,
     ),
     Mutant(
@@ -50,7 +50,7 @@ MUTANTS = (
     Mutant(
         "resignation to a single follower",
         "leadership moves again and again while the whole network is at fault",
-        lambda: [(leader, "SUCCESSORS_MIN", 1), (maintenance, "SUCCESSORS_MIN", 1)],
+        lambda: [(leader, "SUCCESSORS_MIN", 1), (resignation, "SUCCESSORS_MIN", 1)],
         PROFILE,
     ),
     Mutant(

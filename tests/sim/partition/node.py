@@ -8,7 +8,7 @@ from random import Random
 from typing import Any, TypeVar
 from unittest import mock
 
-from broker.replica import compaction, maintenance
+from broker.replica import compaction, expiry, recovery_points
 from broker.replica.manager import ReplicaManager
 from broker.replica.partition import Partition
 from klamm.common.config.broker import BrokerConfig
@@ -177,7 +177,7 @@ class Node:
 
     def expire(self) -> None:
         if self.replica is not None:
-            self._run(maintenance._expire(self.partition))
+            self._run(expiry._expire(self.partition))
             now_ms = self._clock.monotonic_ms()
             start = self.partition.log_start_offset
             self.partition.producers.expire(now_ms, PRODUCER_EXPIRATION_MS, start)
@@ -194,7 +194,7 @@ class Node:
     async def _checkpoint(self) -> None:
         storage = self.manager._log_directory
         await self.manager.save_log_starts()
-        await maintenance._checkpoint_each(iter(self.manager), Turns(), storage)
+        await recovery_points._checkpoint_each(iter(self.manager), Turns(), storage)
         storage.checkpoint_files.write_recovery_points()
         storage.write_flushed_logs()
 
@@ -216,7 +216,7 @@ class Node:
         with ExitStack() as stack:
             if self.id == BROKER_WITH_STALE_SNAPSHOTS:
                 stack.enter_context(mock.patch.object(Log, "is_tail_short", False))
-                for module in (maintenance, compaction):
+                for module in (expiry, compaction):
                     stack.enter_context(
                         mock.patch.object(module, "save_producers_up_to", _save_nothing)
                     )

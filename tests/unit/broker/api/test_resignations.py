@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from broker.replica import maintenance
+from broker.replica import resignation
 from broker.replica.isr import IsrAnswer
 from klamm.common.errors import ErrorCode
 from tests.unit.broker.api.produce_and_fetch import follow, request, row, send
@@ -24,7 +24,7 @@ def replicas(tmp_path: Path) -> Replicas:
 async def has_resigned_after(replicas: Replicas, elapsed_ms: int) -> bool:
     replicas.clock.now_ms += elapsed_ms
     context = replicas.manager._context
-    await maintenance.resign_if_unreachable([replicas.partition()], replicas.config, context)
+    await resignation.resign_if_unreachable([replicas.partition()], replicas.config, context)
     return [change.isr for change, _ in replicas.proposals.asked] == [(TWO, THREE)]
 
 

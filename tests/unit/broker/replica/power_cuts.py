@@ -4,7 +4,7 @@ from copy import deepcopy
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from broker.replica import maintenance
+from broker.replica import recovery_points
 from broker.replica.follower import FetchAnswer
 from broker.replica.partition import Partition
 from klamm.common.errors import ErrorCode
@@ -74,7 +74,9 @@ class Broker:
         """Do all periodic work on checkpoints once."""
         manager = self.replicas.manager
         await manager.save_log_starts()
-        await maintenance._checkpoint_each(iter([self.partition]), Turns(), manager._log_directory)
+        await recovery_points._checkpoint_each(
+            iter([self.partition]), Turns(), manager._log_directory
+        )
         self.promises.flushed = self._written.copy()
         manager._log_directory.checkpoint_files.write_recovery_points()
         manager._log_directory.write_flushed_logs()

@@ -9,7 +9,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from broker.replica import maintenance
+from broker.replica import verification
 from broker.replica.context import FetchRow
 from broker.replica.disk.checkpoint_files import HIGH_WATERMARKS
 from broker.replica.follower import FetchAnswer
@@ -293,7 +293,7 @@ class TestDamage:
             self.read(other, 1)
         assert raised.value.code is ErrorCode.CORRUPT_MESSAGE
         assert self.read(other, 1, by=ME) == self.read(again, 1, by=TWO)
-        assert await maintenance.verify_from(follower, Offset(1), 1) == 2
+        assert await verification.verify_from(follower, Offset(1), 1) == 2
         assert other.losses.reported == []
 
     async def test_damage_is_not_reported_while_there_is_no_leader(
@@ -305,7 +305,7 @@ class TestDamage:
         again.publish(partition_image(isr=(ME,), leader=NO_NODE, leader_epoch=1))
         held = again.partition()
         again.losses.reported.clear()
-        await maintenance.verify_from(held, await maintenance.verify_from(held, Offset(0), 1), 1)
+        await verification.verify_from(held, await verification.verify_from(held, Offset(0), 1), 1)
         held.on_time_passed(again.clock.monotonic_ms())
         assert held.log.damaged_from == 0
         assert again.losses.reported == []
@@ -318,7 +318,7 @@ class TestDamage:
         held = again.partition()
         at = Offset(0)
         while at < held.log.end_offset:
-            at = await maintenance.verify_from(held, at, 1)
+            at = await verification.verify_from(held, at, 1)
         assert again.losses.reported == [(0, None, False)]
 
 
@@ -330,7 +330,7 @@ async def test_a_verification_that_does_not_advance_leaves_its_partition(
     append(replicas, b"1")
     read = Mock(side_effect=[b"", AssertionError("the same offset is read again")])
     monkeypatch.setattr(replicas.partition().log, "read_verified", read)
-    await maintenance._verify(replicas.partition())
+    await verification._verify(replicas.partition())
     read.assert_called_once()
 
 

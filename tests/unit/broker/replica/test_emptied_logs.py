@@ -6,7 +6,7 @@ from typing import Literal
 
 import pytest
 
-from broker.replica import maintenance, producer_state_manager
+from broker.replica import expiry, producer_state_manager, recovery_points
 from broker.replica.partition import Partition
 from broker.replica.producer_state import NO_OFFSET
 from broker.replica.producer_state_manager import ProducerStateManager
@@ -81,12 +81,12 @@ class Broker:
     async def delete_all(self) -> None:
         self.partition.delete_before(self.partition.log.end_offset)
         await self.replicas.manager.save_log_starts()
-        await maintenance._expire(self.partition)
+        await expiry._expire(self.partition)
 
     async def checkpoint(self) -> None:
         manager = self.replicas.manager
         await manager.save_log_starts()
-        await maintenance._checkpoint_each(iter(manager), Turns(), manager._log_directory)
+        await recovery_points._checkpoint_each(iter(manager), Turns(), manager._log_directory)
         manager._log_directory.write_flushed_logs()
 
     def catch_up_with(self, leader: "Broker") -> None:
@@ -123,7 +123,7 @@ async def test_a_retry_of_a_deleted_record_is_not_stored_again(
     broker = await with_three_batches()
     if by_retention:
         broker.replicas.publish(led_by(ME, 1), configs=CONFIGS | {"retention.bytes": "0"})
-        await maintenance._expire(broker.partition)
+        await expiry._expire(broker.partition)
     else:
         await broker.delete_all()
     for epoch in (2, 3):
@@ -164,7 +164,7 @@ async def test_the_producers_are_saved_as_soon_as_a_removal_has_made_room() -> N
     broker.partition.delete_before(Offset(32))
     await broker.replicas.manager.save_log_starts()
     broker.files.fill(room=0)
-    await maintenance._expire(broker.partition)
+    await expiry._expire(broker.partition)
     broker.files.capacity = None
     await broker.restart("kill", led_by(ME, 2))
     assert broker.send(2) == 2

@@ -16,7 +16,7 @@ from unittest.mock import ANY
 
 import pytest
 
-from broker.replica import maintenance
+from broker.replica import expiry, verification
 from broker.replica.compaction import Compaction
 from broker.replica.directory_state import State
 from broker.replica.disk.log_directory import PARTITION_METADATA, PRODUCERS_SNAPSHOT
@@ -159,13 +159,13 @@ async def compact(broker: Broker) -> None:
 async def expire(broker: Broker) -> None:
     broker.partition.delete_before(Offset(8))
     await broker.replicas.manager.save_log_starts()
-    await maintenance._expire(broker.partition)
+    await expiry._expire(broker.partition)
 
 
 async def maintenance_round(broker: Broker) -> None:
     """Retention, although nothing has expired, and the verification of checksums."""
-    await maintenance._expire(broker.partition)
-    await maintenance.verify_from(broker.partition, Offset(4), 1)
+    await expiry._expire(broker.partition)
+    await verification.verify_from(broker.partition, Offset(4), 1)
 
 
 async def recreate(broker: Broker) -> None:
@@ -345,7 +345,7 @@ async def test_expired_segments_do_not_take_the_files_of_a_new_log_with_them() -
     partition.storage.start_at(Offset(0))
     records = batch(b"new")
     partition.storage.append(records, assign_offsets(records, Offset(0), Epoch(1)))
-    maintenance._remove(partition, expired)
+    expiry._remove(partition, expired)
     await broker.restart()
     assert (broker.committed(), broker.partition.log.end_offset) == ([0], 1)
 
@@ -445,7 +445,7 @@ async def test_a_damaged_follower_that_cannot_cut_its_log_stays_reported(
         broker = Broker(deepcopy(stopped))
         await broker.start()
         partition = broker.partition
-        await maintenance.verify_from(partition, Offset(4), 1)
+        await verification.verify_from(partition, Offset(4), 1)
         broker.files.fail(operation, code, after=after)
         broker.replicas.publish(FOLLOWS)
         has_failed = not broker.files._faults

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from broker.replica import maintenance
+from broker.replica import expiry, recovery_points
 from broker.replica.disk.checkpoint_files import HIGH_WATERMARKS, LOG_STARTS, RECOVERY_POINTS
 from broker.replica.partition import Partition
 from klamm.common import node
@@ -52,7 +52,7 @@ class StallingFiles(SystemFiles):
 
 async def expire(replicas: Replicas, partition: Partition) -> None:
     partition.delete_before(Offset(2))
-    await maintenance._expire(partition)
+    await expiry._expire(partition)
 
 
 async def compact(replicas: Replicas, partition: Partition) -> None:
@@ -60,7 +60,7 @@ async def compact(replicas: Replicas, partition: Partition) -> None:
 
 
 async def flush(replicas: Replicas, partition: Partition) -> None:
-    await maintenance._checkpoint(partition, replicas.manager._log_directory)
+    await recovery_points._checkpoint(partition, replicas.manager._log_directory)
 
 
 @pytest.mark.slow

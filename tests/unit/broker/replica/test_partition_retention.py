@@ -11,7 +11,7 @@ from uuid import UUID
 
 import pytest
 
-from broker.replica import maintenance
+from broker.replica import expiry
 from broker.replica.context import FetchRow
 from broker.replica.follower import FetchAnswer
 from broker.replica.partition import Partition
@@ -119,9 +119,7 @@ async def test_expired_segments_that_cannot_be_deleted_take_only_the_partition_o
         raise PermissionError(errno.EPERM, "Operation not permitted")
 
     monkeypatch.setattr(Path, "unlink", refused)
-    expiring = asyncio.create_task(
-        maintenance.expire_all([held], interval_ms=1, context=held._context)
-    )
+    expiring = asyncio.create_task(expiry.expire_all([held], interval_ms=1, context=held._context))
     await wait_until(lambda: not held.usable)
     assert not expiring.done()
     expiring.cancel()
@@ -342,9 +340,9 @@ async def test_a_time_index_without_its_end_lets_no_young_record_expire(
     again.publish(partition_image(isr=(ME,)), configs=configs)
     partition = again.partition()
     partition.log.read(Offset(1), 1)  # This loads the indexes.
-    await maintenance._expire(partition)
+    await expiry._expire(partition)
     assert partition.log_start_offset == 0
     again.clock.now_ms += 1_000
-    await maintenance._expire(partition)
+    await expiry._expire(partition)
     assert partition.log_start_offset == partition.log.end_offset
     await again.manager.stop()

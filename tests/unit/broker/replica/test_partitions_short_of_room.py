@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from broker.api.list_offsets import read_log
-from broker.replica import maintenance
+from broker.replica import expiry, maintenance, recovery_points, verification
 from broker.replica.context import NO_ROOM_MS, FetchRow
 from broker.replica.disk.checkpoint_files import HIGH_WATERMARKS
 from broker.replica.disk.checkpoints import offsets_of
@@ -175,10 +175,10 @@ async def test_the_last_segment_expires_when_there_is_space_for_a_new_one(
     leads = replicas.partition()
     leads.delete_before(Offset(2))
     files.fail("append", errno.ENOSPC, once=False)
-    await maintenance._expire(leads)
+    await expiry._expire(leads)
     assert (leads.offline, leads.log_start_offset, leads.log.log_start_offset) == (None, 2, 0)
     files.heal()
-    await maintenance._expire(leads)
+    await expiry._expire(leads)
     assert (leads.log.log_start_offset, leads.log.end_offset) == (2, 2)
 
 
@@ -191,7 +191,7 @@ async def test_a_producer_snapshot_without_space_leaves_the_partition_online(
     storage = replicas.manager._log_directory
     files.fail("append", errno.ENOSPC, path=PRODUCERS_SNAPSHOT)
     for recovery_point in (0, 1):
-        await maintenance._checkpoint_each(iter([leads]), Turns(), storage)
+        await recovery_points._checkpoint_each(iter([leads]), Turns(), storage)
         assert (leads.offline, storage.checkpoint_files.recovery_point(leads.name)) == (
             None,
             recovery_point,
@@ -243,7 +243,7 @@ async def test_files_that_cannot_be_opened_yet_do_not_take_a_partition_offline(
         held.expire()
     assert held.offline is None
     append(again, b"3")
-    assert await maintenance.verify_from(held, Offset(0), 1_000) == 3
+    assert await verification.verify_from(held, Offset(0), 1_000) == 3
 
 
 def test_new_partitions_are_synced_by_the_next_attempt(replicas: Replicas, files: SimFiles) -> None:
@@ -334,10 +334,10 @@ async def test_segments_that_expired_without_a_checkpoint_are_not_taken_for_lost
         held.log.roll()
     held.delete_before(Offset(deleted))
     files.fail("append", code, path=LEADER_EPOCH_CHECKPOINT, once=False)
-    await maintenance._expire(held)
+    await expiry._expire(held)
     files.heal()
     if is_checkpointed:
-        await maintenance._checkpoint(held, replicas.manager._log_directory)
+        await recovery_points._checkpoint(held, replicas.manager._log_directory)
     await replicas.manager.stop()
 
     for _ in range(2):

@@ -10,7 +10,7 @@ from unittest import mock
 
 import pytest
 
-from broker.replica import maintenance
+from broker.replica import expiry, recovery_points
 from broker.replica.disk.checkpoint_files import RECOVERY_POINTS
 from broker.replica.disk.log_directory import PARTITION_METADATA, PRODUCERS_SNAPSHOT
 from broker.replica.disk.marks import Mark
@@ -88,7 +88,7 @@ async def truncate_during_a_checkpoint(broker: Broker) -> None:
     await broker.replicas.manager.save_log_starts()
     storage = broker.replicas.manager._log_directory
     flushing = asyncio.create_task(
-        maintenance._checkpoint_each(iter([broker.partition]), Turns(), storage)
+        recovery_points._checkpoint_each(iter([broker.partition]), Turns(), storage)
     )
     while not broker.files.exists(DIRECTORY / PRODUCERS_SNAPSHOT):
         await asyncio.sleep(0)
@@ -128,7 +128,7 @@ async def delete_unflushed_records(broker: Broker) -> None:
     assert len(expired) == 2
     await broker.replicas.manager.save_log_starts()
     broker.flush()
-    maintenance._remove(broker.partition, expired)
+    expiry._remove(broker.partition, expired)
     broker.partition.retention.on_removed()
     await broker.replicas.manager.save_log_starts()
 
@@ -140,7 +140,7 @@ async def expire_all_records(broker: Broker) -> None:
     broker.produce(5)
     broker.give_up(0, 10)
     broker.record_moments()
-    await maintenance._expire(broker.partition)
+    await expiry._expire(broker.partition)
     broker.promises.deleted_before = Offset(10)
     broker.produce(1)
     await broker.checkpoint()
@@ -250,7 +250,7 @@ async def test_a_follower_behind_the_leaders_start_makes_room_on_a_full_disk() -
     broker.files.fill(0)
     broker.follow_after_unclean_election(ErrorCode.OFFSET_OUT_OF_RANGE, 100)
     assert broker.partition.high_watermark == broker.partition.log.end_offset == 14
-    await maintenance._expire(broker.partition)
+    await expiry._expire(broker.partition)
     broker.follow_after_unclean_election(ErrorCode.OFFSET_OUT_OF_RANGE, 100)
     assert broker.partition.log.end_offset == 100
 

@@ -7,7 +7,7 @@ from unittest import mock
 
 import pytest
 
-from broker.replica import maintenance
+from broker.replica import expiry, recovery_points
 from broker.replica.disk import log_directory
 from broker.replica.partition import Partition
 from klamm.common.ids import Epoch, Offset
@@ -57,7 +57,7 @@ async def test_the_fsyncs_of_a_flush(tmp_path: Path) -> None:
     for sequence in range(BLOCK_RECORDS + 1):
         produce(replicas.partition(), sequence)
         with mock.patch("os.fsync") as fsync:
-            await maintenance._checkpoint(replicas.partition(), replicas.manager._log_directory)
+            await recovery_points._checkpoint(replicas.partition(), replicas.manager._log_directory)
         counts.append(fsync.call_count)
     assert 1 < counts[0] <= 5
     assert counts[1:] == [1] * (BLOCK_RECORDS - 2) + [5, 1]
@@ -95,7 +95,7 @@ async def test_a_duplicate_is_known_after_a_power_cut_during_a_removal(removal: 
     if removal == "compaction":
         await broker.replicas.manager._compaction.compact(broker.partition)
     else:
-        await maintenance._expire(broker.partition)
+        await expiry._expire(broker.partition)
         assert broker.partition.log.log_start_offset == 3
     broker.note_moment()
     for step, (files, _) in enumerate(broker.moments):
@@ -109,7 +109,7 @@ async def test_nothing_is_removed_after_the_disk_has_failed_to_take_the_snapshot
     broker.partition.log.roll()
     broker.produce(1)
     with mock.patch.object(log_directory, "write_producers", side_effect=OSError(errno.EIO, "")):
-        await maintenance._expire(broker.partition)
+        await expiry._expire(broker.partition)
     broker.files.crash(Random(0))
     assert produce(await restarted(broker.files), 0) == 0
 

@@ -10,7 +10,7 @@ from unittest import mock
 
 import pytest
 
-from broker.replica import maintenance
+from broker.replica import expiry
 from broker.replica.flushing import flush_in_thread
 from klamm.common.errors import NoSpaceError
 from klamm.common.ids import Epoch, Offset
@@ -45,7 +45,7 @@ async def slow_flush(log: Log, files: SimFiles) -> AsyncIterator[None]:
 
 async def expire(world: CompactedPartition) -> None:
     world.partition.delete_before(world.partition.high_watermark)
-    await maintenance._expire(world.partition)
+    await expiry._expire(world.partition)
 
 
 async def compact(world: CompactedPartition) -> None:

@@ -7,7 +7,7 @@ from typing import Any, NoReturn
 
 import pytest
 
-from broker.replica import maintenance, retention
+from broker.replica import expiry, retention
 from klamm.common.errors import StorageError
 from klamm.common.ids import Epoch, Offset
 from klamm.common.log.cleaner import Cleaner
@@ -32,7 +32,7 @@ async def compact(replicas: Replicas) -> None:
 
 
 async def expire(replicas: Replicas) -> None:
-    await maintenance._expire(replicas.partition())
+    await expiry._expire(replicas.partition())
 
 
 def produce(replicas: Replicas) -> None:

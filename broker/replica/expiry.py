@@ -1,0 +1,139 @@
+"""Removes expired segments and idempotent producers from all partitions.
+
+`retention` decides which segments have expired, and `producer_state` which producers.
+"""
+
+import asyncio
+from collections.abc import Callable, Iterable
+
+from broker.replica import upkeep
+from broker.replica.compaction import Compaction, save_producers_up_to
+from broker.replica.context import ReplicaContext
+from broker.replica.partition import Partition
+from broker.replica.producer_state import adapted_limit
+from klamm.common.config.broker import BrokerConfig
+from klamm.common.errors import StorageError, UnflushedError, lacks_descriptor
+from klamm.common.log.segment import Segment
+from klamm.common.telemetry.logs import logger
+from klamm.common.turns import Turns
+
+_log = logger(__name__)
+
+FIRST_MS = 30_000
+"""The time from startup to the first retention check, as in Kafka."""
+
+
+async def expire_producers(
+    partitions: Iterable[Partition],
+    now_ms: int,
+    expiration_ms: int,
+    limit: int,
+    *,
+    everywhere: bool,
+) -> int:
+    """Remove idempotent producers that have expired, and the oldest ones of partitions that have
+    more than `limit`. Returns the next limit."""
+    count = 0
+    turns = Turns()
+    for partition in list(partitions):
+        size = len(partition.producers.table)
+        count += size
+        if everywhere or size > limit * 1.1:
+            partition.producers.expire(now_ms, expiration_ms, partition.log_start_offset, limit)
+            await turns.wait()
+    return adapted_limit(limit, count)
+
+
+async def expire_all(
+    partitions: Iterable[Partition], interval_ms: int, context: ReplicaContext
+) -> None:
+    """Delete expired segments until cancelled: periodically, and every few seconds while the disk
+    is full."""
+    turns = Turns()
+    await context.wait_no_room(min(interval_ms, FIRST_MS) / 1_000)
+    while True:
+        for partition in list(partitions):
+            await _expire(partition)
+            await turns.wait()  # After a start, each partition has to read its indexes.
+        await context.wait_no_room(interval_ms / 1_000)
+
+
+async def make_older(
+    partitions: Iterable[Partition],
+    added_since: Callable[[int], int],
+    config: BrokerConfig,
+    context: ReplicaContext,
+    compaction: Compaction,
+) -> None:
+    """Age all stored data for a test, and delete or compact whatever is then due. `added_since` is
+    as in `PartitionLog.make_older`."""
+    turns = Turns()
+    for partition in list(partitions):
+        await _expire(partition, added_since)
+        now_ms = context.clock.monotonic_ms()
+        expiration_ms = config.dynamic.producer_id_expiration_ms
+        partition.producers.expire(now_ms, expiration_ms, partition.log_start_offset)
+        await turns.wait()
+    await compaction.compact_all()
+
+
+async def _expire(partition: Partition, added_since: Callable[[int], int] | None = None) -> None:
+    turns = Turns()
+    while partition.usable:
+        await _expire_confirmed(partition, added_since)
+        if "retention" in partition.failed_upkeep or not partition.retention.is_confirming:
+            return
+        if added_since is not None:
+            added_since = _no_time  # The records have already been aged.
+        await turns.wait()
+
+
+def _no_time(_: int) -> int:
+    return 0
+
+
+async def _expire_confirmed(partition: Partition, added_since: Callable[[int], int] | None) -> None:
+    with upkeep.guarded(partition, "retention"):
+        await partition.old_data.preload(partition.rehearse_expiry)
+        async with partition.log.between_flushes():
+            removed = partition.expire(added_since) if partition.usable else ()
+        if removed:
+            await save_producers_up_to(partition, partition.log.log_start_offset)
+        # If that snapshot could not be written, the next startup needs these segments.
+        if removed and partition.offline is None:
+            try:
+                with upkeep.changing_log():
+                    await asyncio.to_thread(_remove, partition, removed)
+            except (OSError, StorageError) as error:
+                # Without a descriptor, only the sync is missing. The next removal includes it.
+                if not lacks_descriptor(error):
+                    partition.on_removal_failed(error)
+            else:
+                partition.retention.on_removed()
+                # If the disk was too full for the snapshot, there is room now.
+                await save_producers_up_to(partition, partition.log.log_start_offset)
+
+
+def _remove(partition: Partition, segments: Iterable[Segment]) -> None:
+    """Durably delete expired segments. The log's checkpoint first records that the log starts after
+    them, or a startup after a crash would mistake them for lost.
+
+    Raises:
+        OSError, StorageError: The disk failed.
+    """
+    is_written = _checkpoint_log(partition)
+    partition.log.remove_detached()
+    for segment in segments:
+        _log.info("old records removed", partition=partition.name, path=segment.path)
+    if not is_written:  # The disk was full; now there is room.
+        _checkpoint_log(partition)
+    partition.log.files.sync_directory(partition.log.directory)
+
+
+def _checkpoint_log(partition: Partition) -> bool:
+    try:
+        partition.log.checkpoint()
+    except UnflushedError as error:
+        _log.warning("checkpoint failed, will retry", partition=partition.name, error=error)
+        return False
+    return True

@@ -1,0 +1,91 @@
+"""Flushes all logs periodically, and records how far each one is durable: its recovery point."""
+
+import asyncio
+from collections.abc import Iterable, Iterator
+
+from broker.replica.disk.log_directory import LogDirectory, Stored, producers_saver
+from broker.replica.partition import Partition
+from klamm.common.errors import StorageError
+from klamm.common.ids import Offset
+from klamm.common.log.disk_errors import Operation, classify
+from klamm.common.telemetry.logs import RepeatedFailures, logger
+from klamm.common.turns import Turns
+
+_log = logger(__name__)
+
+CHECKPOINTS_AT_ONCE = 4
+"""How many partitions are flushed in parallel, which disks handle better than sequential flushes.
+asyncio has at least five threads, so one is left for other work."""
+
+
+async def checkpoint_all(
+    partitions: Iterable[Partition], interval_ms: int, log_directory: LogDirectory
+) -> None:
+    """Flush appended data and write recovery points, until cancelled. After a crash, only later
+    records are checked, and unchanged logs are not read at all."""
+    failures = RepeatedFailures(_log, "checkpoint failed, will retry")
+    turns = Turns()
+    while True:
+        await asyncio.sleep(interval_ms / 1_000)
+        queue = iter(list(partitions))
+        async with asyncio.TaskGroup() as workers:
+            for _ in range(CHECKPOINTS_AT_ONCE):
+                workers.create_task(_checkpoint_each(queue, turns, log_directory))
+        try:
+            await asyncio.to_thread(log_directory.checkpoint_files.write_recovery_points)
+            await asyncio.to_thread(log_directory.write_flushed_logs)
+        except OSError as error:
+            failures.failed("recovery points", error=error)
+        else:
+            failures.succeeded("recovery points")
+
+
+async def _checkpoint_each(
+    queue: Iterator[Partition], turns: Turns, log_directory: LogDirectory
+) -> None:
+    """Flush partitions until the queue is empty, and note their recovery points. One that cannot be
+    flushed keeps its point."""
+    for partition in queue:
+        await turns.wait()
+        is_changed = partition.usable and partition.log.saved_version != partition.log.version
+        if is_changed and not partition.log.is_tail_short:
+            await partition.old_data.preload(partition.log.active_segment.indexes.rehearse_save)
+        point = log_directory.checkpoint_files.recovery_point(partition.name)
+        stamp = partition.log.stamp
+        if log_directory.is_noted(partition.name, partition.log):
+            point = partition.log.end_offset
+        elif partition.usable:
+            try:
+                point = await _checkpoint(partition, log_directory)
+            except (OSError, StorageError) as error:
+                failure = classify(error, Operation.CHECKPOINT, "checkpoint", partition.name)
+                partition.on_flush_failed(failure)
+        # Meanwhile, the name may have passed to a later topic, or the offsets to different records.
+        if stamp.is_current:
+            log_directory.checkpoint_files.note_recovery_point(partition.name, point)
+
+
+async def _checkpoint(partition: Partition, log_directory: LogDirectory) -> Offset:
+    """Flush the log. Returns the offset up to which it is on the disk.
+
+    Raises:
+        OSError, StorageError.
+    """
+    log = partition.log
+    producers = partition.producers
+    version = log.version
+    durable = log.end_offset
+    is_empty = durable == log.log_start_offset and not producers.has_state
+    is_flushed = (is_empty and not log.has_unwritten_start) or log.saved_version == version
+    if not is_flushed and log.is_tail_short:
+        durable = min(durable, await asyncio.to_thread(log.checkpoint))
+    elif not is_flushed:
+        block = log.block
+        log.write_indexes()
+        # Stop at the indexes that were written, because recovery trusts their entries up to this
+        # point.
+        durable = min(durable, await asyncio.to_thread(producers_saver(log, producers)))
+        log.derived_block = block
+    if partition.usable and log.version == version:
+        log_directory.note_flushed(partition.name, Stored(partition.topic_id, log, producers))
+    return durable
