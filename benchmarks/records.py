@@ -17,7 +17,6 @@ from confluent_kafka.admin import AdminClient, NewTopic
 
 from klamm.common.log.record_batch import iter_batches
 from klamm.common.net.kafka_link import KafkaLink
-from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic
 
 Settings = Mapping[str, str]
@@ -106,14 +105,14 @@ async def fetch_from(host: str, port: int, topic: str, partitions: list[int]) ->
                 for number, offset in offsets.items()
             ]
             request = FetchRequest(topics=[FetchTopic(topic=topic, partitions=wanted)])
-            response = await link.ask(ApiKey.FETCH, FETCH_VERSION, request, TIMEOUT_MS)
+            response = await link.ask(FETCH_VERSION, request, TIMEOUT_MS)
             for result in response.responses[0].partitions:
                 if result.error_code:
                     raise ConnectionError(
                         f"{host}:{port}: Fetch got error code {result.error_code}"
                     )
                 number = result.partition_index
-                for header, _ in iter_batches(result.records):
+                for header, _ in iter_batches(result.received_records):
                     count += header.next_offset - offsets[number]
                     offsets[number] = header.next_offset
                 if offsets[number] >= result.high_watermark:

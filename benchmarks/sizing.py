@@ -32,7 +32,6 @@ from benchmarks.systems import HOST
 from benchmarks.wire_client import REQUEST_TIMEOUT_MS, Partition, is_in_sync
 from klamm.client import connect
 from klamm.common.net.kafka_link import KafkaLink
-from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic
 from klamm.common.protocol.messages.metadata import MetadataRequest
 from tests.process.server import NodeFailedError
@@ -115,7 +114,7 @@ async def open_link(port: int, stack: AsyncExitStack) -> KafkaLink:
     """A connection that has had a request, and is closed with `stack`."""
     link = await KafkaLink.connect("sizing", HOST, port, REQUEST_TIMEOUT_MS)
     stack.callback(link.close)
-    await link.ask(ApiKey.METADATA, 12, MetadataRequest(topics=[]), REQUEST_TIMEOUT_MS)
+    await link.ask(12, MetadataRequest(topics=[]), REQUEST_TIMEOUT_MS)
     return link
 
 
@@ -125,7 +124,7 @@ async def wait_for_records(link: KafkaLink, partition: Partition) -> None:
     topics = [FetchTopic(topic=partition.topic, partitions=[position])]
     request = FetchRequest(max_wait_ms=FETCH_WAIT_MS, min_bytes=1, topics=topics)
     while True:
-        response = await link.ask(ApiKey.FETCH, 12, request, REQUEST_TIMEOUT_MS)
+        response = await link.ask(12, request, REQUEST_TIMEOUT_MS)
         if code := response.responses[0].partitions[0].error_code:
             raise ConnectionError(f"a fetch of {partition} has failed with error code {code}")
 

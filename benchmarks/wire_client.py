@@ -10,7 +10,7 @@ import time
 from collections import defaultdict
 from collections.abc import AsyncIterator, Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
-from typing import Any, NamedTuple, Self, TypeVar
+from typing import NamedTuple, Self, TypeVar
 
 from klamm.admin_client.kafka_client import DESCRIBE_QUORUM
 from klamm.common.errors import ErrorCode
@@ -18,7 +18,7 @@ from klamm.common.ids import Epoch, Offset
 from klamm.common.log.record_batch import build_batch
 from klamm.common.log.records import NewRecord
 from klamm.common.net.kafka_link import KafkaLink
-from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.api import ApiKey, Request, Response
 from klamm.common.protocol.messages.create_topics import CreatableTopic, CreateTopicsRequest
 from klamm.common.protocol.messages.describe_quorum import PartitionData
 from klamm.common.protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic
@@ -102,7 +102,7 @@ class Client:
         """Wait until all brokers are active."""
         async with self._deadline("waiting for all brokers"):
             while True:
-                response = await self._ask(ApiKey.METADATA, MetadataRequest(topics=[]))
+                response = await self._ask(MetadataRequest(topics=[]))
                 if len(response.brokers) == len(self._addresses):
                     return
                 await asyncio.sleep(RETRY_S)
@@ -121,7 +121,7 @@ class Client:
                 ]
                 request = CreateTopicsRequest(topics=new_topics, timeout_ms=REQUEST_TIMEOUT_MS)
                 while True:
-                    response = await self._ask(ApiKey.CREATE_TOPICS, request)
+                    response = await self._ask(request)
                     errors = {topic.error_code for topic in response.topics} - successes
                     if not errors:
                         break
@@ -173,7 +173,7 @@ class Client:
         topics = [FetchTopic(topic=topic, partitions=partitions)]
         request = FetchRequest(max_wait_ms=wait_ms, min_bytes=1, topics=topics)
         async with self._deadline("polling"):
-            await self._ask(ApiKey.FETCH, request)
+            await self._ask(request)
 
     async def find_leaders(self, topics: Collection[str]) -> None:
         """Update `leaders` for these topics."""
@@ -194,7 +194,7 @@ class Client:
 
     async def _describe_quorum(self) -> PartitionData:
         while True:
-            response = await self._ask(ApiKey.DESCRIBE_QUORUM, DESCRIBE_QUORUM)
+            response = await self._ask(DESCRIBE_QUORUM)
             if not response.error_code:
                 quorum: PartitionData = response.topics[0].partitions[0]
                 if not quorum.error_code:
@@ -206,9 +206,9 @@ class Client:
             topics=[MetadataRequestTopic(name=name) for name in topics],
             allow_auto_topic_creation=False,
         )
-        response = await self._ask(ApiKey.METADATA, request)
+        response = await self._ask(request)
         states = {
-            Partition(topic.name, state.partition_index): state
+            Partition(topic.name or "", state.partition_index): state
             for topic in response.topics
             for state in topic.partitions
         }
@@ -220,7 +220,7 @@ class Client:
         written = []
         for chunk in _chunks(partitions, PARTITIONS_PER_REQUEST):
             try:
-                response = await self._send(broker, ApiKey.PRODUCE, _produce_request(chunk))
+                response = await self._send(broker, _produce_request(chunk))
             except OSError:
                 break
             for topic in response.responses:
@@ -231,21 +231,21 @@ class Client:
                         written.append(Partition(topic.name, result.index))
         return written
 
-    async def _ask(self, key: ApiKey, request: object) -> Any:
+    async def _ask(self, request: Request[Response]) -> Response:
         """Send a request to the source until it responds."""
         while True:
             try:
-                return await self._send(self._source, key, request)
+                return await self._send(self._source, request)
             except OSError:
                 await asyncio.sleep(RETRY_S)
 
-    async def _send(self, broker: int, key: ApiKey, request: object) -> Any:
+    async def _send(self, broker: int, request: Request[Response]) -> Response:
         timeout_ms = 2 * REQUEST_TIMEOUT_MS
         try:
             if broker not in self._links:
                 host, port = self._addresses[broker]
                 self._links[broker] = await KafkaLink.connect("benchmark", host, port, timeout_ms)
-            return await self._links[broker].ask(key, VERSIONS[key], request, timeout_ms)
+            return await self._links[broker].ask(VERSIONS[request.api_key], request, timeout_ms)
         except OSError as error:
             self._last_error = f"broker {broker}: {error}"
             if broker in self._links:

@@ -8,14 +8,14 @@ opening their own connections.
 import asyncio
 import re
 from collections.abc import Awaitable, Callable
-from typing import Any, Protocol
+from typing import Protocol
 
 from klamm.common.config.broker import BrokerConfig
 from klamm.common.config.listeners import format_address
 from klamm.common.ids import NodeId
 from klamm.common.metadata.image import MetadataImage
 from klamm.common.net.kafka_link import KafkaLink
-from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.api import Request, Response
 from klamm.common.telemetry.logs import RetryLog, logger
 
 _log = logger(__name__)
@@ -27,7 +27,7 @@ FENCED_CHECK_S = 0.25
 class Link(Protocol):
     """The interface of a connection to another broker, as implemented by `KafkaLink`."""
 
-    async def ask(self, key: ApiKey, version: int, request: object, timeout_ms: int) -> Any: ...
+    async def ask(self, version: int, request: Request[Response], timeout_ms: int) -> Response: ...
 
     def close(self) -> None: ...
 
@@ -68,7 +68,7 @@ class Peer:
         self._turn = asyncio.Lock()
         self._link: Link | None = None
 
-    async def ask(self, key: ApiKey, version: int, request: object, timeout_ms: int) -> Any:
+    async def ask(self, version: int, request: Request[Response], timeout_ms: int) -> Response:
         """Send a request and return the response (see `Peers.ask`).
 
         The timeout includes time spent queued behind earlier requests. Otherwise the last request
@@ -76,15 +76,16 @@ class Peer:
         """
         try:
             async with asyncio.timeout(timeout_ms / 1_000), self._turn:
-                return await self._ask(key, version, request, timeout_ms)
+                return await self._ask(version, request, timeout_ms)
         except TimeoutError as error:
-            raise ConnectionError(f"no response to {key.name} within {timeout_ms} ms") from error
+            api = request.api_key.name
+            raise ConnectionError(f"no response to {api} within {timeout_ms} ms") from error
 
-    async def _ask(self, key: ApiKey, version: int, request: object, timeout_ms: int) -> Any:
+    async def _ask(self, version: int, request: Request[Response], timeout_ms: int) -> Response:
         try:
             if self._link is None:
                 self._link = await self._connect(*self.address)
-            return await self._link.ask(key, version, request, timeout_ms)
+            return await self._link.ask(version, request, timeout_ms)
         except BaseException:
             self.close()
             raise
@@ -108,14 +109,14 @@ class Peers:
         self._peers: dict[NodeId, Peer] = {}
         self._retries: dict[NodeId, RetryLog] = {}
 
-    # The return type is Any because the response class depends on `key`.
-    async def ask(self, broker_id: NodeId, key: ApiKey, version: int, request: object) -> Any:
+    async def ask(self, broker_id: NodeId, version: int, request: Request[Response]) -> Response:
         """Send a request and return the response.
 
         Raises:
             OSError: The broker cannot be reached, does not respond in time, or is fenced
                 while the request waits. It may have handled the request.
         """
+        key = request.api_key
         broker = self._image().brokers.get(broker_id)
         endpoint = None if broker is None else broker.endpoint(self._listener)
         if broker_id not in self._retries:
@@ -129,7 +130,7 @@ class Peers:
         now_s = asyncio.get_running_loop().time
         began_s = now_s()
         try:
-            response = await self._ask_at(broker_id, address, key, version, request)
+            response = await self._ask_at(broker_id, address, version, request)
         except OSError as error:
             where = format_address(*address)
             retries.failed(error, waited_s=now_s() - began_s, address=where, request=key.title)
@@ -141,10 +142,9 @@ class Peers:
         self,
         broker_id: NodeId,
         address: tuple[str, int],
-        key: ApiKey,
         version: int,
-        request: object,
-    ) -> Any:
+        request: Request[Response],
+    ) -> Response:
         peer = self._peers.get(broker_id)
         if peer is None or peer.address != address:
             if peer is not None:
@@ -154,11 +154,12 @@ class Peers:
             async with asyncio.timeout(None) as limit:
                 watch = asyncio.create_task(self._expire_when_fenced(broker_id, limit))
                 try:
-                    return await peer.ask(key, version, request, self._timeout_ms)
+                    return await peer.ask(version, request, self._timeout_ms)
                 finally:
                     watch.cancel()
         except TimeoutError as error:
-            raise ConnectionError(f"no response to {key.name}: the broker is fenced") from error
+            api = request.api_key.name
+            raise ConnectionError(f"no response to {api}: the broker is fenced") from error
 
     async def _expire_when_fenced(self, broker_id: NodeId, limit: asyncio.Timeout) -> None:
         """Time out a pending request as soon as the destination broker is fenced.

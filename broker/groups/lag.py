@@ -16,7 +16,6 @@ from klamm.common.config.broker import BrokerConfig
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import NO_NODE, NodeId
 from klamm.common.metadata.image import MetadataImage
-from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.list_offsets import (
     EARLIEST,
     LATEST,
@@ -160,7 +159,7 @@ async def _offsets(link: Link, timestamp: int, places: Iterable[Place]) -> dict[
         replica_id=NO_NODE,
         topics=[ListOffsetsTopic(name=name, partitions=rows) for name, rows in topics.items()],
     )
-    answer = await link.ask(ApiKey.LIST_OFFSETS, LIST_OFFSETS_VERSION, request, ASK_TIMEOUT_MS)
+    answer = await link.ask(LIST_OFFSETS_VERSION, request, ASK_TIMEOUT_MS)
     return {
         (topic.name, row.partition_index): row.offset
         for topic in answer.topics

@@ -5,7 +5,6 @@ from typing import Protocol
 
 from klamm.common.config.security import LinkSecurity
 from klamm.common.net.kafka_link import KafkaLink
-from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.fetch import FetchRequest, FetchResponse
 
 FETCH_VERSION = 17
@@ -50,6 +49,4 @@ class TcpLink(KafkaLink):
     """A connection over TCP."""
 
     async def fetch(self, request: FetchRequest, timeout_ms: int) -> FetchResponse:
-        response = await self.ask(ApiKey.FETCH, FETCH_VERSION, request, timeout_ms)
-        assert isinstance(response, FetchResponse)
-        return response
+        return await self.ask(FETCH_VERSION, request, timeout_ms)

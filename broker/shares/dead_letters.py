@@ -26,7 +26,6 @@ from klamm.common.errors import ApiError, ErrorCode, NoRoomError, StorageError
 from klamm.common.ids import NO_EPOCH, Offset
 from klamm.common.log.record_batch import HEADER_BYTES, build_batch
 from klamm.common.log.records import CorruptBatchError, Header, NewRecord
-from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.create_topics import (
     CreatableTopic,
     CreatableTopicConfig,
@@ -167,7 +166,7 @@ class DeadLetters:
             topic_data=[TopicProduceData(name=name, partition_data=[row])],
         )
         leader = topic.partitions[index].leader
-        response = await self._peers.ask(leader, ApiKey.PRODUCE, PRODUCE_VERSION, request)
+        response = await self._peers.ask(leader, PRODUCE_VERSION, request)
         result = response.responses[0].partition_responses[0]
         if result.error_code:
             raise _refusal(result.error_code, result.error_message, name, "WRITE")
@@ -199,9 +198,7 @@ class DeadLetters:
             configs=[CreatableTopicConfig(name=key, value=value) for key, value in configs.items()],
         )
         request = CreateTopicsRequest(topics=[topic], timeout_ms=TIMEOUT_MS)
-        response = await self._peers.ask(
-            config.node_id, ApiKey.CREATE_TOPICS, CREATE_TOPICS_VERSION, request
-        )
+        response = await self._peers.ask(config.node_id, CREATE_TOPICS_VERSION, request)
         result = response.topics[0]
         if result.error_code not in (ErrorCode.NONE, ErrorCode.TOPIC_ALREADY_EXISTS):
             raise _refusal(result.error_code, result.error_message, name, "CREATE")

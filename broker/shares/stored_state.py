@@ -8,7 +8,7 @@ partition.
 import asyncio
 from collections import deque
 from collections.abc import Iterable
-from typing import Any, NamedTuple
+from typing import NamedTuple
 from uuid import UUID
 
 from broker.coordination.led_partitions import coordinator_of
@@ -20,7 +20,7 @@ from broker.replica.partition import Partition
 from broker.shares.deliveries import Run, State
 from broker.shares.share_partition import Stored
 from klamm.common.errors import ApiError, ErrorCode
-from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.api import ApiKey, Request, Response
 from klamm.common.protocol.messages import read_share_group_state as reading
 from klamm.common.protocol.messages import write_share_group_state as writing
 
@@ -57,8 +57,8 @@ class StoredState:
         )
         topic = reading.ReadStateData(topic_id=partition.topic_id, partitions=[row])
         request = reading.ReadShareGroupStateRequest(group_id=group_id, topics=[topic])
-        results = await self._ask(ApiKey.READ_SHARE_GROUP_STATE, request)
-        result = results[partition.topic_id, row.partition]
+        response = await self._ask(group_id, request)
+        result = response.results[0].partitions[0]
         _check(result)
         runs = runs_of(result.state_batches)
         return Stored(state_epoch=result.state_epoch, start=result.start_offset, runs=runs)
@@ -110,27 +110,28 @@ class StoredState:
             for topic_id, rows in by_topic.items()
         ]
         request = writing.WriteShareGroupStateRequest(group_id=group_id, topics=topics)
-        results = await self._ask(ApiKey.WRITE_SHARE_GROUP_STATE, request)
-        for write in writes:
-            resolve(write.result, results[write.topic_id, write.row.partition])
-
-    async def _ask(self, key: ApiKey, request: Any) -> dict[tuple[UUID, int], Any]:
-        """The results of a request, by topic id and partition.
-
-        Raises:
-            ApiError: It may have been written.
-        """
-        coordinator = coordinator_of(request.group_id, OFFSETS_TOPIC, self._replicas.image)
-        try:
-            # Both brokers run the same release.
-            response = await self._peers[key].ask(coordinator, key, key.versions[-1], request)
-        except OSError as error:
-            raise ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, str(error)) from error
-        return {
+        response = await self._ask(group_id, request)
+        results = {
             (topic.topic_id, result.partition): result
             for topic in response.results
             for result in topic.partitions
         }
+        for write in writes:
+            resolve(write.result, results[write.topic_id, write.row.partition])
+
+    async def _ask(self, group_id: str, request: Request[Response]) -> Response:
+        """Send a request to the group's coordinator.
+
+        Raises:
+            ApiError: There is no response. A write may have happened.
+        """
+        coordinator = coordinator_of(group_id, OFFSETS_TOPIC, self._replicas.image)
+        key = request.api_key
+        try:
+            # Both brokers run the same release.
+            return await self._peers[key].ask(coordinator, key.max_version, request)
+        except OSError as error:
+            raise ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, str(error)) from error
 
 
 def _take_for_request(waiting: deque[_Write]) -> list[_Write]:

@@ -16,7 +16,6 @@ from broker.transactions.marker_log import MarkerLog, Outcomes
 from broker.transactions.state import by_topic
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import NO_NODE, NodeId, TopicPartition
-from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.write_txn_markers import (
     WritableTxnMarker,
     WritableTxnMarkerResult,
@@ -122,9 +121,7 @@ class MarkerSender:
         while waiting := self._waiting[leader][:MARKERS_MAX]:
             del self._waiting[leader][:MARKERS_MAX]
             try:
-                response = await self._peers.ask(
-                    leader, ApiKey.WRITE_TXN_MARKERS, VERSION, _request(waiting)
-                )
+                response = await self._peers.ask(leader, VERSION, _request(waiting))
                 answers = {marker.producer_id: _outcomes(marker) for marker in response.markers}
             except OSError:  # `Peers` has logged it.
                 answers = {}

@@ -17,7 +17,6 @@ from broker.transactions.state import by_topic
 from klamm.common.config.broker import BrokerConfig
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import NodeId, Offset, TopicPartition
-from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.add_partitions_to_txn import (
     AddPartitionsToTxnRequest,
     AddPartitionsToTxnTopic,
@@ -161,17 +160,15 @@ class Verification:
                 )
             ]
         )
-        response = await self._peers.ask(
-            coordinator, ApiKey.ADD_PARTITIONS_TO_TXN, ADD_PARTITIONS_VERSION, request
-        )
+        response = await self._peers.ask(coordinator, ADD_PARTITIONS_VERSION, request)
         if response.error_code:
             raise ApiError(ErrorCode(response.error_code), "the coordinator rejected the request")
         return {
             TopicPartition(topic.name, result.partition_index): ErrorCode(
                 result.partition_error_code
             )
-            for result in response.results_by_transaction
-            for topic in result.topic_results
+            for transaction in response.results_by_transaction
+            for topic in transaction.topic_results
             for result in topic.results_by_partition
         }
 

@@ -16,7 +16,6 @@ from klamm.common.metadata.access import (
     PatternType,
     Permission,
 )
-from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.create_acls import AclCreation, CreateAclsRequest
 from klamm.common.protocol.messages.delete_acls import DeleteAclsFilter, DeleteAclsRequest
 from klamm.common.protocol.messages.describe_acls import DescribeAclsRequest
@@ -24,7 +23,7 @@ from klamm.common.protocol.messages.describe_acls import DescribeAclsRequest
 
 async def describe(client: KafkaClient, which: AclFilter) -> list[AccessControlEntry]:
     """The ACLs that match the filter."""
-    answer = await client.any(ApiKey.DESCRIBE_ACLS, DescribeAclsRequest(**_filter(which)))
+    answer = await client.any(DescribeAclsRequest(**_filter(which)))
     check(answer)
     return sorted(_entry(resource, acl) for resource in answer.resources for acl in resource.acls)
 
@@ -43,7 +42,7 @@ async def create(client: KafkaClient, entries: Iterable[AccessControlEntry]) -> 
         )
         for entry in entries
     ]
-    answer = await client.any(ApiKey.CREATE_ACLS, CreateAclsRequest(creations=creations))
+    answer = await client.any(CreateAclsRequest(creations=creations))
     for result in answer.results:
         check(result)
 
@@ -52,7 +51,7 @@ async def delete(client: KafkaClient, filters: Iterable[AclFilter]) -> list[Acce
     """Remove all ACLs that match any filter, and return them."""
     request = DeleteAclsRequest(filters=[DeleteAclsFilter(**_filter(which)) for which in filters])
     removed = set()
-    for result in (await client.any(ApiKey.DELETE_ACLS, request)).filter_results:
+    for result in (await client.any(request)).filter_results:
         check(result)
         for acl in result.matching_acls:
             check(acl)

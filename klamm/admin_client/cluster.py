@@ -8,7 +8,6 @@ from collections.abc import Mapping
 
 from klamm.admin_client.kafka_client import KafkaClient, check
 from klamm.admin_client.quorum import Client
-from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.api_versions import ApiVersionsRequest, ApiVersionsResponse
 from klamm.common.protocol.messages.describe_cluster import (
     DescribeClusterRequest,
@@ -21,20 +20,20 @@ from klamm.common.protocol.messages.update_features import FeatureUpdateKey, Upd
 async def describe(client: Client, *, with_fenced: bool = False) -> DescribeClusterResponse:
     """The cluster's id, and its brokers that are not fenced, or all."""
     request = DescribeClusterRequest(include_fenced_brokers=with_fenced)
-    answer: DescribeClusterResponse = await client.any(ApiKey.DESCRIBE_CLUSTER, request)
+    answer = await client.any(request)
     check(answer)
     return answer
 
 
 async def unregister_broker(client: KafkaClient, broker_id: int) -> None:
     """Remove a broker from the metadata."""
-    check(await client.any(ApiKey.UNREGISTER_BROKER, UnregisterBrokerRequest(broker_id=broker_id)))
+    check(await client.any(UnregisterBrokerRequest(broker_id=broker_id)))
 
 
 async def describe_features(client: Client) -> ApiVersionsResponse:
     """The feature levels that a node supports, and those that are finalized."""
     request = ApiVersionsRequest(client_software_name="klamm", client_software_version="1")
-    response: ApiVersionsResponse = await client.any(ApiKey.API_VERSIONS, request)
+    response = await client.any(request)
     check(response)
     return response
 
@@ -49,6 +48,7 @@ async def update_features(
         for name, level in levels.items()
     ]
     request = UpdateFeaturesRequest(feature_updates=updates, validate_only=validate_only)
-    response = await client.any(ApiKey.UPDATE_FEATURES, request)
-    for result in (response, *response.results):
+    response = await client.any(request)
+    check(response)
+    for result in response.results:
         check(result)

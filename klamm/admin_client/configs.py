@@ -6,11 +6,11 @@ rejects the request.
 
 from collections.abc import Iterable, Mapping
 from enum import IntEnum
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from klamm.admin_client.kafka_client import KafkaClient, check
 from klamm.common.errors import ApiError, ErrorCode
-from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.api import Request, Response
 from klamm.common.protocol.messages.describe_configs import (
     DescribeConfigsRequest,
     DescribeConfigsResource,
@@ -87,7 +87,7 @@ def changes_to(values: Mapping[str, str | None]) -> list[Change]:
 async def names(client: KafkaClient, kind: ResourceType) -> list[str]:
     """The names of the resources of a type that have configs, in alphabetical order."""
     request = ListConfigResourcesRequest(resource_types=[kind])
-    answer = await client.any(ApiKey.LIST_CONFIG_RESOURCES, request)
+    answer = await client.any(request)
     check(answer)
     # Before version 4.1, Apache Kafka lists only client metrics, whatever it is asked for.
     return sorted(row.resource_name for row in answer.config_resources if row.resource_type == kind)
@@ -101,10 +101,9 @@ async def describe(
         resource_type=resource.type, resource_name=resource.name, configuration_keys=None
     )
     request = DescribeConfigsRequest(resources=[wanted], include_synonyms=with_synonyms)
-    answer = await _ask(client, resource, ApiKey.DESCRIBE_CONFIGS, request)
+    answer = await _ask(client, resource, request)
     check(answer.results[0])
-    configs: list[Config] = answer.results[0].configs
-    return configs
+    return answer.results[0].configs
 
 
 async def describe_brokers(
@@ -118,7 +117,7 @@ async def describe_brokers(
         )
         return DescribeConfigsRequest(resources=[own])
 
-    responses = await client.ask_all(ApiKey.DESCRIBE_CONFIGS, request)
+    responses = await client.ask_all(request)
     for response in responses.values():
         check(response.results[0])
     return {broker_id: response.results[0].configs for broker_id, response in responses.items()}
@@ -148,7 +147,7 @@ async def describe_topics(
             for name in chunk
         ]
         request = DescribeConfigsRequest(resources=resources)
-        for result in (await client.any(ApiKey.DESCRIBE_CONFIGS, request)).results:
+        for result in (await client.any(request)).results:
             check(result)
             found[result.resource_name] = result.configs
     return found
@@ -157,7 +156,7 @@ async def describe_topics(
 async def alter(client: KafkaClient, resource: Resource, changes: Iterable[Change]) -> None:
     """Change configs of a resource. All of the changes are made, or none."""
     request = _alter_request({resource: changes})
-    answer = await _ask(client, resource, ApiKey.INCREMENTAL_ALTER_CONFIGS, request)
+    answer = await _ask(client, resource, request)
     check(answer.responses[0])
 
 
@@ -168,7 +167,7 @@ async def set_on_topics(
     still have changed."""
     for chunk in _chunks(values):
         changes = {Resource(ResourceType.TOPIC, name): changes_to(values[name]) for name in chunk}
-        response = await client.any(ApiKey.INCREMENTAL_ALTER_CONFIGS, _alter_request(changes))
+        response = await client.any(_alter_request(changes))
         for result in response.responses:
             check(result)
 
@@ -177,9 +176,7 @@ async def alter_at_controller(
     client: "Client", resource: Resource, changes: Iterable[Change]
 ) -> None:
     """As `alter`, with a client of the controllers. No broker needs to be reachable."""
-    response = await client.any(
-        ApiKey.INCREMENTAL_ALTER_CONFIGS, _alter_request({resource: changes})
-    )
+    response = await client.any(_alter_request({resource: changes}))
     check(response.responses[0])
 
 
@@ -204,14 +201,13 @@ def _chunks(topics: Iterable[str]) -> list[list[str]]:
     return [every[start : start + RESOURCES_PER_REQUEST] for start in starts]
 
 
-# Any: the class of the response depends on the key, see the codec.
-async def _ask(client: KafkaClient, resource: Resource, key: ApiKey, request: object) -> Any:
+async def _ask(client: KafkaClient, resource: Resource, request: Request[Response]) -> Response:
     """Send a request to any broker, or to the broker whose configs it concerns."""
     of_one_broker = resource.type in (ResourceType.BROKER, ResourceType.BROKER_LOGGER)
     if not of_one_broker or not resource.name.isdecimal():
-        return await client.any(key, request)
+        return await client.any(request)
     address = (await client.brokers()).get(int(resource.name))
     if address is None:
         message = f"Timed out waiting for a node assignment: there is no broker {resource.name}"
         raise ApiError(ErrorCode.REQUEST_TIMED_OUT, message)
-    return await client.ask(address, key, request)
+    return await client.ask(address, request)

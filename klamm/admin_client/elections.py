@@ -6,7 +6,6 @@ from enum import IntEnum
 from klamm.admin_client.kafka_client import KafkaClient, check, error_of
 from klamm.common.errors import ApiError
 from klamm.common.ids import TopicPartition
-from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.elect_leaders import ElectLeadersRequest, TopicPartitions
 
 TIMEOUT_MS = 30_000
@@ -39,7 +38,7 @@ async def elect(
         topic_partitions=None if partitions is None else rows,
         timeout_ms=TIMEOUT_MS,
     )
-    answer = await client.any(ApiKey.ELECT_LEADERS, request)
+    answer = await client.any(request)
     check(answer)
     return {
         TopicPartition(topic.topic, row.partition_id): (

@@ -7,7 +7,7 @@ rejects the request. If the group's coordinator is still loading, the function w
 import asyncio
 import re
 from collections.abc import Callable, Collection, Container, Iterable, Mapping
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from klamm.admin_client import offsets, records
 from klamm.admin_client.kafka_client import (
@@ -15,7 +15,9 @@ from klamm.admin_client.kafka_client import (
     Coordinator,
     CoordinatorType,
     KafkaClient,
+    Part,
     Place,
+    Result,
     by_place,
     by_topic,
     check,
@@ -24,7 +26,7 @@ from klamm.admin_client.kafka_client import (
 from klamm.admin_client.offsets import Timestamp
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.protocol import consumer_protocol
-from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.api import Request, Response
 from klamm.common.protocol.messages import consumer_group_describe, describe_groups
 from klamm.common.protocol.messages.consumer_group_describe import ConsumerGroupDescribeRequest
 from klamm.common.protocol.messages.delete_groups import DeleteGroupsRequest
@@ -34,13 +36,19 @@ from klamm.common.protocol.messages.offset_commit import (
     OffsetCommitRequest,
     OffsetCommitRequestPartition,
     OffsetCommitRequestTopic,
+    OffsetCommitResponse,
 )
 from klamm.common.protocol.messages.offset_delete import (
     OffsetDeleteRequest,
     OffsetDeleteRequestPartition,
     OffsetDeleteRequestTopic,
 )
-from klamm.common.protocol.messages.offset_fetch import OffsetFetchRequest, OffsetFetchRequestGroup
+from klamm.common.protocol.messages.offset_fetch import (
+    OffsetFetchRequest,
+    OffsetFetchRequestGroup,
+    OffsetFetchResponse,
+    OffsetFetchResponseGroup,
+)
 
 DEAD = "Dead"
 PREPARING_REBALANCE = "PreparingRebalance"
@@ -135,7 +143,7 @@ async def list_groups(
     while True:
         found = []
         try:
-            for answer in (await client.ask_all(ApiKey.LIST_GROUPS, lambda _: request)).values():
+            for answer in (await client.ask_all(lambda _: request)).values():
                 check(answer)
                 found += answer.groups
         except ApiError as error:
@@ -164,7 +172,7 @@ async def describe(client: KafkaClient, name: str) -> Group:
     """
     try:
         request = ConsumerGroupDescribeRequest(group_ids=[name])
-        row = await _ask(client, name, ApiKey.CONSUMER_GROUP_DESCRIBE, request, _first_group)
+        row = await _ask(client, name, request, lambda response: response.groups[0])
     except ApiError as error:
         if error.code not in (ErrorCode.GROUP_ID_NOT_FOUND, ErrorCode.UNSUPPORTED_VERSION):
             raise
@@ -182,7 +190,7 @@ async def describe(client: KafkaClient, name: str) -> Group:
 
 async def _describe_classic(client: KafkaClient, name: str) -> Group:
     request = DescribeGroupsRequest(groups=[name])
-    row = await _ask(client, name, ApiKey.DESCRIBE_GROUPS, request, _first_group)
+    row = await _ask(client, name, request, lambda response: response.groups[0])
     return Group(
         name,
         row.group_state,
@@ -226,15 +234,16 @@ def _classic_member(row: describe_groups.DescribedGroupMember) -> Member:
 
 async def fetch_offsets(client: KafkaClient, name: str) -> dict[Place, Committed]:
     """The committed offsets of a group; none if there is no such group."""
-    # A single group is in the response itself up to version 7, and from 8 on in `groups`.
     request = OffsetFetchRequest(group_id=name, groups=[OffsetFetchRequestGroup(group_id=name)])
-    row = await _ask(client, name, ApiKey.OFFSET_FETCH, request, _first_group)
+    row = await _ask(client, name, request, _offsets_of_group)
     found = {}
-    for place, partition in by_place(row.topics).items():
-        check(partition)
-        if partition.committed_offset >= 0:
-            epoch = partition.committed_leader_epoch
-            found[place] = Committed(partition.committed_offset, None if epoch < 0 else epoch)
+    for topic in row.topics:
+        for partition in topic.partitions:
+            check(partition)
+            if partition.committed_offset >= 0:
+                epoch = partition.committed_leader_epoch
+                place = (topic.name, partition.partition_index)
+                found[place] = Committed(partition.committed_offset, None if epoch < 0 else epoch)
     return found
 
 
@@ -336,13 +345,13 @@ async def commit(client: KafkaClient, name: str, to: Mapping[Place, int]) -> Non
     ]
     if topics:
         request = OffsetCommitRequest(group_id=name, topics=topics)
-        await _ask(client, name, ApiKey.OFFSET_COMMIT, request, _worst_partition)
+        await _ask(client, name, request, _worst_partition)
 
 
 async def delete(client: KafkaClient, name: str) -> None:
     """Delete a group with its offsets. It must have no members."""
     request = DeleteGroupsRequest(groups_names=[name])
-    await _ask(client, name, ApiKey.DELETE_GROUPS, request, lambda answer: answer.results[0])
+    await _ask(client, name, request, lambda response: response.results[0])
 
 
 async def delete_offsets(
@@ -357,27 +366,29 @@ async def delete_offsets(
         for topic, indexes in by_topic(places).items()
     ]
     request = OffsetDeleteRequest(group_id=name, topics=topics)
-    answer = await _ask(client, name, ApiKey.OFFSET_DELETE, request, lambda answer: answer)
+    answer = await _ask(client, name, request, lambda response: response)
     return {
         place: error_of(row.error_code) if row.error_code else None
         for place, row in by_place(answer.topics).items()
     }
 
 
-# Any: see `KafkaClient.coordinate`.
 async def _ask(
-    client: KafkaClient, name: str, key: ApiKey, request: object, result: Callable[[Any], Any]
-) -> Any:
-    """Send a request to the group's coordinator."""
+    client: KafkaClient, name: str, request: Request[Response], result: Callable[[Response], Part]
+) -> Part:
+    """Send a request to the group's coordinator (see `KafkaClient.coordinate`)."""
     kind = CoordinatorType.GROUP
-    return await client.coordinate(kind, name, key, request, result, version_max=VERSION_WITH_NAMES)
+    return await client.coordinate(kind, name, request, result, version_max=VERSION_WITH_NAMES)
 
 
-def _first_group(answer: Any) -> Any:
-    return answer.groups[0] if answer.groups else answer
+def _offsets_of_group(
+    response: OffsetFetchResponse,
+) -> OffsetFetchResponse | OffsetFetchResponseGroup:
+    """A single group is in the response itself up to version 7, and from 8 on in `groups`."""
+    return response.groups[0] if response.groups else response
 
 
-def _worst_partition(answer: Any) -> Any:
+def _worst_partition(response: OffsetCommitResponse) -> Result:
     """Return a partition with an error, if there is one."""
-    rows = list(by_place(answer.topics).values())
+    rows = list(by_place(response.topics).values())
     return next((row for row in rows if row.error_code), rows[0])

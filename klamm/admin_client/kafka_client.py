@@ -19,7 +19,7 @@ from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
 from contextlib import closing, suppress
 from dataclasses import fields, is_dataclass
 from enum import IntEnum
-from typing import Any, NamedTuple, Self, TypeVar
+from typing import NamedTuple, Protocol, Self, TypeVar
 
 from klamm.admin_client import error_descriptions
 from klamm.common.config.client import bootstrap_addresses
@@ -42,8 +42,8 @@ from klamm.common.metadata.topic_names import METADATA_TOPIC
 from klamm.common.net import lookups
 from klamm.common.net.kafka_link import KafkaLink
 from klamm.common.prose import listed
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.api_versions import ApiVersionsRequest, ApiVersionsResponse
+from klamm.common.protocol.api import ApiKey, Request, Response
+from klamm.common.protocol.messages.api_versions import ApiVersionsRequest
 from klamm.common.protocol.messages.describe_cluster import DescribeClusterRequest
 from klamm.common.protocol.messages.describe_quorum import (
     DescribeQuorumRequest,
@@ -85,6 +85,31 @@ Topics = dict[str, list[int]]
 """Topics with some of their partitions."""
 
 Answer = TypeVar("Answer")
+
+
+class Result(Protocol):
+    """A response, or a part of one, that has its own error code."""
+
+    error_code: int
+
+
+class PartitionResult(Result, Protocol):
+    partition_index: int
+
+
+Part = TypeVar("Part", bound=Result)
+Row_co = TypeVar("Row_co", bound=PartitionResult, covariant=True)
+Row = TypeVar("Row", bound=PartitionResult)
+
+
+class TopicResult(Protocol[Row_co]):
+    """A topic in a response, with a row for each of its partitions."""
+
+    @property
+    def name(self) -> str | None: ...
+
+    @property
+    def partitions(self) -> Iterable[Row_co]: ...
 
 
 class CoordinatorType(IntEnum):
@@ -247,21 +272,18 @@ class KafkaClient:
         changed, so it becomes CommitUnknownError once this client has sent any change."""
         return CommitUnknownError(str(error)) if self._has_sent_change else error
 
-    # Any: the class of the response depends on the key, see the codec.
     async def ask(
         self,
         address: Address,
-        key: ApiKey,
-        request: object,
+        request: Request[Response],
         *,
         version_max: int = VERSION_MAX,
         replaceable: bool = False,
-    ) -> Any:
+    ) -> Response:
         """Send a request to one broker, in the highest version that both sides support.
 
         Args:
             address: The broker.
-            key: The API.
             request: The request.
             version_max: The highest version of the request that may be used.
             replaceable: Give up soon if a new connection gets no response; see CONNECT_S.
@@ -272,6 +294,7 @@ class KafkaClient:
                 response has an error such as REQUEST_TIMED_OUT.
             ApiError: It does not support this API, or refuses the user.
         """
+        key = request.api_key
         link = self._links.get(address) or await self._connect(address, replaceable=replaceable)
         version = min(key.max_version, self._versions[address].get(key, -1), version_max)
         if version not in key.versions:
@@ -282,7 +305,7 @@ class KafkaClient:
         is_change = not (key.name.startswith(_QUERIES) or getattr(request, "validate_only", False))
         self._has_sent_change |= is_change
         try:
-            response = await link.ask(key, version, request, self._timeout_ms)
+            response = await link.ask(version, request, self._timeout_ms)
         except OSError as error:
             del self._links[address]
             why = f"The broker at {_text(address)} is not responding: {error}"
@@ -298,7 +321,7 @@ class KafkaClient:
                 raise CommitUnknownError(await self._explained(str(error))) from None
         return response
 
-    async def any(self, key: ApiKey, request: object) -> Any:
+    async def any(self, request: Request[Response]) -> Response:
         """Send a request to the first bootstrap server that responds, starting with one that is
         already connected. Raises the errors of `ask`."""
         began_s = time.monotonic()
@@ -306,7 +329,7 @@ class KafkaClient:
             refusals: dict[Address, KlammError] = {}
             for address in sorted(self._servers, key=lambda server: server not in self._links):
                 try:
-                    return await self.ask(address, key, request, replaceable=True)
+                    return await self.ask(address, request, replaceable=True)
                 except (UnreachableError, WrongClusterError) as error:
                     refusals[address] = error
             self.obstacle = self._summarize(refusals)
@@ -323,7 +346,7 @@ class KafkaClient:
                 self._on_refusal = _ignore
             await self._wait_to_retry(began_s)
 
-    async def ask_all(self, key: ApiKey, request: Callable[[int], object]) -> dict[int, Any]:
+    async def ask_all(self, request: Callable[[int], Request[Response]]) -> dict[int, Response]:
         """Send a request to every broker, and return the responses by broker id. `request` builds
         the request for a given id.
 
@@ -335,7 +358,7 @@ class KafkaClient:
             brokers = await self.brokers()
             try:
                 return {
-                    broker_id: await self.ask(address, key, request(broker_id), replaceable=True)
+                    broker_id: await self.ask(address, request(broker_id), replaceable=True)
                     for broker_id, address in brokers.items()
                 }
             except UnreachableError as error:
@@ -344,7 +367,7 @@ class KafkaClient:
 
     async def brokers(self) -> dict[int, Address]:
         """The addresses of all brokers, by id. Raises the errors of `any`."""
-        answer = await self.any(ApiKey.DESCRIBE_CLUSTER, DescribeClusterRequest())
+        answer = await self.any(DescribeClusterRequest())
         check(answer)
         return {broker.broker_id: (broker.host, broker.port) for broker in answer.brokers}
 
@@ -353,8 +376,7 @@ class KafkaClient:
         `any`."""
         named = None if topics is None else [MetadataRequestTopic(name=name) for name in topics]
         request = MetadataRequest(topics=named, allow_auto_topic_creation=False)
-        answer: MetadataResponse = await self.any(ApiKey.METADATA, request)
-        return answer
+        return await self.any(request)
 
     async def partitions(self, *topics: str) -> list[Place]:
         """Return all partitions of these topics. Raises the errors of `any`, and ApiError if a
@@ -366,28 +388,26 @@ class KafkaClient:
 
     async def ask_leaders(
         self,
-        key: ApiKey,
         partitions: Iterable[Place],
-        request: Callable[[Topics], object],
-        result: Callable[[Any], Any] = lambda answer: answer,
+        request: Callable[[Topics], Request[Response]],
+        rows_of: Callable[[Response], Mapping[Place, Row]],
         *,
         waits: bool = True,
         version_max: int = VERSION_MAX,
-    ) -> dict[Place, Any]:
+    ) -> dict[Place, Row]:
         """Send a request to the leaders of these partitions. Returns each partition's row of the
         response, which may have an error code.
 
         Args:
-            key: The API.
             partitions: The partitions, which may belong to any topics.
             request: Builds the request for one leader's partitions.
-            result: Finds the part of the response that lists the topics.
+            rows_of: Finds each partition's row in a response, usually with `by_place`.
             waits: Whether to retry while partitions have no leader. Otherwise they are omitted.
             version_max: The highest version of the request that may be used.
 
         Raises the errors of `any`, and ApiError if a topic or partition does not exist.
         """
-        found: dict[Place, Any] = {}
+        found: dict[Place, Row] = {}
         left = set(partitions)
         began_s = time.monotonic()
         while left:
@@ -395,16 +415,15 @@ class KafkaClient:
             for address, topics in (await self._by_leader(left)).items():
                 try:
                     answer = await self.ask(
-                        address, key, request(topics), version_max=version_max, replaceable=True
+                        address, request(topics), version_max=version_max, replaceable=True
                     )
                 except UnreachableError as error:  # There will be another leader.
                     self.obstacle = str(error)
                     is_slow |= isinstance(error, _SlowBrokerError)
                     continue
-                rows = by_place(result(answer).topics)
                 found |= {
                     place: row
-                    for place, row in rows.items()
+                    for place, row in rows_of(answer).items()
                     if row.error_code not in _LEADER_CHANGES
                 }
             left -= found.keys()
@@ -445,7 +464,7 @@ class KafkaClient:
         find = FindCoordinatorRequest(key=name, key_type=kind, coordinator_keys=[name])
         began_s = time.monotonic()
         while True:
-            answer = await self.any(ApiKey.FIND_COORDINATOR, find)
+            answer = await self.any(find)
             row = answer.coordinators[0] if answer.coordinators else answer
             if row.error_code not in _RETRIABLE:
                 check(row)
@@ -459,19 +478,17 @@ class KafkaClient:
         self,
         kind: CoordinatorType,
         name: str,
-        key: ApiKey,
-        request: object,
-        result: Callable[[Any], Any] = lambda answer: answer,
+        request: Request[Response],
+        result: Callable[[Response], Part],
         *,
         version_max: int = VERSION_MAX,
-    ) -> Any:
+    ) -> Part:
         """Send a request to the coordinator of a group or transactional id, retrying while there is
         no coordinator or it is loading.
 
         Args:
             kind: The kind of coordinator.
             name: The group id or transactional id.
-            key: The API.
             request: The request.
             result: Finds the part of the response that has the error code. That part is returned.
             version_max: The highest version of the request that may be used.
@@ -483,7 +500,7 @@ class KafkaClient:
             _, host, port = await self.coordinator(kind, name)
             try:
                 answer = await self.ask(
-                    (host, port), key, request, version_max=version_max, replaceable=True
+                    (host, port), request, version_max=version_max, replaceable=True
                 )
             except UnreachableError as error:  # There will be another coordinator.
                 self.obstacle = str(error)
@@ -549,7 +566,7 @@ class KafkaClient:
         other = KafkaClient(servers, EXPLAIN_S, self._security, client_id=self._client_id)
         with closing(other), suppress(KlammError, TimeoutError):
             async with asyncio.timeout(EXPLAIN_S):
-                reason = (await other.any(ApiKey.DESCRIBE_QUORUM, DESCRIBE_QUORUM)).error_message
+                reason = (await other.any(DESCRIBE_QUORUM)).error_message
             if TimeoutCause.NO_MAJORITY in timeout_causes(reason):
                 return f"{why.removesuffix(_SEE_STATUS)}; {reason}"
         return why
@@ -563,9 +580,7 @@ class KafkaClient:
                 )
                 try:
                     # Version 0 is the only one that every broker understands.
-                    answer: ApiVersionsResponse = await link.ask(
-                        ApiKey.API_VERSIONS, 0, ApiVersionsRequest(), self._timeout_ms
-                    )
+                    answer = await link.ask(0, ApiVersionsRequest(), self._timeout_ms)
                     versions = {row.api_key: row.max_version for row in answer.api_keys}
                     if self._checks_brokers and ApiKey.DESCRIBE_CLUSTER in versions:
                         await self._check_identity(address, link)
@@ -594,7 +609,7 @@ class KafkaClient:
             OSError, ApiError: It does not respond, or responds with an error.
         """
         request = DescribeClusterRequest(include_cluster_uid=True)
-        response = await link.ask(ApiKey.DESCRIBE_CLUSTER, 0, request, self._timeout_ms)
+        response = await link.ask(0, request, self._timeout_ms)
         check(response)
         uid = "" if response.cluster_uid == ZERO_UUID else format_uuid(response.cluster_uid)
         shown = Identity(response.cluster_id, uid)
@@ -616,12 +631,14 @@ def by_topic(places: Iterable[Place]) -> Topics:
     return topics
 
 
-def by_place(topics: Iterable[Any]) -> dict[Place, Any]:
+def by_place(topics: Iterable[TopicResult[Row]]) -> dict[Place, Row]:
     """The rows for partitions in the topics of a response."""
-    return {(topic.name, row.partition_index): row for topic in topics for row in topic.partitions}
+    return {
+        (topic.name or "", row.partition_index): row for topic in topics for row in topic.partitions
+    }
 
 
-def check(row: Any) -> None:
+def check(row: Result) -> None:
     """Check the error code of a response, or of a part of it.
 
     Raises:

@@ -6,9 +6,8 @@ All functions raise the errors of `KafkaClient.ask_leaders`.
 from collections.abc import Collection, Iterable, Mapping
 from enum import IntEnum
 
-from klamm.admin_client.kafka_client import KafkaClient, Place, Topics, error_of
+from klamm.admin_client.kafka_client import KafkaClient, Place, Topics, by_place, error_of
 from klamm.common.errors import ApiError
-from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.delete_records import (
     DeleteRecordsPartition,
     DeleteRecordsRequest,
@@ -69,7 +68,9 @@ async def find_with_errors(
             timeout_ms=TIMEOUT_MS,
         )
 
-    rows = await client.ask_leaders(ApiKey.LIST_OFFSETS, partitions, request, waits=waits)
+    rows = await client.ask_leaders(
+        partitions, request, lambda response: by_place(response.topics), waits=waits
+    )
     return {
         place: error_of(row.error_code) if row.error_code else row.offset
         for place, row in sorted(rows.items())
@@ -118,7 +119,7 @@ async def delete_records(
             timeout_ms=TIMEOUT_MS,
         )
 
-    rows = await client.ask_leaders(ApiKey.DELETE_RECORDS, offsets, request)
+    rows = await client.ask_leaders(offsets, request, lambda response: by_place(response.topics))
     return {
         place: error_of(row.error_code) if row.error_code else row.low_watermark
         for place, row in sorted(rows.items())

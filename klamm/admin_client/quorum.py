@@ -1,12 +1,12 @@
 """Describes the quorum of controllers, and changes its voters."""
 
 from collections.abc import Iterable
-from typing import Any, NamedTuple, Protocol
+from typing import NamedTuple, Protocol
 from uuid import UUID
 
 from klamm.admin_client.kafka_client import DESCRIBE_QUORUM, check
 from klamm.common.errors import ApiError, ErrorCode
-from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.api import Request, Response
 from klamm.common.protocol.messages.add_raft_voter import AddRaftVoterRequest, Listener
 from klamm.common.protocol.messages.describe_cluster import DescribeClusterRequest
 from klamm.common.protocol.messages.describe_quorum import (
@@ -21,8 +21,7 @@ TIMEOUT_MS = 30_000
 class Client(Protocol):
     """`KafkaClient`, or `quorum_by_grpc.GrpcQuorumClient`."""
 
-    # Any: see `KafkaClient.ask`.
-    async def any(self, key: ApiKey, request: object) -> Any: ...
+    async def any(self, request: Request[Response]) -> Response: ...
 
 
 class Quorum(NamedTuple):
@@ -42,9 +41,9 @@ class Quorum(NamedTuple):
 async def describe(client: Client) -> Quorum:
     """Describe the quorum. Raises the errors of `KafkaClient.any`, and ApiError if the quorum has
     no leader or the user may not see it."""
-    cluster = await client.any(ApiKey.DESCRIBE_CLUSTER, DescribeClusterRequest())
+    cluster = await client.any(DescribeClusterRequest())
     check(cluster)
-    answer = await client.any(ApiKey.DESCRIBE_QUORUM, DESCRIBE_QUORUM)
+    answer = await client.any(DESCRIBE_QUORUM)
     check(answer)
     state = answer.topics[0].partitions[0]
     check(state)
@@ -70,7 +69,7 @@ async def add_voter(
         voter_directory_id=directory_id,
         listeners=list(listeners),
     )
-    check(await client.any(ApiKey.ADD_RAFT_VOTER, request))
+    check(await client.any(request))
 
 
 async def remove_voter(client: Client, node_id: int, directory_id: UUID) -> None:
@@ -78,4 +77,4 @@ async def remove_voter(client: Client, node_id: int, directory_id: UUID) -> None
     request = RemoveRaftVoterRequest(
         cluster_id=None, voter_id=node_id, voter_directory_id=directory_id
     )
-    check(await client.any(ApiKey.REMOVE_RAFT_VOTER, request))
+    check(await client.any(request))

@@ -1,7 +1,7 @@
 """Translates `--bootstrap-controller` requests to gRPC, which is all that the controllers speak."""
 
 from collections.abc import Awaitable, Callable
-from typing import Any, Self, TypeVar
+from typing import Self, TypeVar, cast
 
 from klamm.admin_client.quorum import TIMEOUT_MS
 from klamm.admin_client.reachable import check_controllers
@@ -11,7 +11,7 @@ from klamm.common.config.security import LinkSecurity
 from klamm.common.controller_client import kafka_quorum
 from klamm.common.controller_client.client import ControllerClient
 from klamm.common.net import lookups
-from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.api import Request, Response
 from klamm.common.protocol.messages.add_raft_voter import AddRaftVoterRequest, AddRaftVoterResponse
 from klamm.common.protocol.messages.api_versions import (
     ApiVersionsRequest,
@@ -86,8 +86,12 @@ class GrpcQuorumClient:
         self._controllers = controllers
         self._timeout_ms = timeout_ms
 
-    async def any(self, key: ApiKey, request: object) -> Any:
+    async def any(self, request: Request[Response]) -> Response:
         """Kafka's response to a request that controllers serve. Errors are raised; see `run`."""
+        # mypy cannot see that each case of `_respond` returns its own request's type of response.
+        return cast("Response", await self._respond(request))
+
+    async def _respond(self, request: object) -> object:
         match request:
             case DescribeClusterRequest():
                 described = await self._controllers.describe_quorum(self._timeout_ms)
@@ -107,7 +111,7 @@ class GrpcQuorumClient:
                 return await self._describe_features()
             case UpdateFeaturesRequest():
                 return await self._update_features(request)
-        raise AssertionError(f"controllers do not support {key.title}")
+        raise AssertionError(f"controllers do not support {type(request).__name__}")
 
     async def _describe_features(self) -> ApiVersionsResponse:
         request = metadata_pb2.DescribeFeaturesRequest()

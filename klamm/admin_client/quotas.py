@@ -8,7 +8,6 @@ from collections.abc import Iterable, Mapping
 from enum import IntEnum
 
 from klamm.admin_client.kafka_client import KafkaClient, check
-from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.alter_client_quotas import (
     AlterClientQuotasRequest,
     OpData,
@@ -53,7 +52,7 @@ async def describe(
     ]
     components += [ComponentData(entity_type=kind, match_type=Match.ANY) for kind in any_name]
     request = DescribeClientQuotasRequest(components=components, strict=strict)
-    answer = await client.any(ApiKey.DESCRIBE_CLIENT_QUOTAS, request)
+    answer = await client.any(request)
     check(answer)
     return list(answer.entries or ())
 
@@ -65,5 +64,5 @@ async def alter(client: KafkaClient, entity: Entity, values: Mapping[str, float 
         OpData(key=key, value=value or 0.0, remove=value is None) for key, value in values.items()
     ]
     request = AlterClientQuotasRequest(entries=[RequestEntryData(entity=names, ops=changes)])
-    answer = await client.any(ApiKey.ALTER_CLIENT_QUOTAS, request)
+    answer = await client.any(request)
     check(answer.entries[0])

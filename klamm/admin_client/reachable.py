@@ -27,7 +27,6 @@ from klamm.common.identity import ANY_CLUSTER, Identity
 from klamm.common.net import lookups
 from klamm.common.net.kafka_link import KafkaLink
 from klamm.common.prose import listed
-from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.describe_quorum import (
     DescribeQuorumResponse,
 )
@@ -83,7 +82,7 @@ def controllers_of(
     """
 
     async def work(client: KafkaClient) -> tuple[DescribeQuorumResponse, Identity]:
-        answer: DescribeQuorumResponse = await client.any(ApiKey.DESCRIBE_QUORUM, DESCRIBE_QUORUM)
+        answer = await client.any(DESCRIBE_QUORUM)
         _check_has_leader(answer)
         check(answer)
         return answer, client.identity
@@ -117,7 +116,7 @@ async def check_quorum(security: LinkSecurity, bootstrap_servers: str) -> None:
     """
     with closing(KafkaClient(bootstrap_servers, QUORUM_TIMEOUT_S, security)) as client:
         try:
-            response = await client.any(ApiKey.DESCRIBE_QUORUM, DESCRIBE_QUORUM)
+            response = await client.any(DESCRIBE_QUORUM)
         except KlammError:
             return
     _check_has_leader(response)
@@ -261,7 +260,7 @@ async def _ask(security: LinkSecurity, address: str) -> None:
         )
         try:
             # In version 0, an empty list would stand for all topics.
-            await link.ask(ApiKey.METADATA, 1, MetadataRequest(topics=[]), _REQUEST_TIMEOUT_MS)
+            await link.ask(1, MetadataRequest(topics=[]), _REQUEST_TIMEOUT_MS)
         finally:
             link.close()
 

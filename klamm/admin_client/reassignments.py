@@ -12,7 +12,6 @@ from klamm.admin_client.kafka_client import KafkaClient, check, error_of
 from klamm.common.config.throttles import Side
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import TopicPartition
-from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.alter_partition_reassignments import (
     AlterPartitionReassignmentsRequest,
     ReassignablePartition,
@@ -63,7 +62,7 @@ class LogDirs(NamedTuple):
 async def ongoing(client: KafkaClient) -> dict[TopicPartition, OngoingPartitionReassignment]:
     """The partitions that are moving to other brokers."""
     request = ListPartitionReassignmentsRequest()
-    answer = await client.any(ApiKey.LIST_PARTITION_REASSIGNMENTS, request)
+    answer = await client.any(request)
     check(answer)
     return {
         TopicPartition(topic.name, partition.partition_index): partition
@@ -89,7 +88,7 @@ async def alter(
         allow_replication_factor_change=allow_replication_factor_change,
         topics=[ReassignableTopic(name=name, partitions=rows) for name, rows in topics.items()],
     )
-    answer = await client.any(ApiKey.ALTER_PARTITION_REASSIGNMENTS, request)
+    answer = await client.any(request)
     check(answer)
     return {
         TopicPartition(topic.name, row.partition_index): error_of(row.error_code, row.error_message)
@@ -154,7 +153,7 @@ async def log_dirs(client: KafkaClient, replicas: Iterable[Replica]) -> dict[Rep
                 for name, partitions in topics.items()
             ]
         )
-        answer = await client.ask(addresses[broker], ApiKey.DESCRIBE_LOG_DIRS, request)
+        answer = await client.ask(addresses[broker], request)
         check(answer)
         for result in answer.results:
             for topic in result.topics:
@@ -182,7 +181,7 @@ async def move_log_dirs(
         if replica.broker not in addresses:
             refused[replica] = error_of(ErrorCode.BROKER_NOT_AVAILABLE)
             continue
-        answer = await client.ask(addresses[replica.broker], ApiKey.ALTER_REPLICA_LOG_DIRS, request)
+        answer = await client.ask(addresses[replica.broker], request)
         code = answer.results[0].partitions[0].error_code
         if code:
             refused[replica] = error_of(code)

@@ -5,21 +5,21 @@ All functions raise the errors of `KafkaClient.ask_leaders`.
 
 from collections import deque
 from collections.abc import Iterable, Mapping
-from types import SimpleNamespace
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from klamm.admin_client import offsets
-from klamm.admin_client.kafka_client import KafkaClient, Topics, check
+from klamm.admin_client.kafka_client import KafkaClient, Place, Topics, check
 from klamm.admin_client.offsets import Timestamp
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.log.record_batch import iter_batches, walk_records
 from klamm.common.log.records import Record
-from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.fetch import (
     AbortedTransaction,
     FetchPartition,
     FetchRequest,
+    FetchResponse,
     FetchTopic,
+    PartitionData,
 )
 
 PARTITION_BYTES_MAX = 1024 * 1024
@@ -114,7 +114,7 @@ async def _partitions(client: KafkaClient, topic: str) -> list[int]:
 
 async def _fetch_rows(
     client: KafkaClient, topic: str, positions: Mapping[int, int]
-) -> dict[int, Any]:
+) -> dict[int, PartitionData]:
     """Each partition's part of a fetch response. A broker leaves out records that it has yet to
     load from its disk, so these partitions are fetched again. Raises as `read`."""
 
@@ -129,19 +129,20 @@ async def _fetch_rows(
         ]
         return FetchRequest(topics=[FetchTopic(topic=topic, partitions=partitions)])
 
-    def result(answer: Any) -> Any:
-        check(answer)
-        topics = [
-            SimpleNamespace(name=row.topic, partitions=row.partitions) for row in answer.responses
-        ]
-        return SimpleNamespace(topics=topics)
+    def rows_of(response: FetchResponse) -> dict[Place, PartitionData]:
+        check(response)
+        return {
+            (fetched.topic, row.partition_index): row
+            for fetched in response.responses
+            for row in fetched.partitions
+        }
 
-    rows: dict[int, Any] = {}
+    rows: dict[int, PartitionData] = {}
     size_bytes = 0
     places = [(topic, index) for index in positions]
     while places and size_bytes < FETCHED_BYTES_MAX:
         responses = await client.ask_leaders(
-            ApiKey.FETCH, places, request, result, waits=False, version_max=LEADERS_VERSION
+            places, request, rows_of, waits=False, version_max=LEADERS_VERSION
         )
         left_out = []
         for (_, index), row in responses.items():
@@ -169,7 +170,7 @@ async def _fetch(
             lost.append(index)
             continue
         check(row)
-        fetched[index] = decode_batches(row.records or b"", positions[index])
+        fetched[index] = decode_batches(row.received_records, positions[index])
     if lost:
         first = await positions_at(client, topic, Timestamp.EARLIEST)
         again = {index: first[index] for index in lost if first[index] > positions[index]}

@@ -5,8 +5,8 @@ rejects the request. If the group's coordinator is still loading, the function w
 delete a share group, use `groups.delete`.
 """
 
-from collections.abc import Callable, Iterable, Mapping
-from typing import Any, NamedTuple
+from collections.abc import Iterable, Mapping
+from typing import NamedTuple
 
 from klamm.admin_client import groups
 from klamm.admin_client.groups import Group, Member
@@ -19,7 +19,6 @@ from klamm.admin_client.kafka_client import (
     error_of,
 )
 from klamm.common.errors import ApiError
-from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages import share_group_describe
 from klamm.common.protocol.messages.alter_share_group_offsets import (
     AlterShareGroupOffsetsRequest,
@@ -62,8 +61,9 @@ async def describe(client: KafkaClient, name: str) -> Group:
         ApiError: The group does not exist (GROUP_ID_NOT_FOUND).
     """
     request = ShareGroupDescribeRequest(group_ids=[name])
-    key = ApiKey.SHARE_GROUP_DESCRIBE
-    row = await _ask(client, name, key, request, lambda answer: answer.groups[0])
+    row = await client.coordinate(
+        CoordinatorType.GROUP, name, request, lambda response: response.groups[0]
+    )
     return Group(
         name,
         row.group_state,
@@ -91,8 +91,9 @@ async def offsets(client: KafkaClient, name: str) -> dict[Place, Start | None]:
     request = DescribeShareGroupOffsetsRequest(
         groups=[DescribeShareGroupOffsetsRequestGroup(group_id=name, topics=None)]
     )
-    key = ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS
-    row = await _ask(client, name, key, request, lambda answer: answer.groups[0])
+    row = await client.coordinate(
+        CoordinatorType.GROUP, name, request, lambda response: response.groups[0]
+    )
     found: dict[Place, Start | None] = {}
     for topic in row.topics:
         for partition in topic.partitions:
@@ -125,7 +126,9 @@ async def reset(client: KafkaClient, name: str, to: Mapping[Place, int]) -> None
     ]
     if topics:
         request = AlterShareGroupOffsetsRequest(group_id=name, topics=topics)
-        answer = await _ask(client, name, ApiKey.ALTER_SHARE_GROUP_OFFSETS, request)
+        answer = await client.coordinate(
+            CoordinatorType.GROUP, name, request, lambda response: response
+        )
         for topic in answer.responses:
             for partition in topic.partitions:
                 check(partition)
@@ -140,20 +143,10 @@ async def delete_offsets(
         group_id=name,
         topics=[DeleteShareGroupOffsetsRequestTopic(topic_name=topic) for topic in topics],
     )
-    answer = await _ask(client, name, ApiKey.DELETE_SHARE_GROUP_OFFSETS, request)
+    answer = await client.coordinate(
+        CoordinatorType.GROUP, name, request, lambda response: response
+    )
     return {
         row.topic_name: error_of(row.error_code, row.error_message) if row.error_code else None
         for row in answer.responses
     }
-
-
-# Any: see `KafkaClient.coordinate`.
-async def _ask(
-    client: KafkaClient,
-    name: str,
-    key: ApiKey,
-    request: object,
-    result: Callable[[Any], Any] = lambda answer: answer,
-) -> Any:
-    """Send a request to the group's coordinator."""
-    return await client.coordinate(CoordinatorType.GROUP, name, key, request, result)

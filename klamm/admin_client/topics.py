@@ -10,7 +10,6 @@ from collections.abc import Iterable, Mapping, Sequence
 
 from klamm.admin_client.kafka_client import RETRY_PAUSE_S, KafkaClient, check
 from klamm.common.errors import ApiError, ErrorCode
-from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.create_partitions import (
     CreatePartitionsAssignment,
     CreatePartitionsRequest,
@@ -64,7 +63,7 @@ async def partitions_for_producer(client: KafkaClient, topic: str) -> list[int]:
     request = MetadataRequest(topics=named, allow_auto_topic_creation=True)
     end_s = time.monotonic() + CREATION_S
     while True:
-        (found,) = (await client.any(ApiKey.METADATA, request)).topics
+        (found,) = (await client.any(request)).topics
         # Apache Kafka also returns the first of these errors while it is creating the topic.
         coming = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, ErrorCode.LEADER_NOT_AVAILABLE
         if found.error_code not in coming or time.monotonic() >= end_s:
@@ -90,7 +89,7 @@ async def describe(
     found: dict[str, Topic] = {}
     while True:
         try:
-            answer = await client.any(ApiKey.DESCRIBE_TOPIC_PARTITIONS, request)
+            answer = await client.any(request)
         except ApiError as error:
             if error.code is not ErrorCode.UNSUPPORTED_VERSION:
                 raise
@@ -98,9 +97,9 @@ async def describe(
         for topic in answer.topics:
             check(topic)
             # A topic that continues from the previous page appears again.
-            found.setdefault(topic.name, topic)
-            if found[topic.name] is not topic:
-                found[topic.name].partitions += topic.partitions
+            first = found.setdefault(topic.name or "", topic)
+            if first is not topic:
+                first.partitions += topic.partitions
         if answer.next_cursor is None:
             return list(found.values())
         request.cursor = answer.next_cursor
@@ -167,7 +166,7 @@ async def create(
     request = CreateTopicsRequest(
         topics=[topic], timeout_ms=TIMEOUT_MS, validate_only=validate_only
     )
-    answer = await client.any(ApiKey.CREATE_TOPICS, request)
+    answer = await client.any(request)
     result: CreatableTopicResult = answer.topics[0]
     check(result)
     return result
@@ -191,7 +190,7 @@ async def add_partitions(
         ],
         timeout_ms=TIMEOUT_MS,
     )
-    for result in (await client.any(ApiKey.CREATE_PARTITIONS, request)).results:
+    for result in (await client.any(request)).results:
         check(result)
 
 
@@ -202,5 +201,5 @@ async def delete(client: KafkaClient, topics: Iterable[str]) -> None:
         topic_names=topic_names,
         timeout_ms=TIMEOUT_MS,
     )
-    for result in (await client.any(ApiKey.DELETE_TOPICS, request)).responses:
+    for result in (await client.any(request)).responses:
         check(result)

@@ -19,7 +19,6 @@ from klamm.admin_client.kafka_client import (
     error_of,
 )
 from klamm.common.errors import ApiError, ErrorCode
-from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.describe_producers import (
     DescribeProducersRequest,
     ProducerState,
@@ -77,7 +76,7 @@ async def list_transactions(
         transactional_id_pattern=pattern,
     )
     found = []
-    answers = await client.ask_all(ApiKey.LIST_TRANSACTIONS, lambda _: request)
+    answers = await client.ask_all(lambda _: request)
     for broker_id, answer in answers.items():
         if answer.error_code:
             raise error_of(
@@ -99,12 +98,11 @@ async def describe(client: KafkaClient, transactional_id: str) -> TransactionSta
         ApiError: TRANSACTIONAL_ID_NOT_FOUND.
     """
     try:
-        state: TransactionState = await client.coordinate(
+        state = await client.coordinate(
             CoordinatorType.TRANSACTION,
             transactional_id,
-            ApiKey.DESCRIBE_TRANSACTIONS,
             DescribeTransactionsRequest(transactional_ids=[transactional_id]),
-            lambda answer: answer.transaction_states[0],
+            lambda response: response.transaction_states[0],
         )
     except ApiError as error:
         if error.code is ErrorCode.TRANSACTIONAL_ID_NOT_FOUND:
@@ -123,7 +121,7 @@ async def terminate(client: KafkaClient, transactional_id: str) -> None:
         transactional_id=transactional_id, transaction_timeout_ms=TERMINATION_TIMEOUT_MS
     )
     kind = CoordinatorType.TRANSACTION
-    await client.coordinate(kind, transactional_id, ApiKey.INIT_PRODUCER_ID, request)
+    await client.coordinate(kind, transactional_id, request, lambda response: response)
 
 
 async def producers(
@@ -146,10 +144,12 @@ async def producers(
         )
 
     if broker is None:
-        rows = await client.ask_leaders(ApiKey.DESCRIBE_PRODUCERS, partitions, request)
+        rows = await client.ask_leaders(
+            partitions, request, lambda response: by_place(response.topics)
+        )
     else:
         topics = by_topic(partitions)
-        answer = await client.ask(broker, ApiKey.DESCRIBE_PRODUCERS, request(topics))
+        answer = await client.ask(broker, request(topics))
         rows = by_place(answer.topics)
     for row in rows.values():
         check(row)
@@ -189,7 +189,7 @@ async def abort_at(client: KafkaClient, place: Place, producer: ProducerState) -
         return WriteTxnMarkersRequest(markers=[marker])
 
     rows = await client.ask_leaders(
-        ApiKey.WRITE_TXN_MARKERS, [place], request, lambda answer: answer.markers[0]
+        [place], request, lambda response: by_place(response.markers[0].topics)
     )
     check(rows[place])
 

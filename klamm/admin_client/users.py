@@ -11,7 +11,6 @@ from typing import NamedTuple
 from klamm.admin_client.kafka_client import KafkaClient, check
 from klamm.common.errors import ErrorCode
 from klamm.common.metadata.access import ScramMechanism
-from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.alter_user_scram_credentials import (
     AlterUserScramCredentialsRequest,
     ScramCredentialDeletion,
@@ -45,7 +44,7 @@ async def credentials(client: KafkaClient, users: Iterable[str] = ()) -> list[Cr
     missing."""
     named = [UserName(name=user) for user in users]
     request = DescribeUserScramCredentialsRequest(users=named or None)
-    answer = await client.any(ApiKey.DESCRIBE_USER_SCRAM_CREDENTIALS, request)
+    answer = await client.any(request)
     check(answer)
     found = []
     for result in answer.results:
@@ -81,6 +80,6 @@ async def alter(
         )
     deletions = [ScramCredentialDeletion(name=user, mechanism=mechanism) for mechanism in removed]
     request = AlterUserScramCredentialsRequest(deletions=deletions, upsertions=upsertions)
-    answer = await client.any(ApiKey.ALTER_USER_SCRAM_CREDENTIALS, request)
+    answer = await client.any(request)
     for result in answer.results:
         check(result)

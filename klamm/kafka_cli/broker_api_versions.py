@@ -35,7 +35,6 @@ async def print_versions(client: "KafkaClient") -> None:
     import asyncio
 
     from klamm.admin_client.kafka_client import check
-    from klamm.common.protocol.api import ApiKey
     from klamm.common.protocol.messages.api_versions import ApiVersionsRequest
 
     for broker in sorted((await client.metadata([])).brokers, key=lambda row: row.node_id):
@@ -46,7 +45,7 @@ async def print_versions(client: "KafkaClient") -> None:
         request = ApiVersionsRequest(client_software_name="klamm", client_software_version="1")
         try:
             async with asyncio.timeout(BROKER_TIMEOUT_S):
-                answer = await client.ask((broker.host, broker.port), ApiKey.API_VERSIONS, request)
+                answer = await client.ask((broker.host, broker.port), request)
             check(answer)
         except TimeoutError:
             print(f"{node} -> ERROR: no response within {BROKER_TIMEOUT_S:g} s")

@@ -25,8 +25,12 @@ from klamm.admin_client.records import PARTITION_BYTES_MAX, StoredRecord, decode
 from klamm.common.config.listeners import parse_address
 from klamm.common.errors import ApiError, ErrorCode, KlammError, NoMajorityError
 from klamm.common.faults.fault import OBSERVER
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic
+from klamm.common.protocol.messages.fetch import (
+    FetchPartition,
+    FetchRequest,
+    FetchTopic,
+    PartitionData,
+)
 from klamm.common.protocol.messages.list_offsets import (
     ListOffsetsPartition,
     ListOffsetsRequest,
@@ -270,7 +274,7 @@ class _Leader:
         found: list[StoredRecord] = []
         while position < end:
             data = await self._fetch(position)
-            fetched = decode_batches(data.records or b"", position, data.aborted_transactions)
+            fetched = decode_batches(data.received_records, position, data.aborted_transactions)
             if fetched.end <= position:
                 why = f"{self._name} has returned no records at offset {position}, before its end"
                 raise ApiError(ErrorCode.LEADER_NOT_AVAILABLE, why)
@@ -338,9 +342,7 @@ class _Leader:
 
         async def states_at(broker: Address) -> list[str]:
             try:
-                response = await self._client.ask(
-                    broker, ApiKey.LIST_TRANSACTIONS, request, replaceable=True
-                )
+                response = await self._client.ask(broker, request, replaceable=True)
             except KlammError:  # Only the coordinator has to respond.
                 return []
             return [listed.transaction_state for listed in response.transaction_states]
@@ -365,12 +367,12 @@ class _Leader:
         request = ListOffsetsRequest(
             replica_id=CLIENT_REPLICA_ID, isolation_level=isolation_level, topics=[topic]
         )
-        response = await self._client.ask(self._address, ApiKey.LIST_OFFSETS, request)
+        response = await self._client.ask(self._address, request)
         (row,) = response.topics[0].partitions
         check(row)
         return int(row.offset)
 
-    async def _fetch(self, offset: int) -> Any:
+    async def _fetch(self, offset: int) -> PartitionData:
         """The partition's part of a fetch response.
 
         Raises:
@@ -384,9 +386,7 @@ class _Leader:
         )
         topic = FetchTopic(topic=self._topic, partitions=[partition])
         request = FetchRequest(isolation_level=READ_COMMITTED, topics=[topic])
-        response = await self._client.ask(
-            self._address, ApiKey.FETCH, request, version_max=TOPIC_NAMES_VERSION
-        )
+        response = await self._client.ask(self._address, request, version_max=TOPIC_NAMES_VERSION)
         check(response)
         if not response.responses:
             why = f"a quota has throttled the fetch from {self._name}"

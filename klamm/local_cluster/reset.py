@@ -22,7 +22,6 @@ from klamm.common.ids import Offset
 from klamm.common.metadata.backup import read_data
 from klamm.common.metadata.image import MetadataImage
 from klamm.common.metadata.records import ResourceType
-from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.api_versions import ApiVersionsRequest
 from klamm.local_cluster import applications, faults
 from klamm.local_cluster.harness import TIMEOUT_S, Harness
@@ -155,7 +154,7 @@ async def _wait_for(links: KafkaClient, broker: NodeLayout, end: Offset) -> None
     address = parse_address(broker.address)
     request = ApiVersionsRequest(client_software_name="klamm", client_software_version="1")
     while True:
-        answer = await links.ask(address, ApiKey.API_VERSIONS, request)
+        answer = await links.ask(address, request)
         if answer.finalized_features_epoch >= end:
             return
         await asyncio.sleep(POLL_S)

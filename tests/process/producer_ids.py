@@ -3,7 +3,6 @@
 from klamm.admin_client.kafka_client import KafkaClient
 from klamm.common.config.listeners import parse_address
 from klamm.common.config.security import PLAIN_TEXT
-from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.init_producer_id import InitProducerIdRequest
 from tests.deadline import DEADLINE_S
 
@@ -14,9 +13,6 @@ def request_producer_ids(address: str, count: int) -> list[int]:
     async def work(client: KafkaClient) -> list[int]:
         request = InitProducerIdRequest(transactional_id=None)
         broker = parse_address(address)
-        return [
-            (await client.ask(broker, ApiKey.INIT_PRODUCER_ID, request)).error_code
-            for _ in range(count)
-        ]
+        return [(await client.ask(broker, request)).error_code for _ in range(count)]
 
     return KafkaClient.run(address, DEADLINE_S, PLAIN_TEXT, work)

@@ -14,7 +14,7 @@ from klamm.common.errors import StartError
 from klamm.common.metadata.access import ScramMechanism
 from klamm.common.net import names
 from klamm.common.protocol import codec, header
-from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.api import ApiKey, Request, Response
 from klamm.common.protocol.errors import MalformedFrameError
 from klamm.common.protocol.messages.sasl_authenticate import SaslAuthenticateRequest
 from klamm.common.protocol.messages.sasl_handshake import SaslHandshakeRequest
@@ -96,8 +96,7 @@ class KafkaLink(asyncio.BufferedProtocol):
             self._following = asyncio.create_task(names.wait_moved(host, peer[0]))
             self._following.add_done_callback(lambda _: self.close())
 
-    # Any: the class of the response depends on the key, see the codec.
-    async def ask(self, key: ApiKey, version: int, request: object, timeout_ms: int) -> Any:
+    async def ask(self, version: int, request: Request[Response], timeout_ms: int) -> Response:
         """Send a request, and wait for its response.
 
         Raises:
@@ -107,6 +106,7 @@ class KafkaLink(asyncio.BufferedProtocol):
         assert self._answer is None, "only one request at a time"
         if self._transport is None or self._transport.is_closing():
             raise ConnectionResetError("the connection is closed")
+        key = request.api_key
         self._correlation_id = (self._correlation_id + 1) & 0x7FFFFFFF
         self._answer = asyncio.get_running_loop().create_future()
         try:
@@ -118,7 +118,8 @@ class KafkaLink(asyncio.BufferedProtocol):
             raise ConnectionError(f"no response to {key.name} within {timeout_ms} ms") from error
         finally:
             self._answer = None
-        return self._response(key, version, frame)
+        response: Response = self._response(key, version, frame)
+        return response
 
     def close(self) -> None:
         if self._transport is not None:
@@ -129,6 +130,7 @@ class KafkaLink(asyncio.BufferedProtocol):
         body = codec.encode_request(key, version, request)
         return header.request_frame(key, version, self._correlation_id, self._client_id, body)
 
+    # Any: the class of the response depends on the key, see the codec.
     def _response(self, key: ApiKey, version: int, frame: memoryview) -> Any:
         try:
             correlation_id, body = header.read_response_header(key, version, frame)
@@ -151,13 +153,13 @@ class KafkaLink(asyncio.BufferedProtocol):
 
         async def exchange(message: bytes) -> bytes:
             asked = SaslAuthenticateRequest(auth_bytes=message)
-            answer = await self.ask(ApiKey.SASL_AUTHENTICATE, 1, asked, timeout_ms)
+            answer = await self.ask(1, asked, timeout_ms)
             if answer.error_code:
                 raise PermissionError(f"{login.user} could not log in: {answer.error_message}")
             return bytes(answer.auth_bytes)
 
         chosen = SaslHandshakeRequest(mechanism=login.mechanism)
-        answer = await self.ask(ApiKey.SASL_HANDSHAKE, 1, chosen, timeout_ms)
+        answer = await self.ask(1, chosen, timeout_ms)
         if answer.error_code:
             offered = ", ".join(answer.mechanisms) or "the listener does not accept passwords"
             raise PermissionError(

@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping
 from enum import IntEnum
-from typing import Self
+from typing import ClassVar, Generic, Self, TypeVar
 
 from klamm.common.protocol.schema import VERSION_MAX
 
@@ -110,3 +110,16 @@ class ApiKey(IntEnum):
 
 
 API_KEYS: Mapping[int, ApiKey] = {api.value: api for api in ApiKey}
+
+Response = TypeVar("Response")
+
+
+class Request(Generic[Response]):
+    """The base class of every API's request, which names the API and the type of its response.
+
+    Code that sends a request takes both from here, so mypy can check how the response is used.
+    """
+
+    __slots__ = ()
+
+    api_key: ClassVar[ApiKey]

@@ -23,7 +23,6 @@ from klamm.common.errors import (
     WrongClusterError,
 )
 from klamm.common.faults.fault import OBSERVER
-from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.describe_cluster import (
     DescribeClusterRequest,
     DescribeClusterResponse,
@@ -164,7 +163,7 @@ async def _connect(request: Request, cluster_id: str = THIS) -> AsyncIterator[Cl
         brokers.servers, TIMEOUT_S, brokers.security, client_id=OBSERVER, identity=brokers.identity
     )
     try:
-        answer = await client.any(ApiKey.DESCRIBE_CLUSTER, DescribeClusterRequest())
+        answer = await client.any(DescribeClusterRequest())
         if cluster_id not in (THIS, answer.cluster_id):
             raise HTTPException(404, f"unknown cluster; this cluster's id is {answer.cluster_id}")
         root = f"{str(request.base_url).rstrip('/')}{PREFIX}/{answer.cluster_id}"

@@ -10,7 +10,6 @@ from klamm.admin_client import elections, topics
 from klamm.admin_client.kafka_client import KafkaClient
 from klamm.common.config.security import PLAIN_TEXT
 from klamm.common.errors import CommitUnknownError, KlammError, UnreachableError
-from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.create_topics import CreatableTopic, CreateTopicsRequest
 from klamm.kafka_cli import command, metadata_quorum
 from klamm.v1 import admin_pb2, admin_pb2_grpc, metadata_pb2, metadata_pb2_grpc, quorum_pb2
@@ -65,7 +64,7 @@ def test_a_change_through_a_broker(cluster: Running) -> None:
     request = CreateTopicsRequest(topics=[topic], timeout_ms=2_000)
 
     async def create(client: KafkaClient) -> str:
-        return str((await client.any(ApiKey.CREATE_TOPICS, request)).topics[0].error_message)
+        return str((await client.any(request)).topics[0].error_message)
 
     check_advice(
         cluster, KafkaClient.run(cluster.bootstrap_servers, PROCESSES_S, PLAIN_TEXT, create)

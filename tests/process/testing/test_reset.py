@@ -24,7 +24,6 @@ from klamm.common.log.files import SystemFiles
 from klamm.common.metadata import backup
 from klamm.common.metadata.image import MetadataImage
 from klamm.common.metadata.records import ResourceType
-from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.incremental_alter_configs import (
     AlterableConfig,
     AlterConfigsResource,
@@ -103,7 +102,7 @@ def test_no_change_of_the_metadata_is_left(small: Cluster, tmp_path: Path) -> No
         small.bootstrap_servers,
         PROCESSES_S,
         security,
-        lambda links: links.any(ApiKey.INCREMENTAL_ALTER_CONFIGS, request),
+        lambda links: links.any(request),
     )
     assert [response.error_code for response in answer.responses] == [0]
     small.create_topic("orders", retention_ms=1000)

@@ -13,7 +13,7 @@ from typing import Any, Protocol
 from broker.listener.dispatch import Client
 from klamm.common.ids import NodeId
 from klamm.common.protocol import codec, header
-from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.api import ApiKey, Request, Response
 from klamm.common.protocol.messages.fetch import FetchRequest, FetchResponse
 from tests.sim.loop import SimulatedLoop
 
@@ -218,21 +218,21 @@ class Link:
         self._ends = sender, receiver
         self._closed: asyncio.Future[None] = network.loop.create_future()
 
-    async def ask(self, key: ApiKey, version: int, request: object, timeout_ms: int) -> Any:
+    async def ask(self, version: int, request: Request[Response], timeout_ms: int) -> Response:
         if self._closed.done():
             raise ConnectionAbortedError("the link was closed")
         asking = asyncio.ensure_future(
-            self._network.ask(*self._ends, key, version, request, timeout_ms / 1_000)
+            self._network.ask(*self._ends, request.api_key, version, request, timeout_ms / 1_000)
         )
         await asyncio.wait([asking, self._closed], return_when=asyncio.FIRST_COMPLETED)
         if not asking.done():
             asking.cancel()
             raise ConnectionAbortedError("the link was closed")
-        return asking.result()
+        response: Response = asking.result()
+        return response
 
     async def fetch(self, request: FetchRequest, timeout_ms: int) -> FetchResponse:
-        response: FetchResponse = await self.ask(ApiKey.FETCH, 17, request, timeout_ms)
-        return response
+        return await self.ask(17, request, timeout_ms)
 
     def close(self) -> None:
         if not self._closed.done():

@@ -4,6 +4,7 @@ From version 4 on, brokers send several transactions, and may only verify them (
 version 5 on, the error may be TRANSACTION_ABORTABLE.
 """
 
+from klamm.common.protocol.api import ApiKey, Request
 from klamm.common.protocol.schema import Bool, Int16, Int32, Int64, String, array, message, wire
 
 
@@ -23,7 +24,9 @@ class AddPartitionsToTxnTransaction:
 
 
 @message
-class AddPartitionsToTxnRequest:
+class AddPartitionsToTxnRequest(Request["AddPartitionsToTxnResponse"]):
+    api_key = ApiKey.ADD_PARTITIONS_TO_TXN
+
     transactions: list[AddPartitionsToTxnTransaction] = array("4+")
     v3_and_below_transactional_id: String = wire("0-3", default="")
     v3_and_below_producer_id: Int64 = wire("0-3", default=0)

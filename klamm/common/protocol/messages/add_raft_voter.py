@@ -1,5 +1,6 @@
 """AddRaftVoter (key 80), versions 0-1: makes a controller a voter (KIP-853)."""
 
+from klamm.common.protocol.api import ApiKey, Request
 from klamm.common.protocol.schema import (
     ZERO_UUID,
     Bool,
@@ -22,7 +23,9 @@ class Listener:
 
 
 @message
-class AddRaftVoterRequest:
+class AddRaftVoterRequest(Request["AddRaftVoterResponse"]):
+    api_key = ApiKey.ADD_RAFT_VOTER
+
     cluster_id: String | None = ""
     timeout_ms: Int32 = 0
     voter_id: Int32 = 0

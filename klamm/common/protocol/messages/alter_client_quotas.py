@@ -1,5 +1,6 @@
 """AlterClientQuotas (key 49), versions 0-1: sets and removes quotas of clients."""
 
+from klamm.common.protocol.api import ApiKey, Request
 from klamm.common.protocol.messages.describe_client_quotas import EntityData
 from klamm.common.protocol.schema import Bool, Float64, Int16, Int32, String, array, message
 
@@ -18,7 +19,9 @@ class RequestEntryData:
 
 
 @message
-class AlterClientQuotasRequest:
+class AlterClientQuotasRequest(Request["AlterClientQuotasResponse"]):
+    api_key = ApiKey.ALTER_CLIENT_QUOTAS
+
     entries: list[RequestEntryData] = array()
     validate_only: Bool = False
 

@@ -1,5 +1,6 @@
 """AlterConfigs (key 33), versions 0-2: replaces all configs of a resource; superseded by key 44."""
 
+from klamm.common.protocol.api import ApiKey, Request
 from klamm.common.protocol.schema import Bool, Int8, Int16, Int32, String, array, message
 
 
@@ -17,7 +18,9 @@ class AlterConfigsResource:
 
 
 @message
-class AlterConfigsRequest:
+class AlterConfigsRequest(Request["AlterConfigsResponse"]):
+    api_key = ApiKey.ALTER_CONFIGS
+
     resources: list[AlterConfigsResource] = array()
     validate_only: Bool = False
 

@@ -1,5 +1,6 @@
 """AlterPartitionReassignments (key 45), versions 0-1: move partitions (KIP-455, KIP-860)."""
 
+from klamm.common.protocol.api import ApiKey, Request
 from klamm.common.protocol.schema import Bool, Int16, Int32, String, array, message, wire
 
 
@@ -17,7 +18,9 @@ class ReassignableTopic:
 
 
 @message
-class AlterPartitionReassignmentsRequest:
+class AlterPartitionReassignmentsRequest(Request["AlterPartitionReassignmentsResponse"]):
+    api_key = ApiKey.ALTER_PARTITION_REASSIGNMENTS
+
     timeout_ms: Int32 = 60000
     allow_replication_factor_change: Bool = wire("1+", default=True)
     topics: list[ReassignableTopic] = array()

@@ -1,5 +1,6 @@
 """AlterReplicaLogDirs (key 34), versions 1-2: moves replicas between log directories (KIP-113)."""
 
+from klamm.common.protocol.api import ApiKey, Request
 from klamm.common.protocol.schema import Int16, Int32, String, array, message
 
 
@@ -16,7 +17,9 @@ class AlterReplicaLogDir:
 
 
 @message
-class AlterReplicaLogDirsRequest:
+class AlterReplicaLogDirsRequest(Request["AlterReplicaLogDirsResponse"]):
+    api_key = ApiKey.ALTER_REPLICA_LOG_DIRS
+
     dirs: list[AlterReplicaLogDir] = array()
 
 

@@ -1,5 +1,6 @@
 """AlterShareGroupOffsets (key 91), version 0: resets an empty share group's offsets (KIP-932)."""
 
+from klamm.common.protocol.api import ApiKey, Request
 from klamm.common.protocol.schema import (
     ZERO_UUID,
     Int16,
@@ -25,7 +26,9 @@ class AlterShareGroupOffsetsRequestTopic:
 
 
 @message
-class AlterShareGroupOffsetsRequest:
+class AlterShareGroupOffsetsRequest(Request["AlterShareGroupOffsetsResponse"]):
+    api_key = ApiKey.ALTER_SHARE_GROUP_OFFSETS
+
     group_id: String = ""
     topics: list[AlterShareGroupOffsetsRequestTopic] = array()
 

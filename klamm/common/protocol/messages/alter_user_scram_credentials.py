@@ -1,5 +1,6 @@
 """AlterUserScramCredentials (key 51), version 0: sets or deletes SCRAM credentials (KIP-554)."""
 
+from klamm.common.protocol.api import ApiKey, Request
 from klamm.common.protocol.schema import Bytes, Int8, Int16, Int32, String, array, message
 
 
@@ -19,7 +20,9 @@ class ScramCredentialUpsertion:
 
 
 @message
-class AlterUserScramCredentialsRequest:
+class AlterUserScramCredentialsRequest(Request["AlterUserScramCredentialsResponse"]):
+    api_key = ApiKey.ALTER_USER_SCRAM_CREDENTIALS
+
     deletions: list[ScramCredentialDeletion] = array()
     upsertions: list[ScramCredentialUpsertion] = array()
 

@@ -6,11 +6,14 @@ does not know yet what the node supports; for an unknown version, the whole resp
 which node it expects (KIP-1242).
 """
 
+from klamm.common.protocol.api import ApiKey, Request
 from klamm.common.protocol.schema import Bool, Int16, Int32, Int64, String, array, message, wire
 
 
 @message
-class ApiVersionsRequest:
+class ApiVersionsRequest(Request["ApiVersionsResponse"]):
+    api_key = ApiKey.API_VERSIONS
+
     client_software_name: String = wire("3+", default="")
     client_software_version: String = wire("3+", default="")
     cluster_id: String | None = wire("5+", default=None)

@@ -1,5 +1,6 @@
 """ConsumerGroupDescribe (key 69), versions 0-1: groups in the consumer protocol (KIP-848)."""
 
+from klamm.common.protocol.api import ApiKey, Request
 from klamm.common.protocol.schema import (
     ZERO_UUID,
     Bool,
@@ -16,7 +17,9 @@ from klamm.common.protocol.schema import (
 
 
 @message
-class ConsumerGroupDescribeRequest:
+class ConsumerGroupDescribeRequest(Request["ConsumerGroupDescribeResponse"]):
+    api_key = ApiKey.CONSUMER_GROUP_DESCRIBE
+
     group_ids: list[String] = array()
     include_authorized_operations: Bool = False
 

@@ -3,6 +3,7 @@
 A null field means that the value has not changed since the last heartbeat.
 """
 
+from klamm.common.protocol.api import ApiKey, Request
 from klamm.common.protocol.schema import ZERO_UUID, Int16, Int32, String, Uuid, array, message, wire
 
 
@@ -13,7 +14,9 @@ class TopicPartitions:
 
 
 @message
-class ConsumerGroupHeartbeatRequest:
+class ConsumerGroupHeartbeatRequest(Request["ConsumerGroupHeartbeatResponse"]):
+    api_key = ApiKey.CONSUMER_GROUP_HEARTBEAT
+
     group_id: String = ""
     member_id: String = ""
     member_epoch: Int32 = 0

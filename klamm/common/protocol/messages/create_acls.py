@@ -1,5 +1,6 @@
 """CreateAcls (key 30), versions 1-3 (KIP-140, KIP-290)."""
 
+from klamm.common.protocol.api import ApiKey, Request
 from klamm.common.protocol.schema import Int8, Int16, Int32, String, array, message, wire
 
 
@@ -15,7 +16,9 @@ class AclCreation:
 
 
 @message
-class CreateAclsRequest:
+class CreateAclsRequest(Request["CreateAclsResponse"]):
+    api_key = ApiKey.CREATE_ACLS
+
     creations: list[AclCreation] = array()
 
 

@@ -1,5 +1,6 @@
 """CreateDelegationToken (key 38), versions 1-3: creates a delegation token (KIP-48)."""
 
+from klamm.common.protocol.api import ApiKey, Request
 from klamm.common.protocol.schema import Bytes, Int16, Int32, Int64, String, array, message, wire
 
 
@@ -10,7 +11,9 @@ class CreatableRenewers:
 
 
 @message
-class CreateDelegationTokenRequest:
+class CreateDelegationTokenRequest(Request["CreateDelegationTokenResponse"]):
+    api_key = ApiKey.CREATE_DELEGATION_TOKEN
+
     owner_principal_type: String | None = wire("3+", default=None)
     owner_principal_name: String | None = wire("3+", default=None)
     renewers: list[CreatableRenewers] = array()

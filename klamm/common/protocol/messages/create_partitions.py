@@ -1,5 +1,6 @@
 """CreatePartitions (key 37), versions 0-3: adds partitions to existing topics (KIP-195)."""
 
+from klamm.common.protocol.api import ApiKey, Request
 from klamm.common.protocol.schema import Bool, Int16, Int32, String, array, message
 
 
@@ -16,7 +17,9 @@ class CreatePartitionsTopic:
 
 
 @message
-class CreatePartitionsRequest:
+class CreatePartitionsRequest(Request["CreatePartitionsResponse"]):
+    api_key = ApiKey.CREATE_PARTITIONS
+
     topics: list[CreatePartitionsTopic] = array()
     timeout_ms: Int32 = 0
     validate_only: Bool = False

@@ -3,6 +3,7 @@
 From version 5, the response also describes the new topics (KIP-525).
 """
 
+from klamm.common.protocol.api import ApiKey, Request
 from klamm.common.protocol.schema import (
     ZERO_UUID,
     Bool,
@@ -39,7 +40,9 @@ class CreatableTopic:
 
 
 @message
-class CreateTopicsRequest:
+class CreateTopicsRequest(Request["CreateTopicsResponse"]):
+    api_key = ApiKey.CREATE_TOPICS
+
     topics: list[CreatableTopic] = array()
     timeout_ms: Int32 = 60000
     validate_only: Bool = False

@@ -1,5 +1,6 @@
 """DeleteAcls (key 31), versions 1-3: deletes all ACLs that match a filter (KIP-140, KIP-290)."""
 
+from klamm.common.protocol.api import ApiKey, Request
 from klamm.common.protocol.schema import Int8, Int16, Int32, String, array, message, wire
 
 
@@ -15,7 +16,9 @@ class DeleteAclsFilter:
 
 
 @message
-class DeleteAclsRequest:
+class DeleteAclsRequest(Request["DeleteAclsResponse"]):
+    api_key = ApiKey.DELETE_ACLS
+
     filters: list[DeleteAclsFilter] = array()
 
 

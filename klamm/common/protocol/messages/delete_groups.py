@@ -1,10 +1,13 @@
 """DeleteGroups (key 42), versions 0-3: deletes empty groups (KIP-229)."""
 
+from klamm.common.protocol.api import ApiKey, Request
 from klamm.common.protocol.schema import Int16, Int32, String, array, message, wire
 
 
 @message
-class DeleteGroupsRequest:
+class DeleteGroupsRequest(Request["DeleteGroupsResponse"]):
+    api_key = ApiKey.DELETE_GROUPS
+
     groups_names: list[String] = array()
 
 

@@ -1,5 +1,6 @@
 """DeleteRecords (key 21), versions 0-2: deletes records before an offset (KIP-107)."""
 
+from klamm.common.protocol.api import ApiKey, Request
 from klamm.common.protocol.schema import Int16, Int32, Int64, String, array, message
 
 
@@ -16,7 +17,9 @@ class DeleteRecordsTopic:
 
 
 @message
-class DeleteRecordsRequest:
+class DeleteRecordsRequest(Request["DeleteRecordsResponse"]):
+    api_key = ApiKey.DELETE_RECORDS
+
     topics: list[DeleteRecordsTopic] = array()
     timeout_ms: Int32 = 0
 

@@ -1,5 +1,6 @@
 """DeleteShareGroupOffsets (key 92), version 0: deletes an empty share group's offsets (KIP-932)."""
 
+from klamm.common.protocol.api import ApiKey, Request
 from klamm.common.protocol.schema import ZERO_UUID, Int16, Int32, String, Uuid, array, message
 
 
@@ -9,7 +10,9 @@ class DeleteShareGroupOffsetsRequestTopic:
 
 
 @message
-class DeleteShareGroupOffsetsRequest:
+class DeleteShareGroupOffsetsRequest(Request["DeleteShareGroupOffsetsResponse"]):
+    api_key = ApiKey.DELETE_SHARE_GROUP_OFFSETS
+
     group_id: String = ""
     topics: list[DeleteShareGroupOffsetsRequestTopic] = array()
 

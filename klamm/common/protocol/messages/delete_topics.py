@@ -1,5 +1,6 @@
 """DeleteTopics (key 20), versions 1-6: deletes topics by name or, in version 6, by id (KIP-516)."""
 
+from klamm.common.protocol.api import ApiKey, Request
 from klamm.common.protocol.schema import ZERO_UUID, Int16, Int32, String, Uuid, array, message, wire
 
 
@@ -10,7 +11,9 @@ class DeleteTopicState:
 
 
 @message
-class DeleteTopicsRequest:
+class DeleteTopicsRequest(Request["DeleteTopicsResponse"]):
+    api_key = ApiKey.DELETE_TOPICS
+
     topics: list[DeleteTopicState] = array("6+")
     topic_names: list[String] = array("0-5")
     timeout_ms: Int32 = 0

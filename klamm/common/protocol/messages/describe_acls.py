@@ -1,10 +1,13 @@
 """DescribeAcls (key 29), versions 1-3: the ACLs that match a filter (KIP-140, KIP-290)."""
 
+from klamm.common.protocol.api import ApiKey, Request
 from klamm.common.protocol.schema import Int8, Int16, Int32, String, array, message, wire
 
 
 @message
-class DescribeAclsRequest:
+class DescribeAclsRequest(Request["DescribeAclsResponse"]):
+    api_key = ApiKey.DESCRIBE_ACLS
+
     resource_type_filter: Int8 = 0
     resource_name_filter: String | None = None
     pattern_type_filter: Int8 = wire("1+", default=3)

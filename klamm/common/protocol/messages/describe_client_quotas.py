@@ -1,5 +1,6 @@
 """DescribeClientQuotas (key 48), versions 0-1: the quotas of users, client ids and addresses."""
 
+from klamm.common.protocol.api import ApiKey, Request
 from klamm.common.protocol.schema import Bool, Float64, Int8, Int16, Int32, String, array, message
 
 
@@ -11,7 +12,9 @@ class ComponentData:
 
 
 @message
-class DescribeClientQuotasRequest:
+class DescribeClientQuotasRequest(Request["DescribeClientQuotasResponse"]):
+    api_key = ApiKey.DESCRIBE_CLIENT_QUOTAS
+
     components: list[ComponentData] = array()
     strict: Bool = False
 

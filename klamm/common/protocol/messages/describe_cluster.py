@@ -1,5 +1,6 @@
 """DescribeCluster (key 60), versions 0-2: the nodes of a cluster (KIP-700)."""
 
+from klamm.common.protocol.api import ApiKey, Request
 from klamm.common.protocol.schema import (
     FIRST_OWN_TAG,
     ZERO_UUID,
@@ -16,7 +17,9 @@ from klamm.common.protocol.schema import (
 
 
 @message
-class DescribeClusterRequest:
+class DescribeClusterRequest(Request["DescribeClusterResponse"]):
+    api_key = ApiKey.DESCRIBE_CLUSTER
+
     include_cluster_authorized_operations: Bool = False
     endpoint_type: Int8 = wire("1+", default=1)
     include_fenced_brokers: Bool = wire("2+", default=False)

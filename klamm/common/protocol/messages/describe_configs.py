@@ -1,5 +1,6 @@
 """DescribeConfigs (key 32), versions 1-4: configs, and where they come from."""
 
+from klamm.common.protocol.api import ApiKey, Request
 from klamm.common.protocol.schema import Bool, Int8, Int16, Int32, String, array, message, wire
 
 
@@ -11,7 +12,9 @@ class DescribeConfigsResource:
 
 
 @message
-class DescribeConfigsRequest:
+class DescribeConfigsRequest(Request["DescribeConfigsResponse"]):
+    api_key = ApiKey.DESCRIBE_CONFIGS
+
     resources: list[DescribeConfigsResource] = array()
     include_synonyms: Bool = False
     include_documentation: Bool = wire("3+", default=False)

@@ -1,5 +1,6 @@
 """DescribeDelegationToken (key 41), versions 1-3: lists delegation tokens (KIP-48)."""
 
+from klamm.common.protocol.api import ApiKey, Request
 from klamm.common.protocol.schema import Bytes, Int16, Int32, Int64, String, array, message, wire
 
 
@@ -10,7 +11,9 @@ class DescribeDelegationTokenOwner:
 
 
 @message
-class DescribeDelegationTokenRequest:
+class DescribeDelegationTokenRequest(Request["DescribeDelegationTokenResponse"]):
+    api_key = ApiKey.DESCRIBE_DELEGATION_TOKEN
+
     owners: list[DescribeDelegationTokenOwner] | None = None
 
 

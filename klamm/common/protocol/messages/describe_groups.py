@@ -1,10 +1,13 @@
 """DescribeGroups (key 15), versions 0-6: states and members of groups."""
 
+from klamm.common.protocol.api import ApiKey, Request
 from klamm.common.protocol.schema import Bool, Bytes, Int16, Int32, String, array, message, wire
 
 
 @message
-class DescribeGroupsRequest:
+class DescribeGroupsRequest(Request["DescribeGroupsResponse"]):
+    api_key = ApiKey.DESCRIBE_GROUPS
+
     groups: list[String] = array()
     include_authorized_operations: Bool = wire("3+", default=False)
 

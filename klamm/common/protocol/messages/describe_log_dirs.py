@@ -1,5 +1,6 @@
 """DescribeLogDirs (key 35), versions 1-5: lists the partitions in each log directory (KIP-113)."""
 
+from klamm.common.protocol.api import ApiKey, Request
 from klamm.common.protocol.schema import Bool, Int16, Int32, Int64, String, array, message, wire
 
 
@@ -10,7 +11,9 @@ class DescribableLogDirTopic:
 
 
 @message
-class DescribeLogDirsRequest:
+class DescribeLogDirsRequest(Request["DescribeLogDirsResponse"]):
+    api_key = ApiKey.DESCRIBE_LOG_DIRS
+
     topics: list[DescribableLogDirTopic] | None = None
 
 

@@ -1,5 +1,6 @@
 """DescribeProducers (key 61), version 0: the producer state of partitions (KIP-664)."""
 
+from klamm.common.protocol.api import ApiKey, Request
 from klamm.common.protocol.schema import Int16, Int32, Int64, String, array, message
 
 
@@ -10,7 +11,9 @@ class TopicRequest:
 
 
 @message
-class DescribeProducersRequest:
+class DescribeProducersRequest(Request["DescribeProducersResponse"]):
+    api_key = ApiKey.DESCRIBE_PRODUCERS
+
     topics: list[TopicRequest] = array()
 
 

@@ -1,5 +1,6 @@
 """DescribeQuorum (key 55), versions 0-2: the voters and observers of the quorum (KIP-595)."""
 
+from klamm.common.protocol.api import ApiKey, Request
 from klamm.common.protocol.schema import (
     ZERO_UUID,
     Int16,
@@ -26,7 +27,9 @@ class RequestTopicData:
 
 
 @message
-class DescribeQuorumRequest:
+class DescribeQuorumRequest(Request["DescribeQuorumResponse"]):
+    api_key = ApiKey.DESCRIBE_QUORUM
+
     topics: list[RequestTopicData] = array()
 
 

@@ -3,6 +3,7 @@
 From version 1 on, the response includes the lag (KIP-1226).
 """
 
+from klamm.common.protocol.api import ApiKey, Request
 from klamm.common.protocol.schema import (
     ZERO_UUID,
     Int16,
@@ -29,7 +30,9 @@ class DescribeShareGroupOffsetsRequestGroup:
 
 
 @message
-class DescribeShareGroupOffsetsRequest:
+class DescribeShareGroupOffsetsRequest(Request["DescribeShareGroupOffsetsResponse"]):
+    api_key = ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS
+
     groups: list[DescribeShareGroupOffsetsRequestGroup] = array()
 
 

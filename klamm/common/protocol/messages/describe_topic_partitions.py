@@ -1,5 +1,6 @@
 """DescribeTopicPartitions (key 75), version 0: topics, page by page (KIP-966)."""
 
+from klamm.common.protocol.api import ApiKey, Request
 from klamm.common.protocol.schema import ZERO_UUID, Bool, Int16, Int32, String, Uuid, array, message
 
 
@@ -15,7 +16,9 @@ class Cursor:
 
 
 @message
-class DescribeTopicPartitionsRequest:
+class DescribeTopicPartitionsRequest(Request["DescribeTopicPartitionsResponse"]):
+    api_key = ApiKey.DESCRIBE_TOPIC_PARTITIONS
+
     topics: list[TopicRequest] = array()
     response_partition_limit: Int32 = 2000
     cursor: Cursor | None = None

@@ -1,10 +1,13 @@
 """DescribeTransactions (key 65), version 0: the state of transactional ids (KIP-664)."""
 
+from klamm.common.protocol.api import ApiKey, Request
 from klamm.common.protocol.schema import Int16, Int32, Int64, String, array, message
 
 
 @message
-class DescribeTransactionsRequest:
+class DescribeTransactionsRequest(Request["DescribeTransactionsResponse"]):
+    api_key = ApiKey.DESCRIBE_TRANSACTIONS
+
     transactional_ids: list[String] = array()
 
 

@@ -1,5 +1,6 @@
 """DescribeUserScramCredentials (key 50), version 0: users with SCRAM credentials (KIP-554)."""
 
+from klamm.common.protocol.api import ApiKey, Request
 from klamm.common.protocol.schema import Int8, Int16, Int32, String, array, message
 
 
@@ -9,7 +10,9 @@ class UserName:
 
 
 @message
-class DescribeUserScramCredentialsRequest:
+class DescribeUserScramCredentialsRequest(Request["DescribeUserScramCredentialsResponse"]):
+    api_key = ApiKey.DESCRIBE_USER_SCRAM_CREDENTIALS
+
     users: list[UserName] | None = None
 
 

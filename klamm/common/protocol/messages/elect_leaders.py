@@ -1,5 +1,6 @@
 """ElectLeaders (key 43), versions 0-2: elect preferred, or unclean, leaders (KIP-183, KIP-460)."""
 
+from klamm.common.protocol.api import ApiKey, Request
 from klamm.common.protocol.schema import Int8, Int16, Int32, String, array, message, wire
 
 
@@ -10,7 +11,9 @@ class TopicPartitions:
 
 
 @message
-class ElectLeadersRequest:
+class ElectLeadersRequest(Request["ElectLeadersResponse"]):
+    api_key = ApiKey.ELECT_LEADERS
+
     election_type: Int8 = wire("1+", default=0)
     topic_partitions: list[TopicPartitions] | None = None
     timeout_ms: Int32 = 60000

@@ -3,11 +3,14 @@
 From version 5 on, the response includes the epoch for the producer's next transaction (KIP-890).
 """
 
+from klamm.common.protocol.api import ApiKey, Request
 from klamm.common.protocol.schema import Bool, Int16, Int32, Int64, String, message, wire
 
 
 @message
-class EndTxnRequest:
+class EndTxnRequest(Request["EndTxnResponse"]):
+    api_key = ApiKey.END_TXN
+
     transactional_id: String = ""
     producer_id: Int64 = 0
     producer_epoch: Int16 = 0

@@ -1,10 +1,13 @@
 """ExpireDelegationToken (key 40), versions 1-2: expires a delegation token (KIP-48)."""
 
+from klamm.common.protocol.api import ApiKey, Request
 from klamm.common.protocol.schema import Bytes, Int16, Int32, Int64, message
 
 
 @message
-class ExpireDelegationTokenRequest:
+class ExpireDelegationTokenRequest(Request["ExpireDelegationTokenResponse"]):
+    api_key = ApiKey.EXPIRE_DELEGATION_TOKEN
+
     hmac: Bytes = b""
     expiry_time_period_ms: Int64 = 0
 

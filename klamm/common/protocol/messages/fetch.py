@@ -13,6 +13,7 @@ Other versions added:
     18  the follower's high watermark (KIP-1166)
 """
 
+from klamm.common.protocol.api import ApiKey, Request
 from klamm.common.protocol.schema import (
     FIRST_OWN_TAG,
     ZERO_UUID,
@@ -65,7 +66,9 @@ class ForgottenTopic:
 
 
 @message
-class FetchRequest:
+class FetchRequest(Request["FetchResponse"]):
+    api_key = ApiKey.FETCH
+
     cluster_id: String | None = wire("12+", default=None, tag=0)
     replica_id: Int32 = wire("0-14", default=-1)
     replica_state: ReplicaState | None = wire("15+", default=None, tag=1)
@@ -117,6 +120,13 @@ class PartitionData:
     aborted_transactions: list[AbortedTransaction] | None = None
     preferred_read_replica: Int32 = wire("11+", default=-1)
     records: RecordsOut | None = b""
+
+    @property
+    def received_records(self) -> memoryview | bytes:
+        """The records of a decoded response, which are always in a single buffer."""
+        records = self.records or b""
+        assert isinstance(records, memoryview | bytes)
+        return records
 
 
 @message

@@ -5,11 +5,14 @@ Up to version 3, a request has one key. From version 4, it can have several, in 
 group (KIP-932).
 """
 
+from klamm.common.protocol.api import ApiKey, Request
 from klamm.common.protocol.schema import Int8, Int16, Int32, String, array, message, wire
 
 
 @message
-class FindCoordinatorRequest:
+class FindCoordinatorRequest(Request["FindCoordinatorResponse"]):
+    api_key = ApiKey.FIND_COORDINATOR
+
     key: String = wire("0-3", default="")
     key_type: Int8 = wire("1+", default=0)
     coordinator_keys: list[String] = array("4+")

@@ -1,10 +1,13 @@
 """Heartbeat (key 12), versions 0-4: keeps a group's member alive."""
 
+from klamm.common.protocol.api import ApiKey, Request
 from klamm.common.protocol.schema import Int16, Int32, String, message, wire
 
 
 @message
-class HeartbeatRequest:
+class HeartbeatRequest(Request["HeartbeatResponse"]):
+    api_key = ApiKey.HEARTBEAT
+
     group_id: String = ""
     generation_id: Int32 = 0
     member_id: String = ""

@@ -1,5 +1,6 @@
 """IncrementalAlterConfigs (key 44), versions 0-1: changes individual config keys (KIP-339)."""
 
+from klamm.common.protocol.api import ApiKey, Request
 from klamm.common.protocol.schema import Bool, Int8, Int16, Int32, String, array, message
 
 
@@ -18,7 +19,9 @@ class AlterConfigsResource:
 
 
 @message
-class IncrementalAlterConfigsRequest:
+class IncrementalAlterConfigsRequest(Request["IncrementalAlterConfigsResponse"]):
+    api_key = ApiKey.INCREMENTAL_ALTER_CONFIGS
+
     resources: list[AlterConfigsResource] = array()
     validate_only: Bool = False
 

@@ -4,6 +4,7 @@ From version 4 on, a new member has to join again with the id that it gets (KIP-
 static members (KIP-345). In version 9, the leader can skip the assignment (KIP-814).
 """
 
+from klamm.common.protocol.api import ApiKey, Request
 from klamm.common.protocol.schema import Bool, Bytes, Int16, Int32, String, array, message, wire
 
 
@@ -14,7 +15,9 @@ class JoinGroupRequestProtocol:
 
 
 @message
-class JoinGroupRequest:
+class JoinGroupRequest(Request["JoinGroupResponse"]):
+    api_key = ApiKey.JOIN_GROUP
+
     group_id: String = ""
     session_timeout_ms: Int32 = 0
     rebalance_timeout_ms: Int32 = wire("1+", default=-1)

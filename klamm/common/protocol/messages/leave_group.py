@@ -1,5 +1,6 @@
 """LeaveGroup (key 13), versions 0-5: removes a member or, from version 3, several (KIP-345)."""
 
+from klamm.common.protocol.api import ApiKey, Request
 from klamm.common.protocol.schema import Int16, Int32, String, array, message, wire
 
 
@@ -11,7 +12,9 @@ class MemberIdentity:
 
 
 @message
-class LeaveGroupRequest:
+class LeaveGroupRequest(Request["LeaveGroupResponse"]):
+    api_key = ApiKey.LEAVE_GROUP
+
     group_id: String = ""
     member_id: String = wire("0-2", default="")
     members: list[MemberIdentity] = array("3+")

@@ -3,11 +3,14 @@
 Version 0 lists only client metrics.
 """
 
+from klamm.common.protocol.api import ApiKey, Request
 from klamm.common.protocol.schema import Int8, Int16, Int32, String, array, message, wire
 
 
 @message
-class ListConfigResourcesRequest:
+class ListConfigResourcesRequest(Request["ListConfigResourcesResponse"]):
+    api_key = ApiKey.LIST_CONFIG_RESOURCES
+
     resource_types: list[Int8] = array("1+")
 
 

@@ -1,10 +1,13 @@
 """ListGroups (key 16), versions 0-5: the groups that a broker coordinates."""
 
+from klamm.common.protocol.api import ApiKey, Request
 from klamm.common.protocol.schema import Int16, Int32, String, array, message, wire
 
 
 @message
-class ListGroupsRequest:
+class ListGroupsRequest(Request["ListGroupsResponse"]):
+    api_key = ApiKey.LIST_GROUPS
+
     states_filter: list[String] = array("4+")
     types_filter: list[String] = array("5+")
 

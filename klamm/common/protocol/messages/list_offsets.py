@@ -5,6 +5,7 @@ KIP-734), -4 earliest local (8, KIP-405), -5 latest tiered (9, KIP-1005), -6 ear
 (11, KIP-1023).
 """
 
+from klamm.common.protocol.api import ApiKey, Request
 from klamm.common.protocol.schema import Int8, Int16, Int32, Int64, String, array, message, wire
 
 LATEST = -1
@@ -26,7 +27,9 @@ class ListOffsetsTopic:
 
 
 @message
-class ListOffsetsRequest:
+class ListOffsetsRequest(Request["ListOffsetsResponse"]):
+    api_key = ApiKey.LIST_OFFSETS
+
     replica_id: Int32 = 0
     isolation_level: Int8 = wire("2+", default=0)
     topics: list[ListOffsetsTopic] = array()

@@ -1,5 +1,6 @@
 """ListPartitionReassignments (key 46), version 0: ongoing reassignments (KIP-455)."""
 
+from klamm.common.protocol.api import ApiKey, Request
 from klamm.common.protocol.schema import Int16, Int32, String, array, message
 
 
@@ -10,7 +11,9 @@ class ListPartitionReassignmentsTopics:
 
 
 @message
-class ListPartitionReassignmentsRequest:
+class ListPartitionReassignmentsRequest(Request["ListPartitionReassignmentsResponse"]):
+    api_key = ApiKey.LIST_PARTITION_REASSIGNMENTS
+
     timeout_ms: Int32 = 60000
     topics: list[ListPartitionReassignmentsTopics] | None = None
 

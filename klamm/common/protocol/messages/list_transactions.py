@@ -4,11 +4,14 @@ Version 1 adds a filter on a transaction's duration (KIP-994), and version 2 add
 transactional id (KIP-1152).
 """
 
+from klamm.common.protocol.api import ApiKey, Request
 from klamm.common.protocol.schema import Int16, Int32, Int64, String, array, message, wire
 
 
 @message
-class ListTransactionsRequest:
+class ListTransactionsRequest(Request["ListTransactionsResponse"]):
+    api_key = ApiKey.LIST_TRANSACTIONS
+
     state_filters: list[String] = array()
     producer_id_filters: list[Int64] = array()
     duration_filter: Int64 = wire("1+", default=-1)

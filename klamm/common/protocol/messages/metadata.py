@@ -5,6 +5,7 @@ means all. Version 9 adds flexible encoding, 10 adds topic ids (KIP-516), 12 all
 topics by id, and 13 adds a top-level error code (KIP-1102).
 """
 
+from klamm.common.protocol.api import ApiKey, Request
 from klamm.common.protocol.schema import (
     ZERO_UUID,
     Bool,
@@ -25,7 +26,9 @@ class MetadataRequestTopic:
 
 
 @message
-class MetadataRequest:
+class MetadataRequest(Request["MetadataResponse"]):
+    api_key = ApiKey.METADATA
+
     topics: list[MetadataRequestTopic] | None = array("0+", nullable="1+")
     allow_auto_topic_creation: Bool = wire("4+", default=True)
     include_cluster_authorized_operations: Bool = wire("8-10", default=False)

@@ -1,5 +1,6 @@
 """OffsetCommit (key 8), versions 2-10: commits offsets of a consumer group."""
 
+from klamm.common.protocol.api import ApiKey, Request
 from klamm.common.protocol.schema import (
     ZERO_UUID,
     Int16,
@@ -29,7 +30,9 @@ class OffsetCommitRequestTopic:
 
 
 @message
-class OffsetCommitRequest:
+class OffsetCommitRequest(Request["OffsetCommitResponse"]):
+    api_key = ApiKey.OFFSET_COMMIT
+
     group_id: String = ""
     generation_id_or_member_epoch: Int32 = -1
     member_id: String = ""

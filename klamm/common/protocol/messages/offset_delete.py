@@ -1,5 +1,6 @@
 """OffsetDelete (key 47), version 0: deletes committed offsets of a group (KIP-496)."""
 
+from klamm.common.protocol.api import ApiKey, Request
 from klamm.common.protocol.schema import Int16, Int32, String, array, message
 
 
@@ -15,7 +16,9 @@ class OffsetDeleteRequestTopic:
 
 
 @message
-class OffsetDeleteRequest:
+class OffsetDeleteRequest(Request["OffsetDeleteResponse"]):
+    api_key = ApiKey.OFFSET_DELETE
+
     group_id: String = ""
     topics: list[OffsetDeleteRequestTopic] = array()
 

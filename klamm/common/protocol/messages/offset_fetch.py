@@ -4,6 +4,7 @@ Up to version 7, a request has one group in its top-level fields; from 8 on, `gr
 (KIP-709).
 """
 
+from klamm.common.protocol.api import ApiKey, Request
 from klamm.common.protocol.schema import (
     ZERO_UUID,
     Bool,
@@ -40,7 +41,9 @@ class OffsetFetchRequestGroup:
 
 
 @message
-class OffsetFetchRequest:
+class OffsetFetchRequest(Request["OffsetFetchResponse"]):
+    api_key = ApiKey.OFFSET_FETCH
+
     group_id: String = wire("0-7", default="")
     topics: list[OffsetFetchRequestTopic] | None = array("0-7", nullable="2-7")
     groups: list[OffsetFetchRequestGroup] = array("8+")

@@ -1,5 +1,6 @@
 """OffsetForLeaderEpoch (key 23), versions 2-4: finds where an epoch ends (KIP-101, KIP-320)."""
 
+from klamm.common.protocol.api import ApiKey, Request
 from klamm.common.protocol.schema import Int16, Int32, Int64, String, array, message, wire
 
 
@@ -17,7 +18,9 @@ class OffsetForLeaderTopic:
 
 
 @message
-class OffsetForLeaderEpochRequest:
+class OffsetForLeaderEpochRequest(Request["OffsetForLeaderEpochResponse"]):
+    api_key = ApiKey.OFFSET_FOR_LEADER_EPOCH
+
     replica_id: Int32 = wire("3+", default=-2)
     topics: list[OffsetForLeaderTopic] = array()
 

@@ -10,6 +10,7 @@ so that they can be rejected. Later versions added:
     13  topic ids instead of names (KIP-516)
 """
 
+from klamm.common.protocol.api import ApiKey, Request
 from klamm.common.protocol.schema import (
     ZERO_UUID,
     Int16,
@@ -38,7 +39,9 @@ class TopicProduceData:
 
 
 @message
-class ProduceRequest:
+class ProduceRequest(Request["ProduceResponse"]):
+    api_key = ApiKey.PRODUCE
+
     transactional_id: String | None = wire("3+", default=None)
     acks: Int16 = 0
     timeout_ms: Int32 = 0

@@ -1,5 +1,6 @@
 """ReadShareGroupState (key 84), version 0: loads a share partition's delivery state (KIP-932)."""
 
+from klamm.common.protocol.api import ApiKey, Request
 from klamm.common.protocol.messages.write_share_group_state import StateBatch
 from klamm.common.protocol.schema import (
     ZERO_UUID,
@@ -26,7 +27,9 @@ class ReadStateData:
 
 
 @message
-class ReadShareGroupStateRequest:
+class ReadShareGroupStateRequest(Request["ReadShareGroupStateResponse"]):
+    api_key = ApiKey.READ_SHARE_GROUP_STATE
+
     group_id: String = ""
     topics: list[ReadStateData] = array()
 

@@ -1,10 +1,13 @@
 """RemoveRaftVoter (key 81), version 0: removes a controller from the voter set (KIP-853)."""
 
+from klamm.common.protocol.api import ApiKey, Request
 from klamm.common.protocol.schema import ZERO_UUID, Int16, Int32, String, Uuid, message
 
 
 @message
-class RemoveRaftVoterRequest:
+class RemoveRaftVoterRequest(Request["RemoveRaftVoterResponse"]):
+    api_key = ApiKey.REMOVE_RAFT_VOTER
+
     cluster_id: String | None = ""
     voter_id: Int32 = 0
     voter_directory_id: Uuid = ZERO_UUID

@@ -1,10 +1,13 @@
 """RenewDelegationToken (key 39), versions 1-2: extends the life of a token (KIP-48)."""
 
+from klamm.common.protocol.api import ApiKey, Request
 from klamm.common.protocol.schema import Bytes, Int16, Int32, Int64, message
 
 
 @message
-class RenewDelegationTokenRequest:
+class RenewDelegationTokenRequest(Request["RenewDelegationTokenResponse"]):
+    api_key = ApiKey.RENEW_DELEGATION_TOKEN
+
     hmac: Bytes = b""
     renew_period_ms: Int64 = 0
 

@@ -1,10 +1,13 @@
 """SaslAuthenticate (key 36), versions 0-2: a message of the chosen mechanism (KIP-152, KIP-368)."""
 
+from klamm.common.protocol.api import ApiKey, Request
 from klamm.common.protocol.schema import Bytes, Int16, Int64, String, message, wire
 
 
 @message
-class SaslAuthenticateRequest:
+class SaslAuthenticateRequest(Request["SaslAuthenticateResponse"]):
+    api_key = ApiKey.SASL_AUTHENTICATE
+
     auth_bytes: Bytes = b""
 
 

@@ -3,11 +3,14 @@
 Neither version uses the flexible encoding.
 """
 
+from klamm.common.protocol.api import ApiKey, Request
 from klamm.common.protocol.schema import Int16, String, array, message
 
 
 @message
-class SaslHandshakeRequest:
+class SaslHandshakeRequest(Request["SaslHandshakeResponse"]):
+    api_key = ApiKey.SASL_HANDSHAKE
+
     mechanism: String = ""
 
 

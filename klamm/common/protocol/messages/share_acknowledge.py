@@ -3,6 +3,7 @@
 From version 2 on, a member can renew its locks (KIP-1222).
 """
 
+from klamm.common.protocol.api import ApiKey, Request
 from klamm.common.protocol.schema import (
     ZERO_UUID,
     Bool,
@@ -39,7 +40,9 @@ class AcknowledgeTopic:
 
 
 @message
-class ShareAcknowledgeRequest:
+class ShareAcknowledgeRequest(Request["ShareAcknowledgeResponse"]):
+    api_key = ApiKey.SHARE_ACKNOWLEDGE
+
     group_id: String | None = None
     member_id: String | None = None
     share_session_epoch: Int32 = 0

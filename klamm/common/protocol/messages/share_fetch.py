@@ -5,6 +5,7 @@ also acknowledge records of earlier responses. From version 2 on, a member can a
 `max_records` (KIP-1206), and renew its locks (KIP-1222).
 """
 
+from klamm.common.protocol.api import ApiKey, Request
 from klamm.common.protocol.schema import (
     ZERO_UUID,
     Bool,
@@ -48,7 +49,9 @@ class ForgottenTopic:
 
 
 @message
-class ShareFetchRequest:
+class ShareFetchRequest(Request["ShareFetchResponse"]):
+    api_key = ApiKey.SHARE_FETCH
+
     group_id: String | None = None
     member_id: String | None = None
     share_session_epoch: Int32 = 0

@@ -1,5 +1,6 @@
 """ShareGroupDescribe (key 77), version 1: share groups with their members (KIP-932)."""
 
+from klamm.common.protocol.api import ApiKey, Request
 from klamm.common.protocol.schema import (
     ZERO_UUID,
     Bool,
@@ -14,7 +15,9 @@ from klamm.common.protocol.schema import (
 
 
 @message
-class ShareGroupDescribeRequest:
+class ShareGroupDescribeRequest(Request["ShareGroupDescribeResponse"]):
+    api_key = ApiKey.SHARE_GROUP_DESCRIBE
+
     group_ids: list[String] = array()
     include_authorized_operations: Bool = False
 

@@ -3,11 +3,14 @@
 The member chooses its own id. Null fields have not changed since the last heartbeat.
 """
 
+from klamm.common.protocol.api import ApiKey, Request
 from klamm.common.protocol.schema import ZERO_UUID, Int16, Int32, String, Uuid, array, message
 
 
 @message
-class ShareGroupHeartbeatRequest:
+class ShareGroupHeartbeatRequest(Request["ShareGroupHeartbeatResponse"]):
+    api_key = ApiKey.SHARE_GROUP_HEARTBEAT
+
     group_id: String = ""
     member_id: String = ""
     member_epoch: Int32 = 0

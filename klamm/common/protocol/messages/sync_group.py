@@ -1,5 +1,6 @@
 """SyncGroup (key 14), versions 0-5: distributes the group leader's assignment to the members."""
 
+from klamm.common.protocol.api import ApiKey, Request
 from klamm.common.protocol.schema import Bytes, Int16, Int32, String, array, message, wire
 
 
@@ -10,7 +11,9 @@ class SyncGroupRequestAssignment:
 
 
 @message
-class SyncGroupRequest:
+class SyncGroupRequest(Request["SyncGroupResponse"]):
+    api_key = ApiKey.SYNC_GROUP
+
     group_id: String = ""
     generation_id: Int32 = 0
     member_id: String = ""

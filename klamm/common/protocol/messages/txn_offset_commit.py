@@ -4,6 +4,7 @@ From version 5 on, it also adds the group to the transaction (KIP-890). Version 
 (KIP-1319).
 """
 
+from klamm.common.protocol.api import ApiKey, Request
 from klamm.common.protocol.schema import (
     ZERO_UUID,
     Int16,
@@ -33,7 +34,9 @@ class TxnOffsetCommitRequestTopic:
 
 
 @message
-class TxnOffsetCommitRequest:
+class TxnOffsetCommitRequest(Request["TxnOffsetCommitResponse"]):
+    api_key = ApiKey.TXN_OFFSET_COMMIT
+
     transactional_id: String = ""
     group_id: String = ""
     producer_id: Int64 = 0

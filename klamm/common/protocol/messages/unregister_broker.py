@@ -1,10 +1,13 @@
 """UnregisterBroker (key 64), version 0: removes a broker from the metadata (KIP-631)."""
 
+from klamm.common.protocol.api import ApiKey, Request
 from klamm.common.protocol.schema import Int16, Int32, String, message
 
 
 @message
-class UnregisterBrokerRequest:
+class UnregisterBrokerRequest(Request["UnregisterBrokerResponse"]):
+    api_key = ApiKey.UNREGISTER_BROKER
+
     broker_id: Int32 = 0
 
 

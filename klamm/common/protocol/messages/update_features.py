@@ -3,6 +3,7 @@
 Versions 0 and 1 return a result per feature. The update is atomic, so they are all the same.
 """
 
+from klamm.common.protocol.api import ApiKey, Request
 from klamm.common.protocol.schema import Bool, Int8, Int16, Int32, String, array, message, wire
 
 
@@ -15,7 +16,9 @@ class FeatureUpdateKey:
 
 
 @message
-class UpdateFeaturesRequest:
+class UpdateFeaturesRequest(Request["UpdateFeaturesResponse"]):
+    api_key = ApiKey.UPDATE_FEATURES
+
     timeout_ms: Int32 = 60_000
     feature_updates: list[FeatureUpdateKey] = array()
     validate_only: Bool = wire("1+", default=False)

@@ -3,6 +3,7 @@
 Version 1 adds the number of records whose delivery is complete (KIP-1226).
 """
 
+from klamm.common.protocol.api import ApiKey, Request
 from klamm.common.protocol.schema import (
     ZERO_UUID,
     Int8,
@@ -42,7 +43,9 @@ class WriteStateData:
 
 
 @message
-class WriteShareGroupStateRequest:
+class WriteShareGroupStateRequest(Request["WriteShareGroupStateResponse"]):
+    api_key = ApiKey.WRITE_SHARE_GROUP_STATE
+
     group_id: String = ""
     topics: list[WriteStateData] = array()
 

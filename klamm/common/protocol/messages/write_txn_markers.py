@@ -1,5 +1,6 @@
 """WriteTxnMarkers (key 27), versions 1-2: writes transaction markers (KIP-98, KIP-1228)."""
 
+from klamm.common.protocol.api import ApiKey, Request
 from klamm.common.protocol.schema import (
     Bool,
     Int8,
@@ -30,7 +31,9 @@ class WritableTxnMarker:
 
 
 @message
-class WriteTxnMarkersRequest:
+class WriteTxnMarkersRequest(Request["WriteTxnMarkersResponse"]):
+    api_key = ApiKey.WRITE_TXN_MARKERS
+
     markers: list[WritableTxnMarker] = array()
 
 

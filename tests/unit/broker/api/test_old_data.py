@@ -322,7 +322,7 @@ async def test_the_partitions_of_a_lookup_wait_for_the_disk_together(
 async def test_the_admin_client_does_not_take_cold_partitions_for_empty(
     several: Replicas, disk: Disk, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def ask_leaders(_key: ApiKey, places: Any, make: Any, *_: Any, **__: Any) -> Any:
+    async def ask_leaders(places: Any, make: Any, *_: Any, **__: Any) -> Any:
         response = await handle_fetch(several, make({TOPIC: [index for _, index in places]}))
         rows = response.responses[0].partitions
         for data in rows:

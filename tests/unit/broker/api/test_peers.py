@@ -9,7 +9,7 @@ import pytest
 
 from broker.peers import Peer, Peers
 from klamm.common.ids import NodeId
-from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.produce import ProduceRequest
 from tests.deadline import DEADLINE_S
 from tests.sim.loop import SimulatedLoop
 
@@ -17,7 +17,7 @@ from tests.sim.loop import SimulatedLoop
 class Silent:
     """A connection to a broker that hangs."""
 
-    async def ask(self, key: ApiKey, version: int, request: object, timeout_ms: int) -> Any:
+    async def ask(self, version: int, request: object, timeout_ms: int) -> Any:
         await asyncio.get_running_loop().create_future()
 
     def close(self) -> None:
@@ -31,7 +31,7 @@ async def test_requests_that_wait_for_a_silent_broker_fail_with_the_first() -> N
 
     peer = Peer(("broker", 9092), connect)
     async with asyncio.timeout(DEADLINE_S):
-        asked = [peer.ask(ApiKey.PRODUCE, 12, None, timeout_ms=10) for _ in range(3)]
+        asked = [peer.ask(12, ProduceRequest(), timeout_ms=10) for _ in range(3)]
         for result in await asyncio.gather(*asked, return_exceptions=True):
             with pytest.raises(ConnectionError, match="no response to PRODUCE within 10 ms"):
                 raise result if isinstance(result, BaseException) else AssertionError(result)
@@ -52,7 +52,7 @@ def test_requests_fail_soon_after_their_broker_is_fenced() -> None:
         peers = Peers(config, lambda: image, connect)
         began_s = loop.time()
         loop.call_later(3, setattr, broker, "fenced", True)
-        asked = [peers.ask(NodeId(2), ApiKey.PRODUCE, 12, None) for _ in range(3)]
+        asked = [peers.ask(NodeId(2), 12, ProduceRequest()) for _ in range(3)]
         errors = await asyncio.gather(*asked, return_exceptions=True)
         assert 3 <= loop.time() - began_s < 4
         assert all(isinstance(error, ConnectionError) for error in errors)

@@ -15,7 +15,6 @@ import pytest
 from broker.listener.connection import Connection
 from klamm.common.config.client import client_security
 from klamm.common.net.kafka_link import KafkaLink
-from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.metadata import MetadataRequest
 from klamm.local_cluster.processes.certificate_authority import Authority
 from tests.deadline import DEADLINE_MS, wait_until
@@ -61,7 +60,7 @@ async def test_both_ends_are_freed(tmp_path: Path, protocol: str) -> None:
         others = protocols()
         port = broker.listeners.ports[protocol]
         link = await KafkaLink.connect("test", "127.0.0.1", port, DEADLINE_MS, security)
-        await link.ask(ApiKey.METADATA, 9, MetadataRequest(topics=[]), DEADLINE_MS)
+        await link.ask(9, MetadataRequest(topics=[]), DEADLINE_MS)
         ends = protocols() - others
         assert len(ends) == (2 if protocol == "PLAINTEXT" else 4)
         link.close()

@@ -450,14 +450,12 @@ async def test_the_states_of_several_partitions_are_written_in_one_request(
     sizes = []
     ask = Peers.ask
 
-    async def ask_and_count(
-        peers: Peers, broker: Any, key: ApiKey, version: int, request: Any
-    ) -> Any:
-        if key is ApiKey.WRITE_SHARE_GROUP_STATE:
+    async def ask_and_count(peers: Peers, broker: Any, version: int, request: Any) -> Any:
+        if request.api_key is ApiKey.WRITE_SHARE_GROUP_STATE:
             sizes.append(len(request.topics[0].partitions))
             if is_first_lost and len(sizes) == 1:
                 raise ConnectionError("lost")
-        return await ask(peers, broker, key, version, request)
+        return await ask(peers, broker, version, request)
 
     monkeypatch.setattr(Peers, "ask", ask_and_count)
     monkeypatch.setattr(stored_state, "PARTITIONS_MAX", 3)

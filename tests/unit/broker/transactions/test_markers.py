@@ -8,7 +8,6 @@ from broker.peers import Peers
 from broker.replica.producer_state import Marker
 from broker.transactions.markers import MarkerSender
 from klamm.common.ids import NodeId, TopicPartition
-from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.write_txn_markers import (
     WritableTxnMarkerPartitionResult,
     WritableTxnMarkerResult,
@@ -31,7 +30,7 @@ class SlowLeader:
         self.is_asked = asyncio.Event()
         self.answers = asyncio.Event()
 
-    async def ask(self, key: ApiKey, version: int, request: object, timeout_ms: int) -> Any:
+    async def ask(self, version: int, request: object, timeout_ms: int) -> Any:
         assert isinstance(request, WriteTxnMarkersRequest)
         assert version >= 2, "earlier ones lack the transaction version"
         self.is_asked.set()

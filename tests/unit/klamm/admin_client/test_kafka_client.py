@@ -20,8 +20,12 @@ from klamm.common.errors import (
     ErrorCode,
     UnreachableError,
 )
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.api_versions import ApiVersion, ApiVersionsResponse
+from klamm.common.protocol.api import ApiKey, Request
+from klamm.common.protocol.messages.api_versions import (
+    ApiVersion,
+    ApiVersionsRequest,
+    ApiVersionsResponse,
+)
 from klamm.common.protocol.messages.create_topics import CreatableTopicResult, CreateTopicsResponse
 from klamm.common.protocol.messages.describe_cluster import (
     DescribeClusterBroker,
@@ -56,8 +60,8 @@ class Brokers(KafkaClient):
         self._answers = list(answers)
         self.asked: list[tuple[str, ApiKey]] = []
 
-    async def ask(self, address: Any, key: ApiKey, *_: object, **__: object) -> Any:
-        self.asked.append((address[0], key))
+    async def ask(self, address: Any, request: Request[Any], *_: object, **__: object) -> Any:
+        self.asked.append((address[0], request.api_key))
         answer = self._answers.pop(0)
         if isinstance(answer, Exception):
             raise answer
@@ -197,7 +201,7 @@ async def test_a_broker_that_closes_a_plain_connection_may_require_tls() -> None
         address = "127.0.0.1", server.sockets[0].getsockname()[1]
         client = KafkaClient("one:9092", DEADLINE_S)
         with pytest.raises(UnreachableError, match="if it requires TLS, pass --command-config"):
-            await client.ask(address, ApiKey.METADATA, None)
+            await client.ask(address, ApiVersionsRequest())
 
 
 class Link:
@@ -210,7 +214,8 @@ class Link:
     async def connect(self, *_: object) -> "Link":
         return self
 
-    async def ask(self, key: ApiKey, *_: object) -> object:
+    async def ask(self, _version: int, request: Request[Any], _timeout_ms: int) -> object:
+        key = request.api_key
         if key is ApiKey.DESCRIBE_QUORUM:
             return DescribeQuorumResponse()
         if key is not ApiKey.API_VERSIONS:

@@ -15,7 +15,6 @@ from klamm.common.ids import DirectoryId, NodeId
 from klamm.common.metadata.records import Endpoint
 from klamm.common.net import names
 from klamm.common.net.kafka_link import KafkaLink
-from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.api_versions import ApiVersionsRequest
 from klamm.common.rpc.transport import Transport
 from tests.deadline import DEADLINE_MS, DEADLINE_S, wait_until
@@ -111,7 +110,7 @@ async def test_a_request_to_a_broker_ends(dns: NameServer, silent_port: int) -> 
     link = await KafkaLink.connect("test", dns.host, silent_port, DEADLINE_MS)
     dns.ip = NEW
     with pytest.raises(ConnectionAbortedError):
-        await link.ask(ApiKey.API_VERSIONS, 0, ApiVersionsRequest(), DEADLINE_MS)
+        await link.ask(0, ApiVersionsRequest(), DEADLINE_MS)
 
 
 async def test_a_broker_replaces_its_channel_to_a_controller(dns: NameServer) -> None:
