@@ -16,9 +16,17 @@ This page describes `klamm.client`, and the [messages](#messages) of the two pub
 For examples, see [Watch and query the metadata](../how-to/watch-the-metadata.md). For consistency
 levels, limits and permissions, see [gRPC services](grpc.md).
 
-All methods are coroutines or async generators. `timeout_ms` covers the whole call, including
-retries. The client retries by itself whenever that is safe. A call that is described as *safe to
-repeat* cannot undo someone else's change if you send it again after a `CommitUnknownError`.
+Use the client in an `async with connect(…) as controllers:` block. Its methods are coroutines or
+async generators. `timeout_ms` covers the whole call, including retries. The client retries queries,
+and changes that certainly did not happen, but in general not a change whose outcome is unknown. A
+call that is described as *safe to repeat* cannot undo someone else's change if you send it again
+after a `CommitUnknownError`; see [conditional changes](grpc.md#conditional-changes).
+
+Each message names the module that defines it, as in `from klamm.v1 import admin_pb2`. The members
+of `klamm.client.ErrorCode` have no `ERROR_CODE_` prefix.
+
+[Connections](#connections-and-helpers) · [Queries and watches](#queries-and-watches) ·
+[Changes](#changes) · [Exceptions](#exceptions) · [Messages](#messages)
 
 This page is generated from `klamm` and `proto/klamm/v1` by `make docs`.
 """

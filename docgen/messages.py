@@ -44,7 +44,8 @@ def _section(descriptor: Any) -> str:
     else:
         header = "| field | type | description |"
         rows = [(field.name, _field_type(field)) for field in descriptor.fields]
-    lines = [f"### {name}", "", comments[name]]
+    module = Path(descriptor.file.name).stem + "_pb2"
+    lines = [f"### {name}", "", f"`{module}.{name}`", "", comments[name]]
     if rows:
         lines += ["", header, "|---|---|---|"]
     for member, detail in rows:

@@ -313,9 +313,9 @@ class ControllerClient:
     async def update_features(
         self, request: admin.UpdateFeaturesRequest, timeout_ms: int = TIMEOUT_MS
     ) -> admin.UpdateFeaturesResponse:
-        """Raise feature levels, all or none, and wait until they are committed (KIP-584).
+        """Change feature levels, all or none, and wait until they are committed (KIP-584).
 
-        Returns each feature's level before and after. Safe to repeat, since levels never go down.
+        Returns each feature's level before and after. Safe to repeat only with `validate_only`.
 
         Raises:
             CommitUnknownError: The change may have been applied, or may still be.
@@ -412,8 +412,8 @@ class ControllerClient:
     ) -> admin.TransferLeadershipResponse:
         """Make another voter the active controller, and wait until it has committed a record.
 
-        Returns the old and new leaders, and the new epoch. Safe to repeat, since nothing happens if
-        that voter already leads.
+        Returns the old and new leaders, and the new epoch. Nothing happens if that voter already
+        leads, so it is safe to repeat unless someone else has moved the leadership since.
 
         Raises:
             CommitUnknownError: The leadership may have moved, or may still move.
