@@ -18,7 +18,7 @@ from klamm.common.protocol.messages.update_features import FeatureUpdateKey, Upd
 
 
 async def describe(client: Client, *, with_fenced: bool = False) -> DescribeClusterResponse:
-    """The cluster's id, and its brokers that are not fenced, or all."""
+    """Return the cluster's id and its brokers, including fenced ones only if `with_fenced`."""
     request = DescribeClusterRequest(include_fenced_brokers=with_fenced)
     answer = await client.any(request)
     check(answer)

@@ -131,7 +131,7 @@ async def producers(
 
     Args:
         client: The cluster.
-        partitions: Of any topics.
+        partitions: The partitions to check, which may belong to any topics.
         broker: The replica to ask; by default, the leader.
     """
 
@@ -200,12 +200,12 @@ async def hanging(
     before_ms: int,
     broker: Address | None = None,
 ) -> list[Hanging]:
-    """Open transactions in these partitions without a record since `before_ms`, which no
+    """Find the open transactions that have written nothing since `before_ms`, and that no
     coordinator will end.
 
     Args:
         client: The cluster.
-        partitions: Of any topics.
+        partitions: The partitions to check, which may belong to any topics.
         before_ms: In milliseconds since the Unix epoch.
         broker: The replica to ask; by default, the leader.
     """

@@ -105,7 +105,8 @@ def _description(controller: ControllerStatus) -> pb.DescribeQuorumResponse | No
 
 
 def _log_end(own: pb.DescribeQuorumResponse) -> int:
-    """The end of the outline. The Raft state is ahead of it while a step waits for the disk."""
+    """The end offset of the log that a controller described. Its Raft state may be further ahead
+    while a write waits for the disk."""
     runs = own.responder_log.runs
     return runs[-1].end_offset if runs else own.responder_log_end_offset
 

@@ -172,7 +172,7 @@ class Consuming(ABC, Generic[Client]):
                     print("shutdown_complete")
 
     def _receive(self, most: int) -> list[Message]:
-        """Wait for records. None if an error or --timeout-ms ends the tool."""
+        """Wait for records. The list is empty if an error or --timeout-ms stops the tool."""
         limit = self.options.timeout_ms
         began_ms = self.clock.monotonic_ms()
         while limit is None or limit < 0 or self.clock.monotonic_ms() - began_ms <= limit:

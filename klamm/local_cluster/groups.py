@@ -61,7 +61,7 @@ async def group(harness: Harness, name: str) -> Group:
 
 
 class GroupCondition(NamedTuple):
-    """What to wait for in a consumer group. Fields that are None do not matter."""
+    """What to wait for in a consumer group. Fields that are None are ignored."""
 
     members: int | None = None
     lag_max: int | None = None

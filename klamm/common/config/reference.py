@@ -88,10 +88,10 @@ def _dynamic_keys() -> str:
         f"set only in this way:\n\n{rates}\n"
         "`min.insync.replicas` can be set only for all brokers, and "
         "`unclean.leader.election.enable` has an effect only if it is set for all brokers.\n\n"
-        f"These keys are accepted and shown, but have no effect: {others}. The same goes for keys "
-        "that Klamm does not know. Klamm rejects changes to keys that it reads only when a node "
-        "starts, among them `listeners` and all the TLS and SASL keys that Kafka can change. New "
-        "certificates in the same files are loaded immediately.\n"
+        f"These keys are accepted and shown, but have no effect: {others}.\n\n"
+        "Keys that Klamm does not know have no effect either. Klamm rejects changes to keys that "
+        "it reads only at startup, including `listeners` and all the TLS and SASL keys that Kafka "
+        "can change. To renew a certificate, overwrite its file, which Klamm then reloads.\n"
     )
 
 

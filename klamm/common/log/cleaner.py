@@ -138,11 +138,10 @@ class Cleaner:
     ) -> None:
         """
         Args:
-            latest: The last offset of each key. Batches after its end are left unchanged.
+            latest: The last offset of each key. Batches beyond its range are left unchanged.
             now_ms: The current time, in milliseconds since the Unix epoch.
             delete_retention_ms: How long tombstones and markers are kept.
-            purge_before: Tombstones and markers from this offset on are kept even if they have
-                expired.
+            purge_before: Expired tombstones and markers are removed only below this offset.
             last_of_producers: The base offsets of batches to keep even if they have no records
                 left, because replicas use them to detect duplicates from idempotent producers.
             is_aborted: See `IsAborted`.

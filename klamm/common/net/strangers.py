@@ -194,7 +194,7 @@ class TlsServerProtocol(SSLProtocol):
             super()._do_read()  # type: ignore[misc]  # The type stubs lack these methods.
 
     def _do_shutdown(self) -> None:
-        """The base class calls this to close TLS, which also decrypts what has arrived."""
+        """The base class calls this to close TLS. Closing also decrypts any pending input."""
         if self._incoming.pending and self._is_stranger():
             self._step_in_turn()
         else:

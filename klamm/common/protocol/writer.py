@@ -102,9 +102,9 @@ class _WriterGenerator:
         return f"{self._source.packer(self._formats, 'pack')}({', '.join(self._values)})"
 
     def _length(self, is_flexible: bool, form: str, n: str, most: int | None = None) -> None:
-        """Write a length or count from the local name `n`; -1 is null. Ends the run.
+        """Emit code that writes the length or count in the variable `n`, where -1 means null.
 
-        `most` is the limit if the format has none.
+        This ends the run of fixed-size fields. `most` is the maximum if the format sets none.
         """
         if not is_flexible:
             self._run(form, n)

@@ -33,7 +33,8 @@ class MessageStream(Generic[Req, Res]):
         """Send a request. The server may not have read it yet when this returns.
 
         Raises:
-            KlammError: The server ended the stream with this error, or ConnectionLostError.
+            ConnectionLostError: The connection was lost.
+            KlammError: The server ended the stream with this error.
         """
         try:
             await self._call.write(request)
@@ -46,7 +47,8 @@ class MessageStream(Generic[Req, Res]):
         """The next response.
 
         Raises:
-            KlammError: The server ended the stream with this error, or ConnectionLostError.
+            ConnectionLostError: The connection was lost.
+            KlammError: The server ended the stream with this error.
         """
         try:
             response = await self._call.read()
