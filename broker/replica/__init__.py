@@ -27,12 +27,12 @@
     disk_watch              stops the broker if its whole disk has failed
     old_data                waits for log data that is not in the page cache
     cold_reads              loads that data in threads, and detects a hanging disk
-    maintenance             schedules the ISR checks, compaction, and the next four modules
+    maintenance             schedules all periodic work on partitions
     expiry                  removes expired segments and producers
     recovery_points         flushes all logs, and records how far they are durable
     verification            verifies checksums in the background
     resignation             gives up leadership if no follower reaches this broker
-    follower_silence        the timer for that
+    follower_silence        measures how long no follower has reached this broker
     upkeep                  keeps a bug in compaction or retention from crashing the broker
     topic_configs           the effective configs of topics
     fenced                  recently fenced brokers, which Metadata responses still list

@@ -56,11 +56,9 @@ from klamm.common.protocol.messages.metadata import (
     MetadataRequestTopic,
     MetadataResponse,
 )
-from klamm.common.protocol.schema import ZERO_UUID
+from klamm.common.protocol.schema import VERSION_MAX, ZERO_UUID
 
 CLIENT_ID = "klamm-cli"
-
-VERSION_MAX = 32_767
 
 RETRY_PAUSE_S = 0.05
 """The pause before a retry, and between two attempts to connect."""

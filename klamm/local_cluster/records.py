@@ -370,7 +370,7 @@ class _Leader:
         response = await self._client.ask(self._address, request)
         (row,) = response.topics[0].partitions
         check(row)
-        return int(row.offset)
+        return row.offset
 
     async def _fetch(self, offset: int) -> PartitionData:
         """The partition's part of a fetch response.

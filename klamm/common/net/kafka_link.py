@@ -156,7 +156,7 @@ class KafkaLink(asyncio.BufferedProtocol):
             answer = await self.ask(1, asked, timeout_ms)
             if answer.error_code:
                 raise PermissionError(f"{login.user} could not log in: {answer.error_message}")
-            return bytes(answer.auth_bytes)
+            return answer.auth_bytes
 
         chosen = SaslHandshakeRequest(mechanism=login.mechanism)
         answer = await self.ask(1, chosen, timeout_ms)
