@@ -289,10 +289,9 @@ async def _delete(services: BrokerServices, group_id: str) -> ErrorCode:
     try:
         partition = services.groups.partitions.of(group_id)
         entry = partition.groups.get(group_id)
-        if entry is None:
-            return ErrorCode.GROUP_ID_NOT_FOUND
-        if entry.group.members:
-            return ErrorCode.NON_EMPTY_GROUP
+        if entry is None or entry.group.members:
+            await partition.confirm()
+            return ErrorCode.GROUP_ID_NOT_FOUND if entry is None else ErrorCode.NON_EMPTY_GROUP
         partition.delete(entry, partition.places(entry))
         await partition.wait_until_committed(entry, None)
     except ApiError as error:

@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Iterable, Iterator, Mapping, Sequence
 from typing import Any
 from uuid import UUID
 
-from broker.api.context import BrokerServices, RequestContext
+from broker.api.context import Answer, BrokerServices, RequestContext
 from broker.api.declaration import (
     DELETE,
     DESCRIBE,
@@ -23,7 +23,9 @@ from broker.api.declaration import (
     on_field,
     on_topic,
 )
+from broker.api.group_refusals import confirming
 from broker.coordination.record_writer import resolve
+from broker.coordination.refusals import NOT_A_MEMBER
 from broker.groups.classic import ClassicGroup
 from broker.groups.group_partition import GroupEntry, GroupPartition
 from broker.groups.group_records import NO_EXPIRY, Committed, SeenTopic
@@ -86,6 +88,14 @@ Wanted = Sequence[tuple[str, Sequence[int]]] | None
 
 def commit(
     services: BrokerServices, context: RequestContext, request: OffsetCommitRequest
+) -> Answer | Awaitable[Answer]:
+    """Commit offsets, for a member of the group or for a client that is not one."""
+    is_member = request.generation_id_or_member_epoch >= 0
+    return (_commit_for_member if is_member else _commit_for_outsider)(services, context, request)
+
+
+def _commit(
+    services: BrokerServices, context: RequestContext, request: OffsetCommitRequest
 ) -> OffsetCommitResponse | Awaitable[OffsetCommitResponse]:
     rows: list[OffsetCommitResponseTopic] = []
     taken: dict[tuple[str, int], Committed] = {}
@@ -120,6 +130,10 @@ def commit(
         request.group_id, taken, lambda code: resolve(ticket, _with_error(answer, code))
     )
     return ticket
+
+
+_commit_for_member = confirming(_commit)
+_commit_for_outsider = confirming(_commit, NOT_A_MEMBER)
 
 
 def _with_error(answer: OffsetCommitResponse, code: ErrorCode) -> OffsetCommitResponse:
@@ -456,7 +470,7 @@ APIS = (
     ),
     Api(
         ApiKey.OFFSET_DELETE,
-        delete_offsets,
+        confirming(delete_offsets),
         Rule(on_field(DELETE, GROUP, "group_id"), each={"topics": on_topic(READ)}),
         is_change=True,
         is_divisible=True,

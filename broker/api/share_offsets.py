@@ -20,7 +20,9 @@ from broker.api.declaration import (
     Rule,
     on_field,
 )
+from broker.api.group_refusals import confirming
 from broker.api.share_state import decide
+from broker.coordination.refusals import FINAL_FOR_SHARE_STATE
 from broker.groups.assignors import Partition
 from broker.groups.share import ShareGroup
 from broker.groups.share_records import NOT_BEGUN, DeliveriesValue
@@ -235,7 +237,7 @@ APIS = (
     ),
     Api(
         ApiKey.ALTER_SHARE_GROUP_OFFSETS,
-        alter,
+        confirming(alter),
         Rule(on_field(READ, GROUP, "group_id"), each={"topics": _on_topic_name}),
         limits=[_TOPICS, Limit(PARTITIONS_MAX, "partitions", ["topics.partitions"])],
         is_change=True,
@@ -243,7 +245,7 @@ APIS = (
     ),
     Api(
         ApiKey.DELETE_SHARE_GROUP_OFFSETS,
-        delete,
+        confirming(delete, FINAL_FOR_SHARE_STATE),
         Rule(on_field(DELETE, GROUP, "group_id"), each={"topics": _on_topic_name}),
         limits=[_TOPICS],
         is_change=True,

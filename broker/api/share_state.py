@@ -13,6 +13,8 @@ from uuid import UUID
 
 from broker.api.context import BrokerServices, RequestContext
 from broker.api.declaration import CLUSTER_ACTION, Api, Limit, Role, Rule, on_cluster
+from broker.api.group_refusals import confirming
+from broker.coordination.refusals import FINAL_FOR_SHARE_STATE
 from broker.coordination.result import CoordinatorResult
 from broker.groups.share import ShareGroup
 from broker.groups.share_records import DeliveriesValue
@@ -123,14 +125,14 @@ _FOR_BROKERS = Rule(on_cluster(CLUSTER_ACTION))
 APIS = (
     Api(
         ApiKey.READ_SHARE_GROUP_STATE,
-        read,
+        confirming(read, FINAL_FOR_SHARE_STATE),
         _FOR_BROKERS,
         limits=[_ROWS],
         role=Role.GROUP_COORDINATOR,
     ),
     Api(
         ApiKey.WRITE_SHARE_GROUP_STATE,
-        write,
+        confirming(write, FINAL_FOR_SHARE_STATE),
         _FOR_BROKERS,
         limits=[_ROWS],
         role=Role.GROUP_COORDINATOR,

@@ -9,7 +9,8 @@
 The in-memory state includes uncommitted records, and later requests build on them. Each response
 therefore waits until all earlier writes for the same group or transactional id are committed. That
 guarantees that the next coordinator, which replays the partition, knows everything that the client
-was told. If an append fails, the state is unchanged.
+was told. If an append fails, the state is unchanged. For responses that follow no write at all, see
+`refusals`.
 """
 
 import asyncio
@@ -69,6 +70,7 @@ class CoordinatedPartition(ABC, Generic[Change]):
         self._tasks: dict[asyncio.Task[None], None] = {}
         """Ordered, so that simulated runs cancel them in the same order."""
         self._ended = False
+        self._confirming = asyncio.Lock()
         self.loading = self.run(self._load())
 
     @property
@@ -155,6 +157,31 @@ class CoordinatedPartition(ABC, Generic[Change]):
                 why = "the write may not have been committed"
                 raise ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, why) from None
         return response
+
+    async def confirm(self) -> None:
+        """Make sure that no other broker had become the coordinator when this was called.
+
+        Any record that is appended from now on proves that once it is committed. Callers take
+        turns, so that all those who arrive during one confirmation share the next.
+
+        Raises:
+            ApiError: NOT_COORDINATOR or COORDINATOR_NOT_AVAILABLE: It could not be confirmed.
+        """
+        end = self.partition.log.end_offset
+        try:
+            async with asyncio.timeout(self._timeout_ms / 1_000), self._confirming:
+                self._check_leads()
+                if self.partition.log.end_offset == end:
+                    self._log.append([self.no_op_record()])
+                await self._log.wait_until_committed(Offset(end + 1))
+        except TimeoutError:
+            why = f"the followers of {self.partition.name} have not confirmed this coordinator"
+            raise ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, why) from None
+        self._check_leads()
+
+    def _check_leads(self) -> None:
+        if not self.leads:
+            raise ApiError(ErrorCode.NOT_COORDINATOR, f"another broker leads {self.partition.name}")
 
     # Loading.
 
@@ -244,6 +271,11 @@ class CoordinatedPartition(ABC, Generic[Change]):
     @abstractmethod
     def encode(change: Change) -> NewRecord:
         """The record for a change."""
+
+    @staticmethod
+    @abstractmethod
+    def no_op_record() -> NewRecord:
+        """A record that changes nothing: the tombstone of a key that no client can create."""
 
     @abstractmethod
     def begin_replay(self) -> None:

@@ -111,6 +111,9 @@ class LedPartitions(Generic[Led]):
         if found is None:
             why = f"another broker leads partition {index} of {self._topic}"
             raise ApiError(ErrorCode.NOT_COORDINATOR, why)
+        if found.partition.may_be_replaced:
+            why = f"another broker may now lead partition {index} of {self._topic}"
+            raise ApiError(ErrorCode.NOT_COORDINATOR, why)
         if not found.loaded:
             why = f"partition {index} of {self._topic} is still loading"
             raise ApiError(ErrorCode.COORDINATOR_LOAD_IN_PROGRESS, why)

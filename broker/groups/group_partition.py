@@ -444,6 +444,10 @@ class GroupPartition(CoordinatedPartition[Change]):
         assert not isinstance(change, (Marker, TransactionalOffset)), "written with a producer id"
         return group_records.encode(change)
 
+    @staticmethod
+    def no_op_record() -> NewRecord:
+        return group_records.offset_record(TopicOffset("", "", 0), None)
+
     def begin_replay(self) -> None:
         self.groups.clear()
         self._pending = PendingOffsets()

@@ -2,7 +2,8 @@
 
 It is responsible for the transactional ids whose partition of `__transaction_state` this broker
 leads. `state` decides how a request changes a transactional id. The new state is committed to the
-partition before the request is answered.
+partition before the request is answered, and a refusal is confirmed before it is sent (see
+`broker.coordination.refusals`).
 """
 
 import asyncio
@@ -15,8 +16,9 @@ from broker.coordination.coordinated_partition import Entry
 from broker.coordination.led_partitions import LedPartitions
 from broker.coordination.memory import ENTRY_BYTES, PARTITION_BYTES, CoordinatorMemory
 from broker.coordination.record_writer import portions
+from broker.coordination.refusals import FINAL_FOR_TRANSACTIONS
 from broker.replica.manager import ReplicaManager, TopicsDelta
-from broker.replica.producer_state import ProducerEpoch
+from broker.replica.producer_state import TRANSACTION_V2, ProducerEpoch
 from broker.transactions import state
 from broker.transactions.markers import MarkerSender
 from broker.transactions.state import Status, Transaction
@@ -109,11 +111,13 @@ class TransactionCoordinator:
         entry, new_id = await self._prepare_new_epoch(partition, transactional_id)
         while entry.known is not None and entry.known.status is Status.ONGOING:
             if asked is not None:
-                state.check_asked(entry.known, asked)
+                async with partition.confirming_refusals():
+                    state.check_asked(entry.known, asked)
             fenced = state.fenced(entry.known, new_id, self._clock.wall_ms())
             await partition.execute(entry, entry.change(fenced))
             entry, new_id = await self._prepare_new_epoch(partition, transactional_id)
-        begun = state.begun(entry.known, asked, timeout_ms, new_id, self._clock.wall_ms())
+        async with partition.confirming_refusals():
+            begun = state.begun(entry.known, asked, timeout_ms, new_id, self._clock.wall_ms())
         return await partition.execute(entry, entry.change(begun))
 
     async def add(
@@ -131,7 +135,8 @@ class TransactionCoordinator:
         has = frozenset() if entry.known is None else entry.known.partitions
         self.memory.take(PARTITION_BYTES * len(partitions - has))
         now_ms = self._clock.wall_ms()
-        added = state.added(entry.known, producer, partitions, version, now_ms)
+        async with partition.confirming_refusals():
+            added = state.added(entry.known, producer, partitions, version, now_ms)
         await partition.execute(entry, entry.change(added))
         return dict.fromkeys(partitions, ErrorCode.NONE)
 
@@ -142,11 +147,13 @@ class TransactionCoordinator:
         for each."""
         partition = self.partitions.of(transactional_id)
         entry = await partition.wait_for_committed_entry(transactional_id)
-        if partition.partition.may_be_replaced:
-            # The next coordinator may have added partitions that are not known here.
-            why = f"another broker may now be the coordinator for {transactional_id!r}"
-            raise ApiError(ErrorCode.NOT_COORDINATOR, why)
-        return {name: state.check_partition(entry.known, producer, name) for name in partitions}
+        async with partition.confirming_refusals():
+            codes = {
+                name: state.check_partition(entry.known, producer, name) for name in partitions
+            }
+        if not FINAL_FOR_TRANSACTIONS.isdisjoint(codes.values()):
+            await partition.confirm()
+        return codes
 
     async def end(
         self, transactional_id: str, producer: ProducerEpoch, is_commit: bool, version: int
@@ -156,7 +163,13 @@ class TransactionCoordinator:
         partition = self.partitions.of(transactional_id)
         entry, new_id = await self._prepare_new_epoch(partition, transactional_id)
         now_ms = self._clock.wall_ms()
-        ended = state.ended(entry.known, producer, is_commit, version, new_id, now_ms)
+        async with partition.confirming_refusals():
+            ended = state.ended(entry.known, producer, is_commit, version, new_id, now_ms)
+        if ended is entry.known and version < TRANSACTION_V2:
+            # This looks like a retry. But these producers keep their epoch, so it may also be the
+            # end of a later transaction that only the next coordinator knows about.
+            await partition.confirm()
+            return ended.producer
         return await partition.execute(entry, entry.change(ended))
 
     async def _prepare_new_epoch(
@@ -217,13 +230,13 @@ class TransactionCoordinator:
         await self._turns.wait()
         entry, new_id = await self._prepare_new_epoch(partition, transactional_id)
         if entry.known is not None and self._is_late(entry.known):
+            fenced = state.fenced(entry.known, new_id, self._clock.wall_ms())
+            await partition.execute(entry, entry.change(fenced))
             _log.info(
                 "transaction aborted: it timed out",
                 transactional_id=transactional_id,
-                timeout_ms=entry.known.timeout_ms,
+                timeout_ms=fenced.timeout_ms,
             )
-            fenced = state.fenced(entry.known, new_id, self._clock.wall_ms())
-            await partition.execute(entry, entry.change(fenced))
 
     async def abort(self, transactional_id: str) -> None:
         """Abort this id's open transaction, if there is one, as if it had timed out.

@@ -9,11 +9,12 @@ failing with CONCURRENT_TRANSACTIONS. This often saves the client a retry.
 """
 
 import asyncio
-from collections.abc import Sequence
-from contextlib import suppress
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 
 from broker.coordination.coordinated_partition import CoordinatedPartition, Entry
+from broker.coordination.refusals import FINAL_FOR_TRANSACTIONS
 from broker.coordination.result import CoordinatorResult, Response
 from broker.replica.partition import Partition
 from broker.replica.producer_state import Marker, ProducerEpoch
@@ -127,6 +128,21 @@ class TransactionPartition(CoordinatedPartition[Change]):
         self._complete_if_ending(entry)
         return await self.wait_until_committed(entry, decision.response)
 
+    @asynccontextmanager
+    async def confirming_refusals(self) -> AsyncIterator[None]:
+        """Hold back a final error from the block until it is confirmed (see `refusals`). Without
+        such an error, this never waits.
+
+        Raises:
+            ApiError: That error, or as `confirm`.
+        """
+        try:
+            yield
+        except ApiError as error:
+            if error.code in FINAL_FOR_TRANSACTIONS:
+                await self.confirm()
+            raise
+
     def _complete_if_ending(self, entry: TransactionEntry) -> None:
         if entry.known is not None and entry.is_ending:
             entry.completion = self.run(self._complete(entry, entry.known))
@@ -166,6 +182,10 @@ class TransactionPartition(CoordinatedPartition[Change]):
     @staticmethod
     def encode(change: Change) -> NewRecord:
         return transaction_records.transaction_record(*change)
+
+    @staticmethod
+    def no_op_record() -> NewRecord:
+        return transaction_records.transaction_record("", None)
 
     def begin_replay(self) -> None:
         self.transactions.clear()

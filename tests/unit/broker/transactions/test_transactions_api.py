@@ -143,7 +143,7 @@ async def test_brokers_can_stop_to_verify_transactions_while_they_run(one: OneBr
 async def test_a_coordinator_that_may_be_replaced_refuses_nothing_for_good(
     one: OneBroker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The next one may know of partitions that were added since (brokers' simulator, seed 26)."""
+    """The next one may know of partitions that were added since."""
     mine = await begin(one)
     assert await send(one, mine, b"x") is ErrorCode.TRANSACTION_ABORTABLE
 

@@ -1,0 +1,68 @@
+"""Holds back a group coordinator's final errors until it has confirmed that it is still the
+coordinator. See `broker.coordination.refusals` for the rule."""
+
+from asyncio import Future
+from collections.abc import Awaitable
+from typing import Any
+
+from broker.api.context import Answer, BrokerServices, Handler, RequestContext
+from broker.coordination.refusals import FINAL_FOR_GROUPS
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.protocol.results import error_finder
+
+
+def confirming(handle: Handler, also_final: frozenset[ErrorCode] = frozenset()) -> Handler:
+    """Wrap the handler of a request with a `group_id`.
+
+    Args:
+        handle: It may raise an error for the whole request, or return errors in its response.
+        also_final: Errors that are final for this API, in addition to FINAL_FOR_GROUPS.
+    """
+    final = FINAL_FOR_GROUPS | also_final
+
+    def is_final(context: RequestContext, response: Answer) -> bool:
+        codes = error_finder(context.api_key, context.api_version)(response)
+        return not final.isdisjoint(codes)
+
+    def handle_and_confirm(
+        services: BrokerServices, context: RequestContext, request: Any
+    ) -> Answer | Awaitable[Answer]:
+        try:
+            response = handle(services, context, request)
+        except ApiError as error:
+            if error.code not in final:
+                raise
+            return _confirm_and_raise(services, request.group_id, error)
+        if isinstance(response, Future):
+            # The request was accepted, and waits for its commit or for the other members.
+            return response
+        if isinstance(response, Awaitable):
+            return wait_and_confirm(services, context, request.group_id, response)
+        if is_final(context, response):
+            return _confirm_and_return(services, request.group_id, response)
+        return response
+
+    async def wait_and_confirm(
+        services: BrokerServices, context: RequestContext, group_id: str, pending: Awaitable[Answer]
+    ) -> Answer:
+        try:
+            response = await pending
+        except ApiError as error:
+            if error.code in final:
+                await services.groups.partitions.of(group_id).confirm()
+            raise
+        if is_final(context, response):
+            await services.groups.partitions.of(group_id).confirm()
+        return response
+
+    return handle_and_confirm
+
+
+async def _confirm_and_return(services: BrokerServices, group_id: str, response: Answer) -> Answer:
+    await services.groups.partitions.of(group_id).confirm()
+    return response
+
+
+async def _confirm_and_raise(services: BrokerServices, group_id: str, error: ApiError) -> Answer:
+    await services.groups.partitions.of(group_id).confirm()
+    raise error
