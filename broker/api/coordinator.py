@@ -3,12 +3,16 @@
 Each group id or transactional id is hashed to a partition of `__consumer_offsets` or
 `__transaction_state`. That partition's leader is the coordinator. Each of these topics is created
 when a request first needs it.
+
+A broker that is cut off from the cluster would send clients to an old coordinator forever. So it
+does not name itself if it may have been replaced. If it has no coordinator to name and no session
+with the controllers, it also closes the connection, which makes the client ask another broker.
 """
 
 from collections.abc import Awaitable
 
 from broker.api import auto_create
-from broker.api.context import BrokerServices, RequestContext
+from broker.api.context import BrokerServices, LastAnswerError, RequestContext
 from broker.api.declaration import DESCRIBE, Api, Caller, Rule
 from broker.coordination.led_partitions import partition_of
 from broker.groups.coordinator import OFFSETS_TOPIC
@@ -51,14 +55,17 @@ async def _create_first(
 def _answer(
     services: BrokerServices, context: RequestContext, request: FindCoordinatorRequest
 ) -> FindCoordinatorResponse:
-    if context.api_version >= BATCHED_KEYS_VERSION:
-        return FindCoordinatorResponse(
-            coordinators=[
-                _coordinator(services, context, request.key_type, key)
-                for key in request.coordinator_keys
-            ]
-        )
-    one = _coordinator(services, context, request.key_type, request.key)
+    is_batched = context.api_version >= BATCHED_KEYS_VERSION
+    keys = request.coordinator_keys if is_batched else [request.key]
+    found = [_coordinator(services, context, request.key_type, key) for key in keys]
+    response = FindCoordinatorResponse(coordinators=found) if is_batched else _unbatched(found[0])
+    is_missing = any(row.error_code == ErrorCode.COORDINATOR_NOT_AVAILABLE for row in found)
+    if is_missing and not services.replicas.in_session():
+        raise LastAnswerError(response)
+    return response
+
+
+def _unbatched(one: Coordinator) -> FindCoordinatorResponse:
     return FindCoordinatorResponse(
         error_code=one.error_code,
         error_message=one.error_message,
@@ -78,7 +85,12 @@ def _coordinator(
     topic = image.topics.named(name)
     if topic is None:
         return _none(key, ErrorCode.COORDINATOR_NOT_AVAILABLE, f"{name} is being created")
-    leader = topic.partitions[partition_of(key, len(topic.partitions))].leader
+    index = partition_of(key, len(topic.partitions))
+    leader = topic.partitions[index].leader
+    replica = services.replicas.partition(name, index)
+    if leader == services.node_id and replica is not None and replica.may_be_replaced:
+        why = "this broker has no session with the controllers, and may have been replaced"
+        return _none(key, ErrorCode.COORDINATOR_NOT_AVAILABLE, why)
     broker = image.brokers.get(leader)
     endpoint = None if broker is None else broker.endpoint(context.listener)
     if broker is None or endpoint is None or broker.fenced:

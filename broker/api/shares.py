@@ -16,8 +16,9 @@ from typing import Any, NamedTuple
 from uuid import UUID
 from zlib import crc32
 
+from broker.api import cut_off
 from broker.api.authorization import may
-from broker.api.context import BrokerServices, RequestContext
+from broker.api.context import BrokerServices, LastAnswerError, RequestContext
 from broker.api.declaration import GROUP, READ, TOPIC, Api, Role, Rule, on_field
 from broker.api.leaders import LeaderHints
 from broker.replica.purgatory import ParkedFetch
@@ -66,7 +67,11 @@ Errors = dict[Partition, ApiError | None]
 async def fetch(
     services: BrokerServices, context: RequestContext, request: fetching.ShareFetchRequest
 ) -> fetching.ShareFetchResponse:
-    """Acknowledge records, and acquire others."""
+    """Acknowledge records, and acquire others.
+
+    Raises:
+        LastAnswerError: There are no records, and the member should ask another broker.
+    """
     member = _member(request)
     given = _given(request)
     shares = services.shares
@@ -85,7 +90,7 @@ async def fetch(
     if request.share_session_epoch == FINAL_EPOCH:
         _end_session(services, context, session)
     hints = LeaderHints(services.image, context.listener, services.node_id)
-    return fetching.ShareFetchResponse(
+    response = fetching.ShareFetchResponse(
         throttle_time_ms=fetched.throttle_ms,
         acquisition_lock_timeout_ms=shares.limits(member[0]).lock_ms,
         responses=[
@@ -97,6 +102,11 @@ async def fetch(
             for node in hints.endpoints()
         ],
     )
+    replicas = services.replicas
+    is_idle = not replicas.in_session() and not any(row.records for row in rows.values())
+    if is_idle and cut_off.may_have_lost(replicas, session.partitions):
+        raise LastAnswerError(response)
+    return response
 
 
 async def _session(

@@ -5,7 +5,8 @@ nobody ever ends. That hanging transaction would block read_committed consumers 
 """
 
 import asyncio
-from collections.abc import Iterable, Mapping
+from collections.abc import AsyncIterator, Iterable, Mapping
+from contextlib import asynccontextmanager
 from weakref import WeakValueDictionary
 
 from broker.coordination.led_partitions import coordinator_of
@@ -25,6 +26,9 @@ from klamm.common.protocol.messages.add_partitions_to_txn import (
 
 ADD_PARTITIONS_VERSION = 5
 """Version of AddPartitionsToTxn between brokers. Both run the same release."""
+
+REPLACED_CHECK_S = 0.25
+"""How often a leader that waits for the coordinator checks whether it may have been replaced."""
 
 Outcomes = dict[TopicPartition, ErrorCode]
 
@@ -129,14 +133,40 @@ class Verification:
                 else:
                     found = await self._coordinator.verify(transactional_id, producer, partitions)
             else:
-                found = await self._ask_peer(
-                    coordinator, transactional_id, producer, partitions, adds
-                )
+                async with self._while_leading(partitions):
+                    found = await self._ask_peer(
+                        coordinator, transactional_id, producer, partitions, adds
+                    )
         except ApiError as error:
             found = dict.fromkeys(partitions, error.code)
         except OSError:
             found = dict.fromkeys(partitions, ErrorCode.COORDINATOR_NOT_AVAILABLE)
         return {name: _PRODUCER_ERRORS.get(code, code) for name, code in found.items()}
+
+    @asynccontextmanager
+    async def _while_leading(self, partitions: list[TopicPartition]) -> AsyncIterator[None]:
+        """End the block if this broker may have lost all of these partitions. When it is cut off
+        from the cluster, the producer would otherwise wait for `replica.socket.timeout.ms`.
+
+        Raises:
+            TimeoutError: The block was ended.
+        """
+        loop = asyncio.get_running_loop()
+
+        def check() -> None:
+            nonlocal timer
+            replicas = (self._replicas.partition(*name) for name in partitions)
+            if all(replica is None or replica.may_be_replaced for replica in replicas):
+                limit.reschedule(loop.time())
+            else:
+                timer = loop.call_later(REPLACED_CHECK_S, check)
+
+        async with asyncio.timeout(None) as limit:
+            timer = loop.call_later(REPLACED_CHECK_S, check)
+            try:
+                yield
+            finally:
+                timer.cancel()
 
     async def _ask_peer(
         self,

@@ -8,6 +8,7 @@ import pytest
 from broker.api.context import LastAnswerError
 from broker.replica.partition import FOLLOWED_MS
 from klamm.common.errors import ErrorCode
+from klamm.common.protocol.messages.fetch import FetchResponse, PartitionData
 from klamm.common.protocol.messages.produce import ProduceResponse
 from tests.unit.broker.api.produce_and_fetch import (
     fetch_from,
@@ -71,9 +72,31 @@ async def test_waiting_requests_are_refused_when_the_contact_is_lost(cut_off: Re
     assert row(await waiting).error_code == ErrorCode.NOT_LEADER_OR_FOLLOWER
 
 
-def test_a_consumer_ahead_of_the_log_keeps_its_position(cut_off: Replicas) -> None:
+async def last_row(replicas: Replicas, offset: int) -> PartitionData:
+    """Fetch as a consumer, and expect the broker to close the connection after its response."""
+    with pytest.raises(LastAnswerError) as closed:
+        await fetch_from(replicas, offset, wait_ms=0)
+    assert isinstance(closed.value.answer, FetchResponse)
+    return fetched_row(closed.value.answer)
+
+
+async def test_a_consumer_gets_all_records_and_is_then_disconnected(cut_off: Replicas) -> None:
+    for node_id in (TWO, THREE):
+        follow(cut_off, node_id, 0)
+    written = send(cut_off, request(batch(b"a")))
+    for node_id in (TWO, THREE):
+        follow(cut_off, node_id, 1)
+    await written
+    assert not fetched_row(fetch_from(cut_off, 1, wait_ms=0)).error_code, "all still follow it"
+    cut_off.clock.now_ms += FOLLOWED_MS + 1
+    assert fetched_row(await fetch_from(cut_off, 0)).records
+    at_end = await last_row(cut_off, 1)
+    assert (at_end.error_code, at_end.high_watermark) == (ErrorCode.NONE, 1)
+
+
+async def test_a_consumer_ahead_of_the_log_keeps_its_position(cut_off: Replicas) -> None:
     """OFFSET_OUT_OF_RANGE would let consumers drop their positions."""
-    ahead = fetched_row(fetch_from(cut_off, 1))
+    ahead = await last_row(cut_off, 1)
     assert ahead.error_code == ErrorCode.NOT_LEADER_OR_FOLLOWER
     assert ahead.current_leader is None
     cut_off.in_session = True
