@@ -12,6 +12,8 @@ world          runs brokers, a scenario and faults together
 claims         checks in every run that what a broker calls flushed is durable
 acknowledgements
                checks at each response to acks=all that the ISR has the records
+transaction_log
+               knows what is committed for each transactional id, and so which errors are justified
 records        a scenario: producers without transactions, and checks of what was acknowledged
 copies         a scenario: applications that consume, transform and produce in transactions
 groups         a scenario: consumer groups of both protocols

@@ -181,11 +181,8 @@ class Application(Transactional):
                 continue
             records = waiting[: rng.randint(1, 4)]
             end = records[-1].offset + 1
-            # At the same time, as librdkafka does: the transaction comes to all of them at once.
-            await asyncio.gather(self._copy(life, records), self._commit_offset(life, records[-1]))
             is_commit = rng.random() < 0.8
-            version = 3 if self._version < 2 else 5
-            went_on = await self.end(name, life.producer, is_commit=is_commit, version=version)
+            went_on = await self._transact(life, records, is_commit=is_commit)
             if self._version >= 2:
                 life = _Life(name, went_on)
             self.commits += is_commit
@@ -193,6 +190,23 @@ class Application(Transactional):
                 position = end
                 waiting = waiting[len(records) :]
             await asyncio.sleep(rng.uniform(0, THINKS_S_MAX))
+
+    async def _transact(
+        self, life: _Life, records: list[Read], *, is_commit: bool
+    ) -> ProducerEpoch:
+        """Copy records in one transaction, and end it. Returns what `end` returns."""
+        is_aborting = False
+        try:
+            # At the same time, as librdkafka does: the transaction comes to all of them at once.
+            await asyncio.gather(self._copy(life, records), self._commit_offset(life, records[-1]))
+            is_aborting = not is_commit
+            version = 3 if self._version < 2 else 5
+            return await self.end(life.name, life.producer, is_commit=is_commit, version=version)
+        except RefusedError as error:
+            if self._version >= 2:
+                log = self.world.transaction_log
+                log.check_refusal(life.name, life.producer, error, is_aborting=is_aborting)
+            raise
 
     async def _copy(self, life: _Life, records: list[Read]) -> None:
         if self._version < 2:

@@ -1,4 +1,7 @@
-"""What all simulated clients have in common: they find the leader of a partition, and retry."""
+"""What all simulated clients have in common: they find the leader of a partition, and retry.
+
+As real clients do, they keep their coordinator until it says that it is not, or does not respond.
+"""
 
 import asyncio
 from collections.abc import Callable, Iterable, Sequence
@@ -6,6 +9,8 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from broker.api.declaration import Role
+from broker.api.served import APIS
 from broker.replica.producer_state import NO_PRODUCER_ID, ProducerEpoch
 from klamm.common.errors import ErrorCode, KlammError
 from klamm.common.ids import NO_EPOCH, NO_NODE, Epoch, NodeId, Offset, TopicId
@@ -80,6 +85,10 @@ PASSING = frozenset(
 """Errors after which clients retry."""
 
 
+MOVED = frozenset({ErrorCode.NOT_COORDINATOR, ErrorCode.COORDINATOR_NOT_AVAILABLE})
+"""Errors after which clients look for their coordinator again."""
+
+
 class RefusedError(KlammError):
     """An error after which a client has to begin again."""
 
@@ -142,6 +151,8 @@ class Client:
         self._nearest: dict[tuple[str, int], NodeId] = {}
         self._leaders: dict[tuple[TopicId, int], tuple[int, int]] = {}
         """The largest leader epoch of each partition that was seen, with its leader."""
+        self._coordinators: dict[tuple[str, int], tuple[int, NodeId]] = {}
+        """The leader epoch and leader of each internal partition, from the last lookup."""
         self._positions: dict[tuple[str, int], Position] = {}
         asks_for_sessions = next(world.client_numbers) % 2 == 1
         self._fetches = FetchConnections(world.network, asks_for_sessions=asks_for_sessions)
@@ -166,10 +177,12 @@ class Client:
         """
         world = self.world
         while True:
-            epoch, leader = self._leader(topic, index)
+            epoch, leader = self._coordinators.get((topic, index)) or self._leader(topic, index)
             if leader not in world.brokers:
                 await asyncio.sleep(world.rng.uniform(*AGAIN_S))
                 continue
+            if APIS[key].role in (Role.GROUP_COORDINATOR, Role.TRANSACTION_COORDINATOR):
+                self._coordinators[topic, index] = epoch, leader
             if fenced is not None:
                 fenced.current_leader_epoch = epoch
             self.attempts += 1
@@ -179,9 +192,12 @@ class Client:
             try:
                 answer = await self._ask_once(server, key, version, message)
             except ConnectionError:
+                self._coordinators.pop((topic, index), None)
                 await asyncio.sleep(world.rng.uniform(*AGAIN_S))
                 continue
             code = next((ErrorCode(code) for code in codes(answer) if code), ErrorCode.NONE)
+            if code in MOVED:
+                self._coordinators.pop((topic, index), None)
             if code is ErrorCode.NONE:
                 if near is not None and world.rng.random() < STAYS:
                     self._nearest[topic, index] = near

@@ -214,6 +214,10 @@ class Faults(FaultProfile):
         ends = [*(broker for broker in BROKERS if broker != victim), CLIENTS, *CONTROLLERS]
         self._cut_from(victim, rng.sample(ends, rng.randint(1, len(ends))))
 
+    def _isolate(self) -> None:
+        """A broker loses only the controllers."""
+        self._cut_from(self._victim(), CONTROLLERS, both_ways=1)
+
     def _cut_from(self, victim: NodeId, others: Iterable[NodeId], both_ways: float = 0.7) -> None:
         for other in others:
             links = [(victim, other), (other, victim)]
@@ -526,9 +530,6 @@ class OldLeaders(Disks):
         *("isolate", "isolate", "pause", "pause", "pause", "resume"),
     )
 
-    def _isolate(self) -> None:
-        self._cut_from(self._victim(), CONTROLLERS, both_ways=1)
-
 
 class UnawareLeaders(FaultProfile):
     """Partitions of `in` get new leaders, and the former leader learns of it a round later."""
@@ -634,9 +635,10 @@ class Lonely(Faults):
 
 
 class ApplicationFaults(Faults):
-    """As Faults; in addition, applications are started a second time."""
+    """As Faults; in addition, applications are started a second time, and coordinators are
+    replaced while clients still reach them."""
 
-    KINDS = (*Faults.KINDS, "begin_again")
+    KINDS: tuple[str, ...] = (*Faults.KINDS, "begin_again", "isolate", "isolate")
 
     def __init__(self, scenario: Scenario) -> None:
         super().__init__(scenario)
@@ -699,6 +701,16 @@ class Crowds(GroupFaults):
     """Members join and leave, and are paused for longer than their session timeout."""
 
     KINDS = ("begin_again", "kill_member", "pause_member", "pause_member", "pause_member", "resume")
+
+
+class OldCoordinators(ApplicationFaults):
+    """One broker after the other loses only the controllers, and is replaced before it knows."""
+
+    KINDS = ("isolate_next", "isolate_next", "mend", "move", "move", "begin_again", "resume")
+
+    def _isolate_next(self) -> None:
+        self._mend()
+        self._isolate()
 
 
 class Rivals(ApplicationFaults):

@@ -8,7 +8,10 @@ import asyncio
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from typing import Any
+from unittest import mock
 
+from broker.coordination.coordinated_partition import CoordinatedPartition
+from broker.coordination.led_partitions import LedPartitions
 from broker.coordination.record_writer import Outcome, RecordWriter
 from broker.groups.group_partition import GroupPartition
 from broker.replica import producer_state
@@ -46,6 +49,7 @@ _on_ended = GroupPartition._on_ended
 _commit = GroupPartition.commit_in_transaction
 _begun = state.begun
 _write = TransactionPartition.write
+_at = LedPartitions.at
 
 
 def _those_that_begin_there(
@@ -134,6 +138,15 @@ def _replayed_late(
     self._log.on_committed(end_offset, lambda code: self.replay(changes))
 
 
+async def _without_asking(self: CoordinatedPartition[Any]) -> None:
+    """Takes itself for the coordinator."""
+
+
+def _at_any_time(self: LedPartitions[Any], index: int) -> Any:
+    with mock.patch.object(Partition, "may_be_replaced", False):
+        return _at(self, index)
+
+
 def _patch(owner: Any, name: str, value: Any) -> Callable[[], list[Patch]]:
     return lambda: [(owner, name, value)]
 
@@ -220,6 +233,20 @@ MUTANTS = (
         "coordinators respond before their records are replicated",
         _patch(RecordWriter, "on_committed", _before_it_is_committed),
         "lost coordinator",
+    ),
+    Mutant(
+        "replaced coordinators refuse",
+        "a coordinator sends fatal errors for as long as its metadata says that it leads",
+        lambda: [
+            (CoordinatedPartition, "confirm", _without_asking),
+            (LedPartitions, "at", _at_any_time),
+        ],
+    ),
+    Mutant(
+        "refusals are not confirmed",
+        "a coordinator sends fatal errors until it suspects that it was replaced",
+        _patch(CoordinatedPartition, "confirm", _without_asking),
+        "old coordinators",
     ),
     Mutant(
         "markers are compacted away",

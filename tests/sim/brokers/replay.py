@@ -94,6 +94,7 @@ PROFILES: dict[str, tuple[type[Scenario], type[FaultProfile]]] = {
     "unclean election": (directed_replication.UncleanElection, FaultProfile),
     "lost coordinator": (directed_transactions.LostCoordinator, FaultProfile),
     "compacted transaction": (directed_transactions.CompactedTransaction, FaultProfile),
+    "old coordinators": (copies.Copies, fault_profiles.OldCoordinators),
 }
 """For each profile, the scenario and the faults."""
 

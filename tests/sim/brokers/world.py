@@ -22,6 +22,7 @@ from tests.sim.brokers.claims import FlushClaims
 from tests.sim.brokers.controllers import LeaseHeldError, SimulatedControllers
 from tests.sim.brokers.network import Network
 from tests.sim.brokers.quorum import Quorum, SimController
+from tests.sim.brokers.transaction_log import TransactionLog
 from tests.sim.loop import NODE, SimulatedLoop
 from tests.sim.threads import Threads
 
@@ -82,6 +83,7 @@ class BrokersWorld:
         """Called when a broker's process ends, but its machine goes on."""
         self._not_begun: dict[Coroutine[Any, Any, None], None] = {}
         self.threads = Threads(loop)
+        self.transaction_log = TransactionLog()
         self.process_numbers = count(1)
         self.controllers = SimulatedControllers(BROKERS)
         self.controllers.on_written = self._check_leases
@@ -139,6 +141,7 @@ class BrokersWorld:
             ExitStack() as at_end,
             self.threads.installed(),
             FlushClaims(self).installed(),
+            self.transaction_log.installed(),
             mock.patch.object(incremental, "PORTION_ROWS", portion_rows),
             mock.patch.object(fetcher, "PORTION_ROWS", portion_rows),
             # The indexes of these small segments are searched in their files, as large ones are.
