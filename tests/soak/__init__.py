@@ -5,6 +5,9 @@ faults ──▶ three controllers, three brokers ◀──▶ clients ──▶
 
 trial       runs all this, and stops at the first failure
 settings    the cluster's configuration and topics; everything in them expires within minutes
+nodes       starts the nodes, with a SASL listener on each broker
+node        the process of a node, which reports its memory in use
+heap        measures that memory
 records     what the record with a number contains, and the checks, all in bounded memory
 workers     runs each client in a thread, and notices one that fails or stalls
 writers     idempotent producers, and a transactional pipeline

@@ -5,7 +5,7 @@ python -m tests.soak --seconds 480 --plant-leaks    must fail
 
 Exits with 1 if a record is lost or doubled, a client stalls, a node logs a traceback, or the
 memory, descriptors, threads or disk space of a node keep growing. Growth is judged in runs of at
-least 480 seconds. Needs Linux, and 900 times the rate as disk space: 7 GB by default.
+least 480 seconds. Needs Linux with glibc, and 900 times the rate as disk space: 7 GB by default.
 """
 
 import argparse
@@ -20,8 +20,7 @@ from pathlib import Path
 
 from rich.console import Console
 
-from klamm.local_cluster.processes.node_process import python_module
-from tests.soak import planted, report
+from tests.soak import heap, report
 from tests.soak.trial import soak
 
 
@@ -37,13 +36,15 @@ def parse_arguments() -> argparse.Namespace:
     add("--seed", type=int, default=random.randrange(1 << 32), help="default: by chance")
     add("--picture", type=Path, metavar="FILE", help="draw the resources; needs matplotlib")
     add("--keep", action="store_true", help="keep the data and logs even if the run passes")
-    add("--plant-leaks", action="store_true", help="run the brokers with leaks")
+    add("--plant-leaks", action="store_true", help="run the nodes with leaks")
     options = parser.parse_args()
     for name in ("seconds", "rate"):
         if getattr(options, name) <= 0:
             parser.error(f"--{name} must be positive, got {getattr(options, name):g}")
     if sys.platform != "linux":
         parser.error("this command needs Linux, because it reads /proc")
+    if not heap.is_measurable():
+        parser.error("this command needs glibc 2.33 or later, to measure the memory in use")
     if options.picture and find_spec("matplotlib") is None:
         parser.error("--picture needs matplotlib: pip install --group plot")
     return options
@@ -54,8 +55,9 @@ def main() -> int:
     say = partial(print, flush=True)
     directory = Path(tempfile.mkdtemp(prefix="klamm-soak-"))
     say(f"Running for {options.seconds:.0f} s with --seed {options.seed}, in {directory}")
-    command = planted.command if options.plant_leaks else python_module
-    outcome = soak(directory, options.seconds, options.rate, options.seed, command, say)
+    outcome = soak(
+        directory, options.seconds, options.rate, options.seed, say, is_leaking=options.plant_leaks
+    )
     Console(width=110).print(report.table(outcome))
     if not outcome.failures:
         say("Passed.")

@@ -37,7 +37,7 @@ def draw(outcome: Outcome, file: Path) -> None:
     """Draw what each node has used over time. The file's suffix chooses the format."""
     pyplot = import_module("matplotlib.pyplot")
     figure, panels = pyplot.subplots(
-        len(RESOURCES), sharex=True, figsize=(9, 9), layout="constrained"
+        len(RESOURCES), sharex=True, figsize=(9, 11), layout="constrained"
     )
     nodes = sorted({node for node, _ in outcome.samples} - {CLIENTS})
     for axes, resource in zip(panels, RESOURCES, strict=True):

@@ -29,7 +29,11 @@ class Resource:
     share: float
 
 
-MEMORY = Resource("memory, MB", amount=1.0, share=0.02)
+MEMORY = Resource("memory in use, MB", amount=1.0, share=0.02)
+"""What the node has allocated and not freed; see `heap`."""
+RESIDENT = Resource("resident size, MB", amount=5.0, share=0.10)
+"""This includes the allocators' free space, which has grown by 4 % in each period of a two-hour
+run. It still shows leaks outside both heaps, and fragmentation that gets out of hand."""
 DESCRIPTORS = Resource("descriptors", amount=3, share=0.02)
 THREADS = Resource("threads", amount=3, share=0.0)
 """A pool starts a thread whenever all of its threads are busy, until it reaches its limit. So a
@@ -37,7 +41,7 @@ healthy node still gains one now and then, long after the warm-up."""
 DISK = Resource("disk, MB", amount=0.3, share=0.05)
 """Without the topic `BULK`, which would hide a slow growth of everything else."""
 BULK_DISK = Resource("disk of bulk, MB", amount=1.0, share=0.05)
-RESOURCES = (MEMORY, DESCRIPTORS, THREADS, DISK, BULK_DISK)
+RESOURCES = (MEMORY, RESIDENT, DESCRIPTORS, THREADS, DISK, BULK_DISK)
 
 Series = Sequence[tuple[float, float]]
 """Samples: the seconds since the start of the run, and a value."""
@@ -74,14 +78,14 @@ def keeps_growing(resource: Resource, medians: Sequence[float]) -> bool:
 
 
 def of_process(pid: int | None) -> dict[Resource, float]:
-    """What a process uses now; nothing if it has ended. Its memory does not include mapped files,
+    """What a process uses now; nothing if it has ended. Its resident size leaves out mapped files,
     which the kernel loads and drops as it likes."""
     try:
         lines = Path(f"/proc/{pid}/status").read_text().splitlines()
         status = {name: value.split() for name, _, value in (line.partition(":") for line in lines)}
         kibibytes = int(status["RssAnon"][0]) + int(status["VmSwap"][0])
         return {
-            MEMORY: kibibytes * 1_024 / MB,
+            RESIDENT: kibibytes * 1_024 / MB,
             DESCRIPTORS: sum(1 for _ in Path(f"/proc/{pid}/fd").iterdir()),
             THREADS: int(status["Threads"][0]),
         }

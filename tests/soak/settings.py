@@ -1,8 +1,8 @@
 """The configuration and the topics of the cluster.
 
 Whatever Kafka's defaults keep for days expires here within minutes. So a node that has no leak uses
-a steady amount of everything once `WARM_UP_S` has passed. Memory is the exception: see "What grows"
-in docs/development/soak-a-cluster.md.
+a steady amount of everything once `WARM_UP_S` has passed. The resident size is the exception: see
+`resources.RESIDENT`.
 """
 
 from dataclasses import dataclass

@@ -1,11 +1,12 @@
 """The checks of a soak run fail when they should, and only then."""
 
+import gc
 import random
 from collections.abc import Callable, Iterable
 
 import pytest
 
-from tests.soak import records, resources
+from tests.soak import heap, records, resources
 from tests.soak.records import WrongRecordsError
 
 HOURS_S = 7_200.0
@@ -129,6 +130,25 @@ def test_only_lasting_growth_is_a_leak(
 )
 def test_thread_pools_may_fill_slowly(medians: list[float], is_leak: bool) -> None:
     assert resources.keeps_growing(resources.THREADS, medians) == is_leak
+
+
+@pytest.mark.parametrize(
+    ("medians", "is_leak"), [([78.6, 82.0, 85.2, 88.2], False), ([80, 90, 100, 111], True)]
+)
+def test_the_resident_size_may_grow_slowly(medians: list[float], is_leak: bool) -> None:
+    assert resources.keeps_growing(resources.RESIDENT, medians) == is_leak
+
+
+@pytest.mark.skipif(not heap.is_measurable(), reason="it needs glibc")
+@pytest.mark.parametrize("object_bytes", [400, 4_000, 1_000_000])
+def test_memory_in_use_counts_what_is_kept_but_not_the_gaps_between(object_bytes: int) -> None:
+    total_bytes = 40 * resources.MB
+    gc.collect()
+    before = heap.bytes_in_use()
+    kept = [bytes(object_bytes) for _ in range(total_bytes // object_bytes)]
+    assert heap.bytes_in_use() - before == pytest.approx(total_bytes, rel=0.25)
+    del kept[::2]
+    assert heap.bytes_in_use() - before == pytest.approx(total_bytes / 2, rel=0.25)
 
 
 def test_a_short_run_is_not_judged() -> None:

@@ -29,4 +29,7 @@ def test_planted_leaks_are_noticed(tmp_path: Path, monkeypatch: pytest.MonkeyPat
     failures = [line for line in done.stdout.splitlines() if line.startswith("FAILED")]
     for leaked in (resources.MEMORY, resources.DESCRIPTORS, resources.THREADS, resources.DISK):
         assert f"FAILED: broker-1 keeps growing: {leaked.name}" in done.stdout, output
-    assert all("keeps growing" in line and "broker" in line for line in failures), output
+    of_controllers = [line for line in failures if "controller" in line]
+    assert f"FAILED: controller-1 keeps growing: {resources.MEMORY.name}" in done.stdout, output
+    assert all(resources.MEMORY.name in line for line in of_controllers), output
+    assert all("keeps growing" in line for line in failures), output

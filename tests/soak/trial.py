@@ -10,11 +10,12 @@ from datetime import datetime
 from functools import partial
 from pathlib import Path
 
-from klamm.local_cluster.processes.node_process import NodeCommand
 from tests.process.running import Running, running
 from tests.soak import resources, settings
 from tests.soak.churn import Churn
 from tests.soak.faults import LASTING, Faults
+from tests.soak.node import reported_bytes
+from tests.soak.nodes import SASL_OVERRIDES, Nodes
 from tests.soak.readers import SHARE_GROUP, Auditor, CopiesReader, Group, Member, ShareGroup
 from tests.soak.resources import MB, Resource
 from tests.soak.settings import ACCOUNTS, BULK, JOBS, ORDERS, PARTITIONS, RECORDS_PER_S, STALL_S
@@ -59,10 +60,12 @@ class Outcome:
 class Trial:
     """The clients and the faults of a running cluster."""
 
-    def __init__(self, cluster: Running, megabytes_per_s: float, seed: int) -> None:
+    def __init__(self, cluster: Running, nodes: Nodes, megabytes_per_s: float, seed: int) -> None:
         """Create the topics, and start the load and the faults."""
         self._cluster = cluster
+        self._nodes = nodes
         self._log_positions = dict.fromkeys(cluster.nodes, 0)
+        sasl_clients = nodes.add_sasl_user(cluster)
         self._last_action_s = 0.0
         for topic in settings.TOPICS:
             cluster.create_topic(topic.name, partitions=PARTITIONS, replicas=3, **topic.config)
@@ -72,7 +75,7 @@ class Trial:
         bulk_per_s = megabytes_per_s * MB / BULK.record_bytes / PARTITIONS
         bulk = Writer(clients, BULK, bulk_per_s, "none")
         orders = Writer(clients, ORDERS, RECORDS_PER_S, "zstd")
-        jobs = Writer(clients, JOBS, RECORDS_PER_S, "lz4")
+        jobs = Writer(sasl_clients, JOBS, RECORDS_PER_S, "lz4")
         accounts = Writer(clients, ACCOUNTS, RECORDS_PER_S, "gzip")
         self._writers = {writer: Worker(writer) for writer in (bulk, orders, jobs, accounts)}
         classic = Group(BULK, "classic")
@@ -89,7 +92,7 @@ class Trial:
         self._faults = Faults(cluster, random.Random(seed))
         self._fault_worker = Worker(self._faults)
         self._auditor = Worker(Auditor(clients, orders, accounts))
-        others = [self._auditor, Worker(Pipeline(clients, rng)), Worker(Churn(clients))]
+        others = [self._auditor, Worker(Pipeline(clients, rng)), Worker(Churn(sasl_clients))]
         self._workers = [*self._writers.values(), *self._readers, *others, self._fault_worker]
 
     def run(self, seconds: float, outcome: Outcome, say: Callable[[str], None]) -> None:
@@ -148,6 +151,8 @@ class Trial:
         for name, node in self._cluster.cluster.nodes.items():
             directory = self._cluster.directory / name
             used[name] = resources.of_process(node.pid) | resources.of_directory(directory)
+            if size_bytes := reported_bytes(self._nodes.memory_report(name), node.pid):
+                used[name][resources.MEMORY] = size_bytes / MB
         for name, values in used.items():
             for resource, value in values.items():
                 outcome.samples[name, resource].append((outcome.run_s, value))
@@ -179,7 +184,7 @@ class Trial:
         )
         return (
             f"{outcome.run_s:.0f} of {seconds:.0f} s: {outcome.written_bytes / 1e9:.1f} GB "
-            f"written, {outcome.faults.total()} faults; memory of {memory}"
+            f"written, {outcome.faults.total()} faults; memory in use: {memory}"
         )
 
 
@@ -199,8 +204,9 @@ def soak(
     seconds: float,
     megabytes_per_s: float,
     seed: int,
-    command: NodeCommand,
     say: Callable[[str], None],
+    *,
+    is_leaking: bool,
 ) -> Outcome:
     """Run a cluster in a new directory, until the time is over, a check fails, or Ctrl-C.
 
@@ -209,14 +215,15 @@ def soak(
         seconds: How long the load and the faults last.
         megabytes_per_s: The rate at which the values of `BULK` are written.
         seed: Chooses the faults and their times. It cannot repeat a run of real processes exactly.
-        command: Gives the command line of a node.
         say: Gets a line about the progress every minute.
+        is_leaking: Whether the nodes have the leaks of `planted`.
     """
     outcome = Outcome()
-    overrides = {key: str(value) for key, value in settings.OVERRIDES.items()}
+    overrides = {key: str(value) for key, value in settings.OVERRIDES.items()} | SASL_OVERRIDES
+    nodes = Nodes(directory, is_leaking=is_leaking)
     try:
-        with running(directory, overrides, command=command, secure=True) as cluster:
-            Trial(cluster, megabytes_per_s, seed).run(seconds, outcome, say)
+        with running(directory, overrides, command=nodes.command, secure=True) as cluster:
+            Trial(cluster, nodes, megabytes_per_s, seed).run(seconds, outcome, say)
         reached = outcome.written_bytes / MB / seconds
         assert reached >= RATE_SHARE_MIN * megabytes_per_s, (
             f"the cluster took only {reached:.1f} of {megabytes_per_s:g} MB a second. If the "
