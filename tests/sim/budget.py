@@ -26,6 +26,12 @@ class Search(NamedTuple):
     module: str
     options: tuple[str, ...] = ()
     """The arguments that come before the seed."""
+    shares: float = 1
+    """Each search gets a part of the budget in proportion to this."""
+
+    @property
+    def simulator(self) -> str:
+        return self.name.partition("/")[0]
 
     def arguments(self, seed: int) -> list[str]:
         """The arguments that make Python run this seed."""
@@ -75,6 +81,10 @@ class Row:
     failures: list[str] = field(default_factory=list)
     """The replay command of each run that failed or hung."""
 
+    @property
+    def spent_s_per_share(self) -> float:
+        return self.spent_s / self.search.shares
+
 
 class Budget:
     """Starts runs until `seconds` have passed since its creation, and lets the last ones finish."""
@@ -109,7 +119,9 @@ class Budget:
         while self._elapsed_s < self._seconds:
             # A run's time is only known when it ends. Idle rows go first, or else every worker
             # would pick the same row. Random ties let short budgets cover different rows each time.
-            row = min(self.rows, key=lambda row: (row.active_runs, row.spent_s, random.random()))
+            row = min(
+                self.rows, key=lambda row: (row.active_runs, row.spent_s_per_share, random.random())
+            )
             await self._run_once(row)
             if self._elapsed_s >= self._next_progress_s:
                 self._next_progress_s = self._elapsed_s + PROGRESS_S
@@ -132,15 +144,24 @@ class Budget:
         runs = sum(row.finished_runs for row in self.rows)
         covered = sum(row.finished_runs > 0 for row in self.rows)
         return (
-            f"{self._elapsed_s:.0f} of {self._seconds:g} s: {runs} runs, "
+            f"{self._elapsed_s:.0f} of {self._seconds:g} s: {runs} seeds, "
             f"{covered} of {len(self.rows)} searches covered, {len(self.failures)} failed"
         )
 
     def report(self) -> str:
-        """A table of the runs per search, followed by a replay command for each failure."""
-        lines = ["  runs  failed  seconds  search"]
-        lines += [
-            f"{row.finished_runs:6}{len(row.failures):8}{row.spent_s:9.0f}  {row.search.name}"
-            for row in self.rows
-        ]
+        """Tables of the seeds per search and per simulator, followed by a replay command for each
+        failure."""
+        lines = [" seeds  failed  seconds  search"]
+        by_simulator: dict[str, list[Row]] = {}
+        for row in self.rows:
+            lines.append(_totals(row.search.name, [row]))
+            by_simulator.setdefault(row.search.simulator, []).append(row)
+        lines += ["", " seeds  failed  seconds  simulator"]
+        lines += [_totals(name, rows) for name, rows in by_simulator.items()]
         return "\n".join([*lines, "", self._progress(), *self.failures])
+
+
+def _totals(name: str, rows: Sequence[Row]) -> str:
+    seeds = sum(row.finished_runs for row in rows)
+    failures = sum(len(row.failures) for row in rows)
+    return f"{seeds:6}{failures:8}{sum(row.spent_s for row in rows):9.0f}  {name}"

@@ -21,9 +21,11 @@ def _each_profile(simulator: str, profiles: Iterable[str]) -> list[Search]:
     ]
 
 
-SEARCHES = (
+_OF_CONTROLLERS = (
     *_each_profile("quorum", QUORUM_PROFILES),
     *_each_profile("driver", DRIVER_PROFILES),
+)
+_OF_BROKERS = (
     *_each_profile("brokers", BROKERS_PROFILES),
     Search("partition", "tests.sim.partition.search"),
     Search("offsets", "tests.sim.offsets.search"),
@@ -33,4 +35,13 @@ SEARCHES = (
         Search(f"stragglers/{story}", "tests.sim.brokers.stragglers", (story, "--seed"))
         for story in STORIES
     ),
+)
+
+_CONTROLLER_SHARES = len(_OF_BROKERS) / len(_OF_CONTROLLERS)
+"""The controllers get half of the time, although they have fewer profiles. Everything else relies
+on consensus, and its bugs need rare orders of events."""
+
+SEARCHES = (
+    *(search._replace(shares=_CONTROLLER_SHARES) for search in _OF_CONTROLLERS),
+    *_OF_BROKERS,
 )

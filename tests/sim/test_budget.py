@@ -61,10 +61,26 @@ def test_every_worker_stays_busy_and_overruns_by_less_than_one_run(jobs: int) ->
 def test_searches_get_equal_time() -> None:
     stubs = StubSearches("quick", "slow", seconds=100)
     assert [line.split() for line in stubs.report.splitlines()[:3]] == [
-        ["runs", "failed", "seconds", "search"],
+        ["seeds", "failed", "seconds", "search"],
         ["50", "0", "50", "quick"],
         ["5", "0", "50", "slow"],
     ]
+
+
+def test_the_controllers_get_half_of_the_time() -> None:
+    async def one_second(_: Sequence[str]) -> Result:
+        await asyncio.sleep(1)
+        return Result(Outcome.PASSED)
+
+    async def main(_: loop.SimulatedLoop) -> str:
+        budget = Budget(SEARCHES, 1_000, one_second)
+        await budget.spend(jobs=1)
+        return budget.report()
+
+    by_simulator = loop.run(0, main).split("\n\n")[1].splitlines()[1:]
+    seeds = {name: int(count) for count, _, _, name in map(str.split, by_simulator)}
+    assert sum(seeds.values()) == 1_000
+    assert seeds["quorum"] + seeds["driver"] == pytest.approx(500, abs=50)
 
 
 def test_a_search_that_hangs_does_not_take_every_worker() -> None:
@@ -75,7 +91,7 @@ def test_a_search_that_hangs_does_not_take_every_worker() -> None:
 def test_failures_are_reported_and_do_not_stop_the_loop(capsys: pytest.CaptureFixture[str]) -> None:
     stubs = StubSearches("quick", "broken", "stuck", seconds=150)
     assert stubs.report.splitlines()[-7:] == [
-        "150 of 150 s: 56 runs, 3 of 3 searches covered, 6 failed",
+        "150 of 150 s: 56 seeds, 3 of 3 searches covered, 6 failed",
         *(f"failed: python -m broken 'two words' {seed}" for seed in stubs.seeds["broken"]),
         *(f"hung: python -m stuck 'two words' {seed}" for seed in stubs.seeds["stuck"]),
     ]
