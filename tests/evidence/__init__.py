@@ -2,5 +2,6 @@
 
 rows      the table of commands, with their time limits
 running   runs one row
-results   stores the results in results.json, and writes docs/development/evidence.md from them
+results   stores the results in results.json
+page      writes docs/development/evidence.md from them
 """

@@ -11,12 +11,13 @@ import argparse
 import signal
 import subprocess
 import sys
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 
-from tests.evidence import results, running
-from tests.evidence.results import OUTPUTS, PAGE, RESULTS, Outcome
+from tests.evidence import page, results, running
+from tests.evidence.page import PAGE
+from tests.evidence.results import OUTPUTS, RESULTS, Outcome, Result
 from tests.evidence.rows import ROWS, Row
 
 
@@ -38,7 +39,7 @@ def main(arguments: Sequence[str], root: Path, rows: Sequence[Row]) -> int:
         parser.error("--restart forgets all results; to run a row again, just name it")
     if options.restart:
         _clean_commit(root)  # Keep the results if no row could run.
-        results.save(root, rows, {})
+        _save(root, rows, {})
     recorded = results.load(root)
     for name in options.names:
         if name not in by_name:
@@ -48,7 +49,7 @@ def main(arguments: Sequence[str], root: Path, rows: Sequence[Row]) -> int:
                 parser.error(f"{name} has no result to add a note to")
             recorded[name] = replace(recorded[name], note=options.note)
     if options.page or options.note is not None:
-        results.save(root, rows, recorded)
+        _save(root, rows, recorded)
         return 0
 
     def has_passed(row: Row) -> bool:
@@ -67,10 +68,15 @@ def main(arguments: Sequence[str], root: Path, rows: Sequence[Row]) -> int:
         result = running.run(row, root, commit)
         # A note, or another row's result, may have been saved while this row ran.
         recorded = results.load(root) | {row.name: result}
-        results.save(root, rows, recorded)
+        _save(root, rows, recorded)
         print(f"{row.name}: {result.outcome}: {result.summary}", flush=True)
     print(f"{sum(map(has_passed, rows))} of {len(rows)} rows have passed; see {PAGE}.")
     return 0 if all(map(has_passed, selected)) else 1
+
+
+def _save(root: Path, rows: Sequence[Row], recorded: Mapping[str, Result]) -> None:
+    results.save(root, recorded)
+    page.write(root, rows, recorded)
 
 
 def _clean_commit(root: Path) -> str:

@@ -1,31 +1,15 @@
-"""Stores each row's latest result, and turns the results into a page."""
+"""Stores each row's latest result."""
 
 import json
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from dataclasses import asdict, dataclass
 from enum import StrEnum
 from pathlib import Path
-
-from tests.evidence.rows import Row
+from typing import Any
 
 RESULTS = Path("tests/evidence/results.json")
-PAGE = Path("docs/development/evidence.md")
 OUTPUTS = Path("benchmarks/recorded")
-"""These three paths are relative to the repository's root."""
-
-INTRODUCTION = """\
-# Recorded runs
-
-<!-- Written by `make evidence`. Do not edit. -->
-
-These checks and benchmarks take too long for CI, so they run before a release. Each row shows its
-latest full run, so it stays **failed** if only the failing tests were fixed and rerun. The last
-column gives the reason for each failure.
-[CONTRIBUTING.md](../../CONTRIBUTING.md#record-the-long-checks) explains how to repeat the runs.
-
-| row | result | command | commit | date | machine | duration | details |
-|---|---|---|---|---|---|---|---|
-"""
+"""Both paths are relative to the repository's root."""
 
 
 class Outcome(StrEnum):
@@ -33,6 +17,16 @@ class Outcome(StrEnum):
     FAILED = "failed"
     TIMED_OUT = "timed out"
     SKIPPED = "skipped"
+
+
+@dataclass(frozen=True, kw_only=True)
+class Load:
+    """The system's load average over one minute."""
+
+    before: float
+    """This shows whether anything else was running."""
+    mean: float
+    """The mean during the run, which includes the row's own processes."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -47,45 +41,22 @@ class Result:
     """The command's last line, or why it was skipped or stopped."""
     note: str = ""
     """A person's explanation, from `--note`."""
+    load: Load | None = None
+    """None if the row was skipped, or ran before the load was recorded."""
 
 
 def load(root: Path) -> dict[str, Result]:
     """Return the recorded results by row name."""
     stored = json.loads((root / RESULTS).read_text())
-    return {
-        name: Result(**fields | {"outcome": Outcome(fields["outcome"])})
-        for name, fields in stored.items()
-    }
+    return {name: _result(fields) for name, fields in stored.items()}
 
 
-def save(root: Path, rows: Iterable[Row], results: Mapping[str, Result]) -> None:
-    """Write the results and the page."""
+def _result(fields: dict[str, Any]) -> Result:
+    recorded_load = fields["load"] and Load(**fields["load"])
+    return Result(**fields | {"outcome": Outcome(fields["outcome"]), "load": recorded_load})
+
+
+def save(root: Path, results: Mapping[str, Result]) -> None:
+    """Write the results."""
     stored = {name: asdict(results[name]) for name in sorted(results)}
     (root / RESULTS).write_text(json.dumps(stored, indent=2, ensure_ascii=False) + "\n")
-    (root / PAGE).write_text(page(rows, results))
-
-
-def page(rows: Iterable[Row], results: Mapping[str, Result]) -> str:
-    """Return the page as Markdown."""
-    lines = (f"| {' | '.join(_cells(row, results.get(row.name)))} |\n" for row in rows)
-    return INTRODUCTION + "".join(lines)
-
-
-def _cells(row: Row, result: Result | None) -> list[str]:
-    if result is None:
-        return [row.name, "**not run**", f"`{row.command}`", *[""] * 5]
-    has_passed = result.outcome is Outcome.PASSED
-    details = result.summary.replace("|", r"\|")
-    if row.keeps_output and result.outcome in (Outcome.PASSED, Outcome.FAILED):
-        link = f"[output](../../{OUTPUTS}/{row.name}.txt)"
-        details = link if has_passed else f"{details} ({link})"
-    return [
-        row.name,
-        result.outcome if has_passed else f"**{result.outcome}**",
-        f"`{result.command}`",
-        result.commit,
-        result.date,
-        result.machine,
-        f"{result.seconds // 60} min {result.seconds % 60} s",
-        f"{details.rstrip('.')}. {result.note}" if result.note else details,
-    ]

@@ -4,6 +4,7 @@ import os
 import platform
 import re
 import signal
+import statistics
 import subprocess
 import sys
 import sysconfig
@@ -14,11 +15,12 @@ from pathlib import Path
 
 import loky
 
-from tests.evidence.results import OUTPUTS, Outcome, Result
+from tests.evidence.results import OUTPUTS, Load, Outcome, Result
 from tests.evidence.rows import Need, Row
 
 LOGS = Path("build/evidence")
 
+LOAD_INTERVAL_S = 10
 CHECK_S_MAX = 30
 CLEAN_UP_S_MAX = 30
 """How long an interrupted command may take to stop its nodes, before it is killed."""
@@ -32,11 +34,14 @@ COLOUR = re.compile(r"\x1b\[[\d;]*m")
 def run(row: Row, root: Path, commit: str) -> Result:
     """Run a row in the repository at `root`, with its output in a log under `LOGS`."""
     began_s = time.monotonic()
+    load = None
     if missing := [need.what for need in row.needs if not _is_available(need, root)]:
         outcome = Outcome.SKIPPED
         summary = f"needs {', and '.join(missing)}"
     else:
-        outcome, summary = _execute(row, root)
+        loads = [os.getloadavg()[0]]
+        outcome, summary = _execute(row, root, loads)
+        load = Load(before=round(loads[0], 1), mean=round(statistics.mean(loads), 1))
     return Result(
         outcome=outcome,
         command=row.command,
@@ -45,6 +50,7 @@ def run(row: Row, root: Path, commit: str) -> Result:
         machine=describe_machine(),
         seconds=round(time.monotonic() - began_s),
         summary=summary,
+        load=load,
     )
 
 
@@ -58,7 +64,8 @@ def _is_available(need: Need, root: Path) -> bool:
     return True
 
 
-def _execute(row: Row, root: Path) -> tuple[Outcome, str]:
+def _execute(row: Row, root: Path, loads: list[float]) -> tuple[Outcome, str]:
+    """Run the command, and add samples of the load average to `loads`."""
     log = root / LOGS / f"{row.name}.log"
     output = log.with_suffix(".out") if row.keeps_output else log
     log.parent.mkdir(parents=True, exist_ok=True)
@@ -76,7 +83,7 @@ def _execute(row: Row, root: Path) -> tuple[Outcome, str]:
             start_new_session=True,
         )
     try:
-        status = process.wait(60 * row.minutes_max)
+        status = _wait(process, 60 * row.minutes_max, loads)
     except subprocess.TimeoutExpired:
         return Outcome.TIMED_OUT, f"stopped at its limit of {row.minutes_max:g} minutes"
     finally:
@@ -90,6 +97,16 @@ def _execute(row: Row, root: Path) -> tuple[Outcome, str]:
     if status:
         return Outcome.FAILED, summary
     return Outcome.SKIPPED if ALL_SKIPPED.match(summary) else Outcome.PASSED, summary
+
+
+def _wait(process: subprocess.Popen[bytes], timeout_s: float, loads: list[float]) -> int:
+    """Like `process.wait`, but sample the load average in the meantime."""
+    deadline_s = time.monotonic() + timeout_s
+    while (left_s := deadline_s - time.monotonic()) > LOAD_INTERVAL_S:
+        with suppress(subprocess.TimeoutExpired):
+            return process.wait(LOAD_INTERVAL_S)
+        loads.append(os.getloadavg()[0])
+    return process.wait(left_s)
 
 
 def _environment() -> dict[str, str]:

@@ -5,20 +5,21 @@ from pathlib import Path
 
 import pytest
 
-from tests.evidence import results
+from tests.evidence import page, results
 from tests.evidence.__main__ import main
-from tests.evidence.results import OUTPUTS, PAGE, RESULTS
+from tests.evidence.page import PAGE
+from tests.evidence.results import OUTPUTS, RESULTS
 from tests.evidence.rows import ROWS, Need, Row
 
 ROOT = Path(__file__).resolve().parents[3]
 
 TABLE = (
-    Row("fails", 1, "echo 2 failed in $PWD/tests; exit 1"),
-    Row("hangs", 0.001, "tail -f /dev/null"),
-    Row("lacks", 1, "true", (Need("a unicorn", "false"),)),
-    Row("skips-all", 1, "echo == 3 skipped in 0.1s =="),
-    Row("skips-some", 1, "echo == 1 passed, 2 skipped in 0.1s =="),
-    Row("measures", 1, r"echo progress >&2; printf '\033[0mrun %s' $$", keeps_output=True),
+    Row("fails", "", 1, "echo 2 failed in $PWD/tests; exit 1"),
+    Row("hangs", "", 0.001, "tail -f /dev/null"),
+    Row("lacks", "", 1, "true", (Need("a unicorn", "false"),)),
+    Row("skips-all", "", 1, "echo == 3 skipped in 0.1s =="),
+    Row("skips-some", "", 1, "echo == 1 passed, 2 skipped in 0.1s =="),
+    Row("measures", "", 1, r"echo progress >&2; printf '\033[0mrun %s' $$", keeps_output=True),
 )
 
 
@@ -36,16 +37,19 @@ def repository(tmp_path: Path) -> Path:
 def test_each_outcome_is_recorded_with_its_reason(repository: Path) -> None:
     assert main([], repository, TABLE) == 1
     assert main(["fails", "--note", "A known bug."], repository, TABLE) == 0
-    lines = (repository / PAGE).read_text().splitlines()[-len(TABLE) :]
-    cells = [line.strip("| ").split(" | ") for line in lines]
-    assert [(row[1], row[-1]) for row in cells] == [
-        ("**failed**", "2 failed in tests. A known bug."),
-        ("**timed out**", "stopped at its limit of 0.001 minutes"),
-        ("**skipped**", "needs a unicorn"),
-        ("**skipped**", "3 skipped in 0.1s"),
-        ("passed", "1 passed, 2 skipped in 0.1s"),
-        ("passed", "[output](../../benchmarks/recorded/measures.txt)"),
+    summary, *sections = (repository / PAGE).read_text().split("### ")
+    assert "**2 of 6 rows have passed.**\n\n- Failed: [fails](#fails).\n- Timed out: " in summary
+    lines = [section.strip().splitlines() for section in sections]
+    assert [(row[3].split(" on ")[0], row[-1]) for row in lines] == [
+        ("- Failed", "- A known bug."),
+        ("- Timed out", "- It ended with: stopped at its limit of 0.001 minutes"),
+        ("- Skipped", "- It ended with: needs a unicorn"),
+        ("- Skipped", "- It ended with: 3 skipped in 0.1s"),
+        ("- Passed", "- It ended with: 1 passed, 2 skipped in 0.1s"),
+        ("- Passed", "- [The whole output](../../benchmarks/recorded/measures.txt)"),
     ]
+    assert "- It ended with: 2 failed in tests" in lines[0]
+    assert "Load average" in sections[0]
 
 
 @pytest.mark.slow
@@ -65,7 +69,7 @@ def test_a_row_that_passed_runs_again_only_on_request(
 
 @pytest.mark.slow
 def test_a_failed_row_keeps_its_output(repository: Path) -> None:
-    row = Row("suite", 1, "echo 8 of 9 passed; exit 1", keeps_output=True)
+    row = Row("suite", "", 1, "echo 8 of 9 passed; exit 1", keeps_output=True)
     assert main([], repository, [row]) == 1
     assert (repository / OUTPUTS / "suite.txt").read_text() == "8 of 9 passed\n"
     assert "recorded/suite.txt" in (repository / PAGE).read_text()
@@ -74,7 +78,7 @@ def test_a_failed_row_keeps_its_output(repository: Path) -> None:
 @pytest.mark.slow
 def test_a_note_survives_a_row_that_was_running(repository: Path) -> None:
     add_note = f"""sed -i.old 's/"note": ""/"note": "Known."/' {RESULTS}"""
-    main([], repository, [Row("first", 1, "false"), Row("second", 1, add_note)])
+    main([], repository, [Row("first", "", 1, "false"), Row("second", "", 1, add_note)])
     assert results.load(repository)["first"].note == "Known."
 
 
@@ -86,5 +90,5 @@ def test_uncommitted_code_is_not_recorded_as_a_commit(repository: Path) -> None:
 
 
 def test_the_page_shows_the_recorded_results() -> None:
-    expected = results.page(ROWS, results.load(ROOT))
+    expected = page.render(ROWS, results.load(ROOT))
     assert (ROOT / PAGE).read_text() == expected, "run `make evidence ARGS=--page`"

@@ -1,0 +1,100 @@
+"""Turns the recorded results into a page: a summary, a table, and the details."""
+
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
+from pathlib import Path
+
+from tests.evidence.results import OUTPUTS, Outcome, Result
+from tests.evidence.rows import Row
+
+PAGE = Path("docs/development/evidence.md")
+
+HEAD = """\
+# Recorded runs
+
+<!-- Written by `make evidence`. Do not edit. -->
+"""
+
+EXPLANATION = """\
+These checks and benchmarks take too long for CI, so they
+[run before a release](../../CONTRIBUTING.md#record-the-long-checks). Each row shows its latest full
+run, so it stays **failed** if only the failing tests were fixed and rerun. A benchmark has passed
+if it ran to its end. Follow a row's link for its command, its output and the reason for a failure.
+"""
+
+NOT_RUN = "not run"
+
+
+def write(root: Path, rows: Sequence[Row], results: Mapping[str, Result]) -> None:
+    """Write the page into the repository at `root`."""
+    (root / PAGE).write_text(render(rows, results))
+
+
+def render(rows: Sequence[Row], results: Mapping[str, Result]) -> str:
+    """Return the page as Markdown."""
+    recorded = [results[row.name] for row in rows if row.name in results]
+    machines = Counter(result.machine for result in recorded)
+    usual_machine = max(machines, key=machines.__getitem__, default=None)
+    sections = [HEAD, _summary(rows, results), EXPLANATION]
+    if usual_machine is not None:
+        sections.append(f"Unless a row says otherwise, it ran on {usual_machine}.\n")
+    sections += [_table(rows, results), "## Details\n"]
+    for row in rows:
+        lines = _details(row, results.get(row.name), usual_machine)
+        sections.append(f"### {row.name}\n\n" + "".join(f"- {line}\n" for line in lines))
+    return "\n".join(sections)
+
+
+def _outcome(result: Result | None) -> str:
+    return NOT_RUN if result is None else result.outcome.value
+
+
+def _link(row: Row) -> str:
+    return f"[{row.name}](#{row.name})"
+
+
+def _summary(rows: Sequence[Row], results: Mapping[str, Result]) -> str:
+    by_outcome: dict[str, list[Row]] = {}
+    for row in rows:
+        by_outcome.setdefault(_outcome(results.get(row.name)), []).append(row)
+    passed = by_outcome.pop(Outcome.PASSED, [])
+    lines = [f"**{len(passed)} of {len(rows)} rows have passed.**"]
+    commits = {results[row.name].commit for row in rows if row.name in results}
+    if len(commits) > 1:
+        lines[0] += f" The results come from {len(commits)} different commits."
+    if by_outcome:
+        lines.append("")
+    for outcome, others in by_outcome.items():
+        lines.append(f"- {outcome.capitalize()}: {', '.join(map(_link, others))}.")
+    return "\n".join(lines) + "\n"
+
+
+def _table(rows: Sequence[Row], results: Mapping[str, Result]) -> str:
+    lines = ["| row | what it checks | result | commit |", "|---|---|---|---|"]
+    for row in rows:
+        result = results.get(row.name)
+        outcome = _outcome(result)
+        shown = outcome if outcome == Outcome.PASSED else f"**{outcome}**"
+        commit = "" if result is None else result.commit
+        lines.append(f"| {_link(row)} | {row.subject} | {shown} | {commit} |")
+    return "\n".join(lines) + "\n"
+
+
+def _details(row: Row, result: Result | None, usual_machine: str | None) -> Iterator[str]:
+    if result is None:
+        yield f"Command: `{row.command}`"
+        return
+    yield f"Command: `{result.command}`"
+    duration = f"{result.seconds // 60} min {result.seconds % 60} s"
+    yield f"{result.outcome.capitalize()} on {result.date}, at {result.commit}, after {duration}."
+    if result.machine != usual_machine:
+        yield f"Machine: {result.machine}."
+    if result.load is not None:
+        yield f"Load average: {result.load.before:g} before, {result.load.mean:g} during the run."
+    has_output = row.keeps_output and result.outcome in (Outcome.PASSED, Outcome.FAILED)
+    if not (has_output and result.outcome is Outcome.PASSED):
+        yield f"It ended with: {result.summary}"
+    if has_output:
+        yield f"[The whole output](../../{OUTPUTS}/{row.name}.txt)"
+    if result.note:
+        yield result.note
