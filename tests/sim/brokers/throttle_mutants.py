@@ -47,7 +47,10 @@ MUTANTS = (
     Mutant(
         "a restarted follower is about to join",
         "it was caught up before its restart, so writes wait for it, and no quota applies",
-        _patch(leader, "on_follower_fetched", _as_if_not_restarted),
+        lambda: [
+            (leader, "on_follower_fetched", _as_if_not_restarted),
+            (leader, "_with_absent_behind", lambda state, followers, active: followers),
+        ],
         PROFILE,
     ),
     Mutant(

@@ -353,9 +353,9 @@ def test_writes_wait_for_a_follower_that_was_caught_up_unless_it_is_throttled_or
 ) -> None:
     state, _ = fetch(epoch_state(), THREE, 10)
     state, _ = leader.on_metadata(state, led_image((1, 2), partition_epoch=8), 2, NOW_MS, {ME: 11})
-    state, _ = leader.on_appended(state, Offset(20), NOW_MS, {ME: 11})
-    state, _ = fetch(state, TWO, 20, active={ME: 11, TWO: 12})
     active = ACTIVE | {THREE: broker_epoch}
+    state, _ = leader.on_appended(state, Offset(20), NOW_MS, active)
+    state, _ = fetch(state, TWO, 20, active={ME: 11, TWO: 12})
     event = FollowerFetch(
         broker_id=THREE,
         broker_epoch=broker_epoch,
@@ -367,6 +367,25 @@ def test_writes_wait_for_a_follower_that_was_caught_up_unless_it_is_throttled_or
     state, _ = leader.on_appended(state, Offset(30), NOW_MS, active)
     state, _ = fetch(state, TWO, 30, active=active)
     assert state.high_watermark == (20 if is_awaited else 30)
+
+
+def test_writes_do_not_wait_for_a_returning_follower_until_it_has_caught_up_again() -> None:
+    """It may take a while to reconnect, or reach only the controllers."""
+    without_three = {ME: 11, TWO: 12}
+    state, _ = fetch(epoch_state(), THREE, 10)
+    image = led_image((1, 2), partition_epoch=8)
+    state, _ = leader.on_metadata(state, image, 2, NOW_MS, without_three)
+    state, _ = leader.on_appended(state, Offset(20), NOW_MS, without_three)
+    state, _ = fetch(state, TWO, 20, active=without_three)
+
+    state, _ = fetch(append(state, 30), TWO, 30)
+    assert state.high_watermark == 30, "it is unfenced, but has not fetched"
+    state, _ = fetch(state, THREE, 10)
+    state, _ = fetch(append(state, 40), TWO, 40)
+    assert state.high_watermark == 40, "it is copying its backlog"
+    state, _ = fetch(state, THREE, 30)
+    state, _ = fetch(append(state, 50), TWO, 50)
+    assert state.high_watermark == 40, "it has caught up, and could not join otherwise"
 
 
 def test_replicas_added_by_a_reassignment_do_not_count_as_missing() -> None:
