@@ -5,6 +5,7 @@ failure_detector decides which brokers are lost, and which may hold a lease
 heartbeats       decides what a heartbeat does to its broker's state
 periodic_tasks   fences brokers, elects preferred leaders, writes no-op records
 port_probes      finds out whether a broker's port still accepts connections
+caller_rights    checks a caller's rights against the metadata that its call uses
 id_allocator     chooses the first producer id after each controller election
 mutation_quotas  limits how many partitions clients create and delete (KIP-599)
 feature_updates  changes feature levels, after asking the voters what they support

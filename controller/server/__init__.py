@@ -16,6 +16,7 @@
     interceptor         runs before every call: authorization, invalid requests
     call_authorizer     authenticates callers, and checks ACLs
     own_identity        reports the cluster's identity, and rejects calls for other clusters
+    current_acls        keeps ACLs that are out of date from deciding a call
     startup_acls        the ACLs to use until the controller first catches up
     voter_rights        rejects ACLs that would lock the quorum out
     validation          checks requests against limits

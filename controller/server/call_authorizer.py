@@ -8,18 +8,20 @@ therefore trusted if the caller is a cluster node, and is otherwise overwritten 
 own principal. A caller counts as a node if it is allowed CLUSTER_ACTION or, when there is no
 authorizer, if it has registered or sent heartbeats as a broker on the same connection.
 
-Streams are authorized again whenever the ACLs change. While the controller is starting, special
-rules apply to everyone except super users; see `startup_acls`.
+Except for super users, a call is authorized again if the ACLs change while it runs; see
+`current_acls`. Special rules apply while the controller is starting; see `startup_acls`.
 
 The required operations match Kafka's ControllerApis.
 """
 
 import urllib.parse
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any, NamedTuple
 from uuid import UUID
 
+from controller.server.current_acls import CurrentAcls, must_catch_up_first
 from controller.server.interceptor import Permit, user_agent
 from controller.server.startup_acls import StartupAcls
 from controller.server.voter_rights import VoterRights
@@ -241,6 +243,7 @@ class CallAuthorizer:
         cluster_id: str,
         startup: StartupAcls | None = None,
         voters: VoterRights | None = None,
+        current: CurrentAcls | None = None,
     ) -> None:
         """Create an authorizer for gRPC calls.
 
@@ -252,7 +255,9 @@ class CallAuthorizer:
             cluster_id: The id of this controller's cluster.
             startup: Supplies ACLs until the controller catches up. None if it already has.
             voters: Tracks which principal each fetching controller authenticates as.
+            current: Waits for newer ACLs. None if those of `authorizer` are never out of date.
         """
+        self._current = current
         self._startup = startup
         self._voters = voters
         self._rules = rules
@@ -275,9 +280,10 @@ class CallAuthorizer:
 
         Raises:
             ApiError: The caller is not authorized, or its token or certificate maps to no user.
-            BadRequestError: The request names more resources than are allowed.
-            UnreachableError: The ACLs are not loaded yet, or the caller is a broker from a
-                different cluster, perhaps because its controller used to have this IP address.
+            BadRequestError: The request names too many resources, or its consistency is invalid.
+            UnreachableError: The ACLs are not loaded yet or may be out of date. Or the caller is a
+                broker from a different cluster, perhaps because its controller used to have this
+                IP address.
         """
         if not method.startswith(_PACKAGE):
             return None  # Health checks and reflection are open to all.
@@ -293,7 +299,7 @@ class CallAuthorizer:
             if hasattr(request, "principal"):
                 request.principal = request.principal or who.principal
         elif METHODS[method.removeprefix(_PACKAGE)]:
-            permit = Permit(valid_s, await self._authorize(method, request, who))
+            permit = (await self._authorize(method, request, who))._replace(valid_s=valid_s)
         if method == _FETCH and not request.observer and self._voters is not None:
             on_end = self._voters.add_stream(NodeId(request.caller.node_id), who)
             permit = permit._replace(on_end=on_end)
@@ -306,35 +312,53 @@ class CallAuthorizer:
         if method in _BROKER_METHODS:
             self._remember_broker(peer)
 
-    async def _authorize(
-        self, method: str, request: Any, who: Requester
-    ) -> Callable[[], Awaitable[None]]:
-        """Check a call against the ACLs, and return a function that repeats the check.
+    async def _authorize(self, method: str, request: Any, who: Requester) -> Permit:
+        """Check a call against the ACLs, and return a permit with which to repeat the check.
 
         Raises the same errors as `check`.
         """
         authorizer = await self._known_acls(method)
-        needed = METHODS[method.removeprefix(_PACKAGE)]
-        if hasattr(request, "principal"):
-            is_node = _allows(authorizer, who, CLUSTER_ACTION)
-            if is_node and request.principal:
-                needed = (CLUSTER_ACTION,)
-            else:
-                request.principal = who.principal
-            if not is_node and hasattr(request, "charge"):
-                request.charge.strict = True  # There is no broker to throttle this caller.
-        actions = tuple(needed(request, self._image()) if callable(needed) else needed)
+        if self._current is None:
+            return self._permit(authorizer, method, request, who)
+        if not must_catch_up_first(method, request):
+            with suppress(ApiError):  # The right may have been granted since.
+                return self._permit(authorizer, method, request, who)
+        await self._current.catch_up(method, request)
+        if callable(METHODS[method.removeprefix(_PACKAGE)]):
+            await self._renewals.wait()
+        return self._permit(authorizer, method, request, who)
+
+    def _permit(self, authorizer: Authorizer, method: str, request: Any, who: Requester) -> Permit:
+        """Check a call against the ACLs as they are now. The request is unchanged if that fails.
+
+        Raises:
+            ApiError, BadRequestError: See `check`.
+        """
+        needed = _needed(authorizer, method, request, who)
+        actions = _actions(needed, request, self._image())
         allowed_by = self._check_all(authorizer, who, actions)
+        if hasattr(request, "principal"):
+            _attribute(authorizer, request, who)
 
         async def renew() -> None:
             nonlocal allowed_by
             latest = await self._known_acls(method)
+            if self._current is not None:
+                await self._current.catch_up_with_stream(method)
             if latest.acls is not allowed_by and callable(needed):
                 await self._renewals.wait()
             if latest.acls is not allowed_by:
                 allowed_by = self._check_all(latest, who, actions)
 
-        return renew
+        def check_rights(image: MetadataImage) -> None:
+            # A newer image may resolve a topic id that was unknown, and so needed no right.
+            if image.acls is not allowed_by or needed is _delete_topics:
+                of_image = authorizer
+                if self._current is not None and image.acls is not authorizer.acls:
+                    of_image = self._current.of_pending(image)
+                self._check_all(of_image, who, _actions(needed, request, image))
+
+        return Permit(renew=renew, check_rights=check_rights)
 
     async def _known_acls(self, method: str) -> Authorizer:
         """Return the authorizer that currently applies to this method.
@@ -407,6 +431,30 @@ def principal_of(rules: PrincipalRules, certificate: bytes) -> str:
     Raises the same errors as `PrincipalRules.principal`.
     """
     return rules.principal(_subject(certificate))
+
+
+def _needed(
+    authorizer: Authorizer, method: str, request: Any, who: Requester
+) -> tuple[Action, ...] | ActionsOf:
+    """Return what a call requires. A node needs no further right to forward a user's request."""
+    if getattr(request, "principal", "") and _allows(authorizer, who, CLUSTER_ACTION):
+        return (CLUSTER_ACTION,)
+    return METHODS[method.removeprefix(_PACKAGE)]
+
+
+def _actions(
+    needed: tuple[Action, ...] | ActionsOf, request: Any, image: MetadataImage
+) -> tuple[Action, ...]:
+    return tuple(needed(request, image)) if callable(needed) else needed
+
+
+def _attribute(authorizer: Authorizer, request: Any, who: Requester) -> None:
+    """Make the caller the author of a change, unless it is a node that names another user."""
+    is_node = _allows(authorizer, who, CLUSTER_ACTION)
+    if not (is_node and request.principal):
+        request.principal = who.principal
+    if not is_node and hasattr(request, "charge"):
+        request.charge.strict = True  # There is no broker to throttle this caller.
 
 
 def _allows(authorizer: Authorizer, who: Requester, action: Action) -> bool:

@@ -2,7 +2,7 @@
 
     call ─▶ first request ─▶ check ─▶ handler
                  │             ├ UNAVAILABLE: the caller is a broker of another cluster, or the
-                 │             │   controller has not loaded its ACLs
+                 │             │   controller's ACLs are missing or out of date
                  │             ├ FAILED_PRECONDITION: a client names another cluster
                  │             ├ PERMISSION_DENIED
                  │             └ UNAUTHENTICATED
@@ -23,6 +23,7 @@ import grpc
 import grpc.aio
 from google.protobuf.message import DecodeError
 
+from controller.active import caller_rights
 from klamm.common.errors import ApiError, ErrorCode, KlammError, UnreachableError, WrongClusterError
 from klamm.common.rpc.status import BadRequestError, abort
 
@@ -35,14 +36,16 @@ RENEW_S = 1.0
 
 
 class Permit(NamedTuple):
-    """The terms on which an authorized call may continue. They matter only for streams."""
+    """The terms on which an authorized call may continue."""
 
     valid_s: float | None = None
-    """Seconds until the caller's authentication expires, or None if it never does."""
+    """Seconds until a stream's authentication expires, or None if it never does."""
     renew: Callable[[], Awaitable[None]] | None = None
-    """Reauthorizes the call, raising the same errors as a `Check`. None if it cannot be revoked."""
+    """Reauthorizes a stream, raising the same errors as a `Check`. None if it cannot be revoked."""
     on_end: Callable[[], object] = lambda: None
-    """Called when the stream has ended."""
+    """Called when a stream has ended."""
+    check_rights: caller_rights.CheckRights | None = None
+    """Reauthorizes a unary call against the metadata that it uses. None if it cannot be revoked."""
 
 
 Check = Callable[[str, "Context", Any], Awaitable[Permit | None]]
@@ -108,8 +111,9 @@ def _check(
             await abort(context, error)
 
     async def respond(request: Any, context: "Context") -> Any:
-        await authorize(context, request)
-        return await _run(handle(request, context))
+        permit = await authorize(context, request)
+        with caller_rights.checked_by(permit.check_rights):
+            return await _run(handle(request, context))
 
     async def stream(_: object, context: "Context") -> None:
         """Authorize and handle a server-streaming or bidirectional call."""
@@ -147,6 +151,7 @@ class _Stream:
 
     async def requests(self, first: Any) -> AsyncIterator[Any]:
         """Yield the caller's requests to the handler, starting with `first`."""
+        await self._renew()  # The ACLs may have changed while the headers were sent.
         yield first
         while (request := await self._context.read()) is not grpc.aio.EOF:
             await self._renew()

@@ -33,6 +33,20 @@ from tests.process.running import free_address
 CLUSTER_ID = "secured"
 AUTHORITY = Authority.new("tests")
 
+OK = grpc.StatusCode.OK
+DENIED = grpc.StatusCode.PERMISSION_DENIED
+UNAVAILABLE = grpc.StatusCode.UNAVAILABLE
+
+
+async def outcome(response: Any) -> grpc.StatusCode:
+    """Wait for a response, and return its status."""
+    try:
+        async with asyncio.timeout(DEADLINE_S):
+            await response
+    except grpc.aio.AioRpcError as error:
+        return error.code()
+    return OK
+
 
 def on_cluster(
     user: str,

@@ -15,11 +15,15 @@ from klamm.v1.admin_pb2_grpc import AdminServiceStub
 from klamm.v1.metadata_pb2_grpc import MetadataServiceStub
 from klamm.v1.quorum_pb2_grpc import QuorumServiceStub
 from tests.deadline import DEADLINE_S, wait_until
-from tests.unit.controller.server.secured import CLUSTER_ID, on_cluster, secured
-
-OK = grpc.StatusCode.OK
-DENIED = grpc.StatusCode.PERMISSION_DENIED
-UNAVAILABLE = grpc.StatusCode.UNAVAILABLE
+from tests.unit.controller.server.secured import (
+    CLUSTER_ID,
+    DENIED,
+    OK,
+    UNAVAILABLE,
+    on_cluster,
+    outcome,
+    secured,
+)
 
 CALLER = quorum_pb2.Caller(cluster_id=CLUSTER_ID, node_id=7, receiver_id=-1)
 FETCH = quorum_pb2.FetchRequest(caller=CALLER, observer=True, max_bytes=1_000)
@@ -28,15 +32,6 @@ WATCH = metadata_pb2.WatchRequest(from_offset=0, allow_stale=True)
 LIST_ACLS = metadata_pb2.ListAclsRequest(
     consistency=metadata_pb2.Consistency(level=metadata_pb2.CONSISTENCY_LEVEL_LOCAL)
 )
-
-
-async def outcome(response: Any) -> grpc.StatusCode:
-    try:
-        async with asyncio.timeout(DEADLINE_S):
-            await response
-    except grpc.aio.AioRpcError as error:
-        return error.code()
-    return OK
 
 
 async def outcomes_of_quorum_calls(channel: grpc.aio.Channel) -> set[grpc.StatusCode]:
