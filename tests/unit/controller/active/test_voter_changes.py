@@ -63,14 +63,18 @@ def leader(monkeypatch: pytest.MonkeyPatch) -> Leader:
 
 
 @pytest.mark.parametrize(
-    ("high_watermark", "voters"),
-    [(END - 1, AFTER), (END, BEFORE)],
-    ids=["not committed yet", "overwritten by the next leader"],
+    ("epoch", "high_watermark", "voters"),
+    [
+        pytest.param(1, END - 1, AFTER, id="not committed yet"),
+        pytest.param(2, END, BEFORE, id="overwritten by the next leader"),
+        pytest.param(2, END, AFTER, id="proposed again by the next leader"),
+    ],
 )
 async def test_an_uncommitted_change_is_not_reported_as_done(
-    leader: Leader, high_watermark: int, voters: VoterSet
+    leader: Leader, epoch: int, high_watermark: int, voters: VoterSet
 ) -> None:
     def end_epoch(*_: object) -> None:
+        leader.quorum.epoch = epoch
         leader.quorum.high_watermark = high_watermark
         leader.quorum.voters = voters
         raise CommitUnknownError("the epoch ended")
@@ -78,6 +82,14 @@ async def test_an_uncommitted_change_is_not_reported_as_done(
     leader.quorum.wait_committed.side_effect = end_epoch
     with pytest.raises(CommitUnknownError):
         await leader.changes.change(REMOVAL, DEADLINE_MS)
+
+
+async def test_a_change_is_done_if_the_leader_resigns_after_committing_it(leader: Leader) -> None:
+    """That is what a leader does after removing itself."""
+    leader.quorum.high_watermark = END
+    leader.quorum.wait_committed.side_effect = CommitUnknownError("the leader resigned")
+    changed = await leader.changes.change(REMOVAL, DEADLINE_MS)
+    assert changed.end_offset == END
 
 
 async def test_a_dry_run_fails_if_the_leader_is_deposed_during_the_roll_call(
