@@ -99,7 +99,8 @@ class _Process:
     """When a port probe showed that the process had exited."""
 
     has_resigned: bool = False
-    """Whether the broker gave up leading a partition because no follower could reach it."""
+    """Whether the broker gave up leading a partition because no follower could reach it, and has
+    not been reached since."""
 
     lease_end_ms: int | None = None
     no_lease_until_ms: int | None = None
@@ -184,6 +185,10 @@ class FailureDetector:
         """Record that the broker gave up a partition because no follower could reach it."""
         self._track(broker).has_resigned = True
 
+    def on_reached(self, broker: BrokerImage) -> None:
+        """Record that the broker expanded an ISR, which shows that a follower fetches from it."""
+        self._track(broker).has_resigned = False
+
     # ── Broker status ─────────────────────────────────────────────────────────────────────────
 
     def lost(self, brokers: Brokers, now_ms: int) -> tuple[NodeId, ...]:
@@ -222,8 +227,8 @@ class FailureDetector:
     def unreachable(self, brokers: Brokers) -> set[NodeId]:
         """Return the brokers that gave up a partition because their followers could not reach them.
 
-        A broker stays in this set until it restarts. Nobody fetches from a broker that leads
-        nothing, so there is no way to tell when it becomes reachable again.
+        A broker stays in this set until it expands an ISR or restarts. Nobody fetches from a broker
+        that leads nothing, so there is no way to tell when such a broker becomes reachable again.
         """
         return {broker.broker_id for broker in brokers.values() if self._find(broker).has_resigned}
 

@@ -589,6 +589,11 @@ class Quorum:
             lambda: self.leader != NO_NODE and self.epoch > after_epoch, timeout_ms
         )
 
+    def report_resigned_brokers(self, brokers: Callable[[], Sequence[NodeId]]) -> None:
+        """Include the ids that this function returns in every description of the quorum, as the
+        brokers that have resigned. Only the leader knows them."""
+        self._service.resigned_brokers = brokers
+
     def report_failing_tasks(self, failing_tasks: Callable[[], Sequence[str]]) -> None:
         """Include the names that this function returns in every description of the quorum.
 

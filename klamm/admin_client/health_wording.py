@@ -41,14 +41,21 @@ def to_json(health: Health, quorum: QuorumStatus) -> dict[str, dict[str, Any]]:
     }
 
 
-def imbalance(cluster: "DescribeClusterResponse") -> list[str]:
+def imbalance(cluster: "DescribeClusterResponse", quorum: QuorumStatus) -> list[str]:
     """Return a note on when leadership evens out, if brokers have returned but do not lead yet."""
     if cluster.under_replicated_partition_count or not cluster.non_preferred_leader_count:
         return []
+    if quorum.resigned_brokers:
+        names = [f"broker-{broker_id}" for broker_id in quorum.resigned_brokers]
+        outlook = (
+            f"Automatic rebalancing skips {listed(names, at_most=NAMES_MAX)}, which resigned after "
+            "being cut off from other brokers. Once the network is repaired"
+        )
+    else:
+        outlook = "By default, leadership is rebalanced every 5 minutes. To do that sooner"
     note = (
         f"{_have(cluster.non_preferred_leader_count)} a leader other than the preferred replica. "
-        "By default, leadership is rebalanced every 5 minutes. To do that sooner, see "
-        "`kafka-leader-election --help`."
+        f"{outlook}, see `kafka-leader-election --help`."
     )
     return [note]
 

@@ -124,7 +124,7 @@ async def _with_leader(
         "leader_id": quorum.leader.id,
         "epoch": quorum.epoch,
         "offset": cluster.header.offset,
-        **_quorum_json(quorum, health_wording.imbalance(cluster)),
+        **_quorum_json(quorum, health_wording.imbalance(cluster, quorum)),
         "brokers": [
             broker_json(broker) | {"records_behind": behind.get(broker.broker_id)}
             for broker in cluster.brokers

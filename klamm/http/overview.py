@@ -48,7 +48,7 @@ def describe(
         "problem": None if leader is None else failure,
         "controllers": [_controller(row) for row in quorum.controllers],
         "notes": [wording.sentence(note) for note in dict.fromkeys(notes)],
-        "broker_notes": health_wording.imbalance(cluster) if is_current else [],
+        "broker_notes": health_wording.imbalance(cluster, quorum) if is_current else [],
         "brokers": _brokers(cluster.brokers, processes, is_current=is_current),
         "topic_count": None if report is None else cluster.topic_count,
         "topics": None if report is None else report.topics,

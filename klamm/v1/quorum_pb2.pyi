@@ -1274,6 +1274,7 @@ class DescribeQuorumResponse(_message.Message):
     RESPONDER_EVENTS_FIELD_NUMBER: _builtins.int
     RESPONDER_LOG_FIELD_NUMBER: _builtins.int
     RESPONDER_HEARS_FIELD_NUMBER: _builtins.int
+    RESPONDER_RESIGNED_BROKER_IDS_FIELD_NUMBER: _builtins.int
     RESPONDER_FAILING_TASKS_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.str
     """Cluster id."""
@@ -1331,6 +1332,13 @@ class DescribeQuorumResponse(_message.Message):
         """
 
     @_builtins.property
+    def responder_resigned_broker_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """The brokers that automatic preferred elections skip, because they gave up a partition when no
+        follower could reach them, and have not expanded an ISR since. Sorted. Empty if the responder
+        is not the active controller.
+        """
+
+    @_builtins.property
     def responder_failing_tasks(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The periodic tasks that keep failing on the responder because of a bug, such as "FenceBroker".
         Only the active controller runs these tasks. Its log contains the errors.
@@ -1356,11 +1364,12 @@ class DescribeQuorumResponse(_message.Message):
         responder_events: _abc.Iterable[Global___RaftEvent] | None = ...,
         responder_log: Global___LogOutline | None = ...,
         responder_hears: _abc.Mapping[_builtins.int, _builtins.bool] | None = ...,
+        responder_resigned_broker_ids: _abc.Iterable[_builtins.int] | None = ...,
         responder_failing_tasks: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["responder_log", b"responder_log", "responder_no_vote", b"responder_no_vote"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "current_voters", b"current_voters", "high_watermark", b"high_watermark", "leader_epoch", b"leader_epoch", "leader_id", b"leader_id", "observers", b"observers", "responder_events", b"responder_events", "responder_failing_tasks", b"responder_failing_tasks", "responder_features", b"responder_features", "responder_hears", b"responder_hears", "responder_id", b"responder_id", "responder_log", b"responder_log", "responder_log_end_offset", b"responder_log_end_offset", "responder_no_vote", b"responder_no_vote", "responder_recovering", b"responder_recovering", "responder_role", b"responder_role", "responder_voted_id", b"responder_voted_id", "voters", b"voters"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "current_voters", b"current_voters", "high_watermark", b"high_watermark", "leader_epoch", b"leader_epoch", "leader_id", b"leader_id", "observers", b"observers", "responder_events", b"responder_events", "responder_failing_tasks", b"responder_failing_tasks", "responder_features", b"responder_features", "responder_hears", b"responder_hears", "responder_id", b"responder_id", "responder_log", b"responder_log", "responder_log_end_offset", b"responder_log_end_offset", "responder_no_vote", b"responder_no_vote", "responder_recovering", b"responder_recovering", "responder_resigned_broker_ids", b"responder_resigned_broker_ids", "responder_role", b"responder_role", "responder_voted_id", b"responder_voted_id", "voters", b"voters"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -29,6 +29,7 @@ def describe(
     observers: tuple[Observer, ...],
     endpoints: EndpointDirectory,
     no_vote: NoVote | None,
+    resigned_brokers: Sequence[NodeId],
     failing_tasks: Sequence[str],
     links: Links,
 ) -> pb.DescribeQuorumResponse:
@@ -88,6 +89,7 @@ def describe(
         responder_no_vote=None if no_vote is None else no_vote.to_wire(),
         responder_hears={int(peer): heard for peer, heard in hears(state, links, now_ms).items()},
         responder_features=features_to_proto(supported()),
+        responder_resigned_broker_ids=resigned_brokers,
         responder_failing_tasks=failing_tasks,
     )
     if isinstance(role, Leader):

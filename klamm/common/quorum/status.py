@@ -176,6 +176,12 @@ class QuorumStatus:
         return () if description is None else tuple(description.responder_failing_tasks)
 
     @property
+    def resigned_brokers(self) -> tuple[int, ...]:
+        """The ids of the brokers that the active controller skips in preferred elections."""
+        description = self.leader_description
+        return () if description is None else tuple(description.responder_resigned_broker_ids)
+
+    @property
     def latest_view(self) -> OwnView | None:
         """The view with the latest epoch and the longest log."""
         return max(self.survey.views, key=_progress, default=None)

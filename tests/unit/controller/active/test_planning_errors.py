@@ -1,8 +1,6 @@
 """A bug in planning a periodic decision delays only that task, and leaves the controller active."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
-from typing import Any
 
 import pytest
 
@@ -10,17 +8,15 @@ from controller.active.periodic_tasks import PLANNING_RETRY_MS, PlanningError
 from controller.plan import leaders, partition_leaders
 from controller.plan.view import View
 from klamm.common.errors import ApiError, ErrorCode
-from klamm.common.ids import NodeId
 from klamm.common.metadata.records import ResourceType
 from klamm.v1.quorum_pb2 import DescribeQuorumResponse
-from tests.fuzz import whole_controller
-from tests.fuzz.controller_requests import CALLS, cluster, encode
+from tests.fuzz.controller_requests import cluster
 from tests.fuzz.whole_controller import CONFIG, WholeController
+from tests.unit.controller.active.small_cluster import BALANCE_S, call, keep_alive, run
 from tests.unit.controller.active.world import ActiveWorld
 
 SESSION_S = CONFIG.broker_session_timeout_ms / 1_000
 RETRY_S = PLANNING_RETRY_MS / 1_000
-BALANCE_S = CONFIG.leader_imbalance_check_interval_seconds
 POISON = "retention.ms"
 """With the planted bug, no leader can be elected for a topic that sets this config."""
 
@@ -37,31 +33,11 @@ def plant_bug(monkeypatch: pytest.MonkeyPatch, error: Exception) -> None:
     monkeypatch.setattr("controller.server.partition_counts.rules_of", rules_of)
 
 
-def run(use: Callable[[WholeController], Awaitable[None]]) -> None:
-    whole_controller.run(cluster().files.clone(), use)
-
-
-async def call(controller: WholeController, path: str, **fields: Any) -> bytes:
-    method = CALLS[f"/klamm.v1.{path}"]
-    (response,) = (await controller.call(method, encode(method, fields))).responses
-    return response
-
-
 async def set_poison(controller: WholeController, *, is_set: bool) -> None:
     alteration = {"key": POISON, "operation": 1 if is_set else 2, "value": "5"}
     resource = {"resource_type": 2, "resource_name": "orders", "alterations": [alteration]}
     await call(controller, "AdminService/IncrementalAlterConfigs", resources=[resource])
     assert (POISON in controller.image.config(ResourceType.TOPIC, "orders")) == is_set
-
-
-async def keep_alive(controller: WholeController, seconds: float) -> None:
-    """Send the heartbeats of brokers 1 and 2 for this long."""
-    for _ in range(round(seconds)):
-        for broker_id in (1, 2):
-            epoch = controller.image.brokers[NodeId(broker_id)].broker_epoch
-            fields = {"broker_id": broker_id, "broker_epoch": epoch, "applied_offset": epoch + 1}
-            await call(controller, "ControllerService/Session", **fields)
-        await asyncio.sleep(1)
 
 
 async def failing_tasks(controller: WholeController) -> list[str]:

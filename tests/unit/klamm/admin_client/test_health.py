@@ -131,6 +131,24 @@ def test_stale_isrs_never_count_as_writable(views: list[OwnView], expected: str)
 
 def test_uneven_leadership_is_mentioned_once_all_replicas_are_back() -> None:
     uneven = cluster(non_preferred_leader_count=4)
-    assert health_wording.imbalance(uneven)[0].startswith("4 partitions have a leader other than")
+    quorum = combine(Survey((leader(1),)))
+    (note,) = health_wording.imbalance(uneven, quorum)
+    assert note.startswith("4 partitions have a leader other than")
+    assert "leadership is rebalanced every 5 minutes" in note
     uneven.under_replicated_partition_count = 1
-    assert health_wording.imbalance(uneven) == health_wording.imbalance(HEALTHY) == []
+    assert health_wording.imbalance(uneven, quorum) == []
+    assert health_wording.imbalance(HEALTHY, quorum) == []
+
+
+def test_no_rebalance_is_promised_to_a_broker_that_has_resigned() -> None:
+    view = leader(1)
+    assert view.description is not None
+    view.description.responder_resigned_broker_ids.extend([4, 6])
+    uneven = cluster(non_preferred_leader_count=4)
+    assert health_wording.imbalance(uneven, combine(Survey((view,)))) == [
+        (
+            "4 partitions have a leader other than the preferred replica. Automatic rebalancing "
+            "skips broker-4 and broker-6, which resigned after being cut off from other brokers. "
+            "Once the network is repaired, see `kafka-leader-election --help`."
+        )
+    ]
