@@ -61,6 +61,9 @@ def events(
     The second column is the time since the previous event. Quorum outages are shown with their
     durations. The command also works without a majority.
 
+    Config changes to one topic that are at most 10 s apart are shown as one event. With --follow,
+    the first change to each config is printed immediately, and the repeats when they end.
+
     \b
     klamm events --since 10m
     klamm events --follow
@@ -69,14 +72,15 @@ def events(
     now = datetime.now().astimezone()
     since_ms = 0 if since is None else round(begin_of(since, now).timestamp() * 1_000)
 
+    def is_wanted(entry: Entry) -> bool:
+        return entry.at_ms >= since_ms and (all_ or not is_internal(entry))
+
     async def question(controllers: ControllerApi) -> Reader:
         reader, wording = open_history(
             controllers, connection.target.directory, connection.timeout_ms
         )
         previous = None
-        async for entry in reader.read(follow=follow):
-            if entry.at_ms < since_ms or (is_internal(entry) and not all_):
-                continue
+        async for entry in reader.read_folded(is_wanted, follow=follow):
             if format_ is Output.JSON:
                 output.write_json_line(wording.entry_json(entry, internal=all_))
             else:

@@ -7,7 +7,7 @@ from pathlib import Path
 from fastapi import APIRouter, HTTPException
 
 from klamm.admin_client.controllers import ControllerApi
-from klamm.admin_client.history.entries import is_internal
+from klamm.admin_client.history.entries import Entry, is_internal
 from klamm.admin_client.history.reader import Freshness
 from klamm.common.errors import ApiError, UnreachableError
 from klamm.http.cluster_api import Model
@@ -44,6 +44,8 @@ class Event(Model):
     """The cause, in words."""
     changes: list[str]
     """What the event changed: one line for each node, topic and partition."""
+    times: int
+    """The number of repeated config changes to one topic that the event stands for; otherwise 1."""
     who: str
     """The node or user that requested the change."""
     request: str
@@ -82,12 +84,15 @@ def history_routes(controllers: Callable[[], ControllerApi], directory: Path | N
         seconds since the Unix epoch, are omitted. With `internal`, events of internal topics are
         included. If no active controller can be reached, the last event says so, and newer events
         may be missing."""
+
+        def is_wanted(entry: Entry) -> bool:
+            return entry.at_ms >= 1_000 * since and (internal or not is_internal(entry))
+
         found = deque[Event](maxlen=EVENTS_MAX)
         reader, wording = open_history(controllers(), directory, TIMEOUT_MS)
         try:
-            async for entry in reader.read():
-                if entry.at_ms >= 1_000 * since and (internal or not is_internal(entry)):
-                    found.append(Event(**wording.entry_json(entry, internal=internal)))
+            async for entry in reader.read_folded(is_wanted):
+                found.append(Event(**wording.entry_json(entry, internal=internal)))
         except UnreachableError:
             is_reported = found and reader.history.outages.unreachable is not None
             if not is_reported:

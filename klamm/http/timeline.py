@@ -18,6 +18,7 @@ from enum import StrEnum
 from itertools import count
 from typing import Any, NamedTuple
 
+from klamm.admin_client.history import folding
 from klamm.admin_client.history.entries import (
     Broker,
     BrokerState,
@@ -26,6 +27,7 @@ from klamm.admin_client.history.entries import (
     Entry,
     Reason,
     ReasonKind,
+    Topic,
     Value,
 )
 from klamm.admin_client.history.node_events import NodeEvent, NodeEventKind, NodeFailures, is_broker
@@ -104,6 +106,8 @@ class _Row(NamedTuple):
     marks: dict[str, Mark]
     """Keyed by node name."""
     json: Json
+    topics: frozenset[Topic]
+    """See `folding.changed_topics`."""
 
 
 @dataclass(slots=True)
@@ -138,6 +142,8 @@ class Timeline:
 
     def add(self, entry: Entry, voters: Collection[str]) -> None:
         """Add an entry. `voters` names the current voters, to decide whom a cut isolates."""
+        if isinstance(entry, Decision) and self._extend_run(entry):
+            return
         if isinstance(entry, Decision) and _is_catch_up(entry):
             entry = self._fold(entry)
         marks = self._marks(entry)
@@ -148,7 +154,8 @@ class Timeline:
             json["new_leader_count"] = len(leaders) - leaders.count(NO_NODE)
             if isinstance(entry.reason, Election):
                 json["epochs"] = entry.reason.epochs.start, entry.reason.epochs.stop - 1
-        insort(self._rows, _Row(entry, marks, json), key=lambda row: row.entry.at_ms)
+        added = _Row(entry, marks, json, folding.changed_topics(entry))
+        insort(self._rows, added, key=lambda row: row.entry.at_ms)
         self._start.voters = voters
         if len(self._rows) > ROWS_MAX:
             self._start.advance(self._rows.pop(0))
@@ -173,6 +180,23 @@ class Timeline:
             }
             for episode, rows in episodes
         ]
+
+    def _extend_run(self, decision: Decision) -> bool:
+        """Merge a repeated config change into its run's row. Returns whether there is such a row.
+
+        The row keeps its id and its time, so it neither moves nor prolongs an episode.
+        """
+        topic = folding.configured_topic(decision)
+        indexes = [index for index, row in enumerate(self._rows) if topic in row.topics]
+        if not indexes:
+            return False
+        row = self._rows[indexes[-1]]
+        if not isinstance(row.entry, Decision) or not folding.continues(row.entry, decision):
+            return False
+        run = folding.merged(row.entry, decision)
+        json = row.json | self._wording.entry_json(run)
+        self._rows[indexes[-1]] = row._replace(entry=run, json=json)
+        return True
 
     def _fold(self, catch_up: Decision) -> Decision:
         """If a recent row says that the same brokers caught up, remove it and merge the two.
@@ -231,8 +255,10 @@ class _Cursor:
         entry = row.entry
         if self.episode is None or self._ends(self.episode, row):
             self.episode = _Episode(entry.at_ms)
+            self._previous_ms = entry.at_ms
+        elif folding.configured_topic(entry) is None:  # A config change is no part of a failover.
+            self._previous_ms = entry.at_ms
         self.episode.has_trouble |= _is_trouble(row)
-        self._previous_ms = entry.at_ms
         if isinstance(entry, NodeEvent):
             self._on_node_event(entry)
         elif isinstance(entry, Notice):

@@ -12,6 +12,7 @@
     reasons       infers why the controller made a decision
     outages       detects quorum outages and measures their duration
     state         builds entries from the log, and remembers which decision set each value
+    folding       merges repeated config changes to one topic into one entry
     wording       turns entries and facts into sentences and JSON
     reader        reads the log from the controllers; the only module that does I/O
 """

@@ -179,6 +179,15 @@ class Election(NamedTuple):
     granting_voters: tuple[Controller, ...]
 
 
+class Repeats(NamedTuple):
+    """The extent of a run of config changes that `folding` has merged into one decision."""
+
+    times: int
+    """The number of decisions in the run, including the first."""
+    last_ms: int
+    """When the last of them was appended, in ms since the Unix epoch."""
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Decision:
     """The changes that the active controller made for one request, or its own election."""
@@ -196,6 +205,18 @@ class Decision:
     """The request name in the log, such as `CreateTopics`. Empty for control records."""
     after: "Decision | None"
     """The earlier decision that led to this decision, if known."""
+    repeats: Repeats | None = None
+    """None unless later decisions have been merged into this one."""
+
+    @property
+    def times(self) -> int:
+        """The number of decisions in the log that this one stands for."""
+        return 1 if self.repeats is None else self.repeats.times
+
+    @property
+    def last_ms(self) -> int:
+        """When the last of those decisions was appended, in ms since the Unix epoch."""
+        return self.at_ms if self.repeats is None else self.repeats.last_ms
 
 
 Entry = Decision | NodeEvent | Notice

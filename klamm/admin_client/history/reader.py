@@ -2,16 +2,17 @@
 
 import asyncio
 import time
-from collections.abc import AsyncIterator, Callable, Iterable, Sequence
-from contextlib import suppress
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Sequence
+from contextlib import aclosing, suppress
 from enum import StrEnum
 from typing import TYPE_CHECKING, NamedTuple
 
 from klamm.admin_client.controllers import ControllerApi, all_pages
 from klamm.admin_client.history.entries import Entry
+from klamm.admin_client.history.folding import Folder
 from klamm.admin_client.history.node_events import NodeEvent, NodeFailures
 from klamm.admin_client.history.state import History
-from klamm.common.errors import HandshakeError, NoMetadataError, UnreachableError
+from klamm.common.errors import HandshakeError, KlammError, NoMetadataError, UnreachableError
 from klamm.common.ids import Offset
 
 if TYPE_CHECKING:  # Generated code takes a tenth of a second to import.
@@ -53,6 +54,14 @@ class _Part(NamedTuple):
     """Consecutive records of the log."""
 
     events: "Sequence[pb.WatchEvent]"
+    is_at_end: bool
+    """Whether there is nothing more to read for now."""
+
+
+class _Batch(NamedTuple):
+    """The entries for a part of the log, and for the node events up to then."""
+
+    entries: list[Entry]
     is_at_end: bool
     """Whether there is nothing more to read for now."""
 
@@ -100,6 +109,35 @@ class Reader:
             UnreachableError: No controller responded in time. The node events and the notice are
                 yielded first. With `follow`, only a failed TLS handshake raises this error.
         """
+        async with aclosing(self._batches(follow=follow)) as batches:
+            async for batch in batches:
+                for entry in batch.entries:
+                    yield entry
+
+    async def read_folded(
+        self, is_wanted: Callable[[Entry], bool], *, follow: bool = False
+    ) -> AsyncIterator[Entry]:
+        """Like `read`, but skip unwanted entries and fold repeated config changes; see `Folder`."""
+        folder = Folder()
+        try:
+            async with aclosing(self._batches(follow=follow)) as batches:
+                async for batch in batches:
+                    now_ms = _monotonic_ms()
+                    for entry in filter(is_wanted, batch.entries):
+                        folder.add(entry, now_ms)
+                    is_live = follow and batch.is_at_end
+                    for entry in folder.take_all(now_ms) if is_live else folder.take_final():
+                        yield entry
+        except KlammError:
+            for entry in folder.take_all(_monotonic_ms()):
+                yield entry
+            raise
+        for entry in folder.take_all(_monotonic_ms()):
+            yield entry
+
+    async def _batches(self, *, follow: bool) -> AsyncGenerator[_Batch, None]:
+        """Yield the entries of `read`. At the end of the log, a batch that may be empty follows at
+        least every POLL_INTERVAL_S."""
         parts = self._parts(follow=follow)
         seen = set[NodeEvent]()
         is_at_end = False
@@ -125,8 +163,7 @@ class Reader:
                     entries += self.history.outages.on_read(
                         round(1_000 * time.time()), is_confirmed=self._confirmed_end is not None
                     )
-                for entry in entries:
-                    yield entry
+                yield _Batch(entries, is_at_end)
                 if has_part:
                     receiving = asyncio.create_task(receive())
         finally:
@@ -244,3 +281,7 @@ class Reader:
         response = await all_pages(self._controllers.describe_topics, request, self._timeout_ms)
         self.history.start_at(offset, response.topics)
         self._next_offset = offset
+
+
+def _monotonic_ms() -> int:
+    return round(1_000 * time.monotonic())

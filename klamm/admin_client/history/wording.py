@@ -159,6 +159,8 @@ class Wording:
             names=self._list(change.subject for change in entry.changes),
             brokers=self._list(reason.brokers),
         )
+        if entry.repeats is not None:
+            text += f" {entry.times:,} times in {_seconds(entry.last_ms - entry.at_ms)}"
         link = template.link
         for caveat in entry.caveats:
             text += _CAVEATS[caveat].text
@@ -266,6 +268,7 @@ class Wording:
             "at_ms": entry.at_ms,
             "what": sentence.text,
             "changes": self.changes(entry, internal=internal),
+            "times": decision.times if decision else 1,
             "who": self.requester(decision) if decision else "",
             "request": decision.request if decision else "",
             "after": after

@@ -46,6 +46,8 @@ function showEpisodes(episodes, nodes) {
   function place(key, create, time, state) {
     const item = previousItems.get(key) ?? listItem(create());
     items.set(key, item);
+    if (item.times && item.times !== state.times) update(item.querySelector("details"), create());
+    item.times = state.times;
     item.classList.toggle("in-outage", Boolean(state.is_outage));
     fill(item.firstChild, nodes.map(node => lane(node, state)));
     fill(item.querySelector("time"), [element("span", time)]);
@@ -55,7 +57,7 @@ function showEpisodes(episodes, nodes) {
   for (const {outage, titles, rows} of episodes) {
     const episodeItems = [], hasTitle = outage || titles.length > 0;
     if (hasTitle)
-      episodeItems.push(place(JSON.stringify([rows[0].id, outage, titles]), () => title(outage, titles), "", {...previousRow, marks: {}}));
+      episodeItems.push(place(JSON.stringify([rows[0].id, outage, titles]), () => title(outage, titles), "", {...previousRow, marks: {}, times: undefined}));
     for (const row of rows)
       episodeItems.push(place(`${row.id} ${row.at_ms}`, () => event(row), hasTitle && row !== rows[0] ? `+${row.elapsed}` : clock(row.at_ms), row));
     episodeItems.forEach((item, index) => item.classList.toggle("first", index === 0));
@@ -63,6 +65,13 @@ function showEpisodes(episodes, nodes) {
   }
   for (const [key, item] of previousItems) if (!items.has(key)) item.remove();
   [...items.values()].forEach((item, index) => list.children[index] === item || list.insertBefore(item, list.children[index] ?? null));
+}
+
+// Repeated config changes update their row, which stays open and keeps the focus.
+function update(details, latest) {
+  const [summary, ...rest] = latest.children;
+  details.firstChild.textContent = summary.textContent;
+  fill(details, [summary, ...rest]);
 }
 
 function listItem(content) {

@@ -60,3 +60,16 @@ def log(
 def told(history: History, *decisions: tuple[str, str, list[records.MetadataRecord]]) -> Decision:
     """The last of these decisions."""
     return list(history.decisions(log(*decisions)))[-1]
+
+
+def configured(topic: str, key: str, value: object) -> records.MetadataRecord:
+    resource = {"resource_type": records.CONFIG_RESOURCE_TYPE_TOPIC, "resource_name": topic}
+    return record(config=resource | {"key": key, "value": str(value)})
+
+
+def altered(
+    topic: str, number: int, user: str = "alice"
+) -> tuple[str, str, list[records.MetadataRecord]]:
+    """One of a series of numbered config changes, which alternate between two keys."""
+    key = ("retention.ms", "segment.ms")[number % 2]
+    return f"User:{user}", "IncrementalAlterConfigs", [configured(topic, key, number)]

@@ -8,11 +8,12 @@ import typer
 
 from klamm.cli.app import run
 from klamm.cli.history import begin_of
-from klamm.common.errors import NoMetadataError, UnreachableError
+from klamm.common.errors import HandshakeError, NoMetadataError, UnreachableError
 from klamm.common.ids import Offset
 from klamm.common.quorum.survey import Survey
 from klamm.v1 import metadata_pb2 as pb
 from klamm.v1 import records_pb2 as records
+from tests.unit.klamm.admin_client.events import altered, broker, log
 from tests.unit.klamm.cli.fake_controllers import HEADER, FakeControllers
 from tests.unit.klamm.common.quorum.views import leaderless
 
@@ -92,12 +93,31 @@ def test_only_events_since_a_time_are_shown(
         "at_ms": 1_052,
         "what": "broker 2 disconnected",
         "changes": ["broker 2: state fenced", "orders-0: leader 2 -> 1, ISR 2,1 -> 1"],
+        "times": 1,
         "who": "controller-3",
         "request": "FenceBroker",
         "after": None,
         "link": "docs/explanation/failover.md#a-broker-dies",
         "election": None,
     }
+
+
+@pytest.mark.parametrize(
+    ("options", "first_times"),
+    [([], 20), (["--follow"], 20), (["--since", "1970-01-01T00:00:05Z"], 15)],
+)
+def test_repeated_config_changes_are_one_event(
+    options: list[str], first_times: int, capsys: pytest.CaptureFixture[str]
+) -> None:
+    decisions = [altered("orders", number) for number in range(20)]
+    decisions.insert(10, ("Controller:1", "FenceBroker", [broker(2, fenced=True)]))
+    controllers = FakeControllers(events=list(log(*decisions)), watch_ends=HandshakeError("ended"))
+    run(["events", *options, "-o", "json", "--controller", "c:1"], controllers.network())
+    events = [json.loads(line) for line in capsys.readouterr().out.splitlines()]
+    assert [(event["request"], event["times"]) for event in events] == [
+        ("IncrementalAlterConfigs", first_times),
+        ("FenceBroker", 1),
+    ]
 
 
 def test_why_has_the_decision_behind_each_value(

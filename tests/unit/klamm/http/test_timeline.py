@@ -12,7 +12,7 @@ from klamm.common.quorum.events import LossReason
 from klamm.http.timeline import GAP_MS, ROWS_MAX, WAITING_GAP_MS, Json, Lane, Mark, Timeline
 from klamm.v1 import metadata_pb2 as pb
 from klamm.v1 import records_pb2 as records
-from tests.unit.klamm.admin_client.events import ID, broker, changed, created, told
+from tests.unit.klamm.admin_client.events import ID, altered, broker, changed, created, log, told
 
 VOTERS = [f"controller-{number}" for number in range(1, 6)]
 
@@ -71,6 +71,29 @@ def test_a_broker_that_rejoins_several_isrs_takes_one_row() -> None:
     (episode,) = draw(*(told(history, ("Broker:1", "AlterPartition", [join])) for join in joins))
     (row,) = episode["rows"]
     assert (row["what"], len(row["changes"])) == ("broker 4 caught up", 2)
+
+
+def test_repeated_config_changes_neither_push_out_a_failover_nor_prolong_it() -> None:
+    changes = [altered(topic, number) for number in range(ROWS_MAX) for topic in ("a", "b")]
+    fencing = "Controller:1", "FenceBroker", [broker(2, fenced=True)]
+    unfencing = "Broker:2", "UnfenceBroker", [broker(2, fenced=False)]
+    decisions = log(fencing, *changes[:3], unfencing, *changes[3:])
+    episodes = draw(*History().decisions(decisions))
+    assert [[row["what"] for row in episode["rows"]] for episode in episodes] == [
+        [
+            "broker 2 disconnected",
+            "alice altered the configs of a 200 times in 399.0 s",
+            "alice altered the configs of b 200 times in 399.0 s",
+        ],
+        ["broker 2 became ready"],
+    ]
+
+
+def test_config_changes_get_a_new_row_once_theirs_has_been_dropped() -> None:
+    first, second = History().decisions(log(altered("a", 0), altered("a", 1)))
+    starts = [NodeEvent(at, "broker-1", NodeEventKind.STARTED) for at in range(1, ROWS_MAX + 1)]
+    last = draw(first, *starts, second)[-1]["rows"][-1]
+    assert (last["at_ms"], last["what"]) == (second.at_ms, "alice altered the configs of a")
 
 
 def test_without_the_log_an_outage_is_drawn_only_while_the_majority_is_lost() -> None:
