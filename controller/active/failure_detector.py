@@ -207,6 +207,16 @@ class FailureDetector:
             given_up_ms = min(given_up_ms, _silent_at_ms(process))
         return max(given_up_ms, self._replaceable_at_ms(process))
 
+    def unresponsive(self, brokers: Brokers, now_ms: int) -> tuple[NodeId, ...]:
+        """Return the sorted ids of the unfenced brokers whose pings and heartbeats have stopped.
+
+        This is only for reports. It needs the same evidence as fencing a single broker, so a busy
+        broker is not included, but it does not wait longer if most brokers fall silent together.
+        """
+        unfenced = (broker for broker in brokers.values() if not broker.fenced)
+        found = (broker for broker in unfenced if _is_unresponsive(self._find(broker), now_ms))
+        return tuple(sorted(broker.broker_id for broker in found))
+
     def is_disconnected(self, broker: BrokerImage) -> bool:
         """Whether the broker died or its pings ended, as opposed to just missing heartbeats."""
         process = self._find(broker)
@@ -321,6 +331,16 @@ def _silent_at_ms(process: _Process) -> int:
     if process.heartbeat_ms is None:
         return process.pings_due_ms
     return max(process.pings_due_ms, process.heartbeat_ms + BROKER_SILENCE_MS)
+
+
+def _is_unresponsive(process: _Process, now_ms: int) -> bool:
+    if process.died_ms is not None:
+        return True
+    return (
+        process.pings.have_ended
+        and now_ms - process.pings_ended_ms > PINGS_REOPEN_MS
+        and not _is_recent(process.heartbeat_ms, BROKER_SILENCE_MS, now_ms)
+    )
 
 
 def _are_most_disconnected(processes: list[_Process], now_ms: int) -> bool:

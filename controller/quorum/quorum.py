@@ -602,6 +602,14 @@ class Quorum:
         """
         self._service.failing_tasks = failing_tasks
 
+    def report_unresponsive_brokers(self, brokers: Callable[[], Sequence[NodeId]]) -> None:
+        """Include the broker ids that this function returns in every description of the quorum.
+
+        DescribeQuorum carries them because only the leader receives heartbeats, whereas any
+        controller answers DescribeCluster.
+        """
+        self._service.unresponsive_brokers = brokers
+
     async def describe(self, timeout_ms: int) -> pb.DescribeQuorumResponse:
         """Describe the quorum as the leader sees it.
 

@@ -5,7 +5,7 @@ failures can the cluster survive? The answers come from the controllers' descrip
 is written to find out. `health_wording` turns them into sentences.
 """
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import StrEnum
 from typing import TYPE_CHECKING
 
@@ -79,6 +79,8 @@ class Writes:
     """The names of the inactive brokers that the rejecting partitions need."""
     out_of_sync: tuple[str, ...] = ()
     """The names of the active brokers whose replicas of those partitions are not in sync."""
+    unresponsive: tuple[str, ...] = ()
+    """The names of the brokers that have stopped responding, but are not fenced yet."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -112,15 +114,31 @@ def assess(quorum: QuorumStatus, cluster: "DescribeClusterResponse | None") -> H
             while dead brokers are not being removed from the ISRs.
     """
     metadata = _metadata(quorum)
+    unresponsive: tuple[str, ...] = ()
     if cluster is not None and metadata.handles_failures:
         writes = _writes(cluster)
-        return Health(metadata, writes, _tolerance(quorum, cluster, writes))
-    writes = Writes(answer=Answer.UNKNOWN, severity=Severity.UNKNOWN)
+        unresponsive = _broker_names(unresponsive_brokers(quorum, cluster))
+        # The ISRs still include those brokers, so they can prove an outage, but not its absence.
+        if not unresponsive or writes.answer is not Answer.YES:
+            writes = replace(writes, unresponsive=unresponsive)
+            return Health(metadata, writes, _tolerance(quorum, cluster, writes))
+    writes = Writes(answer=Answer.UNKNOWN, severity=Severity.UNKNOWN, unresponsive=unresponsive)
     if metadata.answer is Answer.NO:
         tolerance = Tolerance(severity=Severity.WARNING, controllers=0, brokers=0)
     else:
         tolerance = Tolerance(severity=Severity.UNKNOWN, controllers=quorum.can_lose)
     return Health(metadata, writes, tolerance)
+
+
+def unresponsive_brokers(quorum: QuorumStatus, cluster: "DescribeClusterResponse") -> set[int]:
+    """Return the ids of the brokers that have stopped responding, but are not fenced yet."""
+    from klamm.v1.metadata_pb2 import BROKER_STATE_FENCED
+
+    description = quorum.leader_description
+    reported = () if description is None else description.responder_unresponsive_broker_ids
+    # A broker may have been fenced since the quorum was described.
+    unfenced = {row.broker_id for row in cluster.brokers if row.state != BROKER_STATE_FENCED}
+    return unfenced.intersection(reported)
 
 
 def broker_state(broker: "Broker") -> str:

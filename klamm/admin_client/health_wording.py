@@ -87,6 +87,10 @@ def _metadata(metadata: Metadata, quorum: QuorumStatus) -> Iterator[str]:
 
 def _writes(writes: Writes, metadata: Metadata) -> Iterator[str]:
     partitions = writes.partitions
+    if partitions is None and writes.unresponsive:
+        yield _unresponsive(writes.unresponsive)
+        yield "Writes may stall until then."
+        return
     if partitions is None and metadata.handles_failures:
         yield "The active controller has not described the partitions."
     elif partitions is None and metadata.answer is Answer.YES:
@@ -111,11 +115,20 @@ def _writes(writes: Writes, metadata: Metadata) -> Iterator[str]:
         yield "There are no topics yet."
     else:
         yield f"Writes with acks=all work on {_share(partitions.total, partitions.total)}."
+    if writes.unresponsive:
+        yield _unresponsive(writes.unresponsive)
     yield from _bring_back(writes.bring_back)
     if partitions is not None and partitions.offline:
         yield "See `klamm topics describe --unavailable-partitions`."
     elif writes.out_of_sync:
         yield f"Replicas on {listed(writes.out_of_sync, at_most=NAMES_MAX)} have yet to catch up."
+
+
+def _unresponsive(names: Sequence[str]) -> str:
+    subject = listed(names, at_most=NAMES_MAX)
+    if len(names) == 1:
+        return f"{subject} has stopped responding, and will be fenced unless it returns."
+    return f"{subject} have stopped responding, and will be fenced unless they return."
 
 
 def _spare_nodes(tolerance: Tolerance) -> str:

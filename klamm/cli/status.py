@@ -10,7 +10,7 @@ import typer
 
 from klamm.admin_client import health_wording
 from klamm.admin_client.controllers import ControllerApi, all_pages
-from klamm.admin_client.health import Severity, assess
+from klamm.admin_client.health import Severity, assess, unresponsive_brokers
 from klamm.cli import diagnosis, output
 from klamm.cli.brokers import broker_json
 from klamm.cli.connection import Connection, pass_connection
@@ -118,6 +118,7 @@ async def _with_leader(
     assert quorum.leader is not None
     cluster = await controllers.describe_cluster(pb.DescribeClusterRequest(), timeout_ms=timeout_ms)
     behind = {row.node_id: row.records_behind for row in _replicas(quorum) if row.is_reader}
+    unresponsive = unresponsive_brokers(quorum, cluster)
     return {
         "verdict": health_wording.to_json(assess(quorum, cluster), quorum),
         "cluster_id": cluster.header.cluster_id,
@@ -126,7 +127,11 @@ async def _with_leader(
         "offset": cluster.header.offset,
         **_quorum_json(quorum, health_wording.imbalance(cluster, quorum)),
         "brokers": [
-            broker_json(broker) | {"records_behind": behind.get(broker.broker_id)}
+            {
+                **broker_json(broker),
+                "records_behind": behind.get(broker.broker_id),
+                "unresponsive": broker.broker_id in unresponsive,
+            }
             for broker in cluster.brokers
         ],
         "topics": cluster.topic_count,
@@ -152,7 +157,9 @@ def _without_description(
     """Build the same fields as `_with_leader`, if no leader has described the cluster."""
     for node in () if directory is None else cluster_file.read(directory).brokers:
         brokers.setdefault(node.node_id, {"id": node.node_id, "rack": node.rack, "listeners": {}})
-    unknown = dict.fromkeys(("leaders", "replicas", "broker_epoch", "records_behind"))
+    unknown = dict.fromkeys(
+        ("leaders", "replicas", "broker_epoch", "records_behind", "unresponsive")
+    )
     return {
         "verdict": health_wording.to_json(assess(quorum, None), quorum),
         "cluster_id": next((view.cluster_id for view in quorum.survey.views), None),
@@ -256,7 +263,8 @@ def _write_nodes(cluster: dict[str, Any]) -> None:
 def _is_behind(node: dict[str, Any]) -> bool:
     """Whether a node takes part in the cluster, but lacks committed metadata."""
     is_running = node.get("process", Process.RUNNING) is Process.RUNNING
-    takes_part = is_running and not node.get("offline") and node["state"] != "fenced"
+    is_silent = node.get("offline") or node.get("unresponsive")
+    takes_part = is_running and not is_silent and node["state"] != "fenced"
     return takes_part and bool(node["records_behind"])
 
 
@@ -266,6 +274,8 @@ def _status_row(
     label = node["state"]
     if kind == "broker" and node.get("process", Process.RUNNING) is not Process.RUNNING:
         label = node["process"]
+    elif node.get("unresponsive"):
+        label = "unresponsive"
     elif _is_behind(node):
         label += f", metadata {node['records_behind']} records behind"
     if not local:

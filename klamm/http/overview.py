@@ -1,11 +1,11 @@
 """Builds the console's health summary and node tables, marking any values that are unknown."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
 from klamm.admin_client import health_wording
-from klamm.admin_client.health import assess, broker_state
+from klamm.admin_client.health import assess, broker_state, unresponsive_brokers
 from klamm.common.quorum import wording
 from klamm.common.quorum.status import ControllerState, ControllerStatus, QuorumStatus
 from klamm.v1 import metadata_pb2 as pb
@@ -49,7 +49,7 @@ def describe(
         "controllers": [_controller(row) for row in quorum.controllers],
         "notes": [wording.sentence(note) for note in dict.fromkeys(notes)],
         "broker_notes": health_wording.imbalance(cluster, quorum) if is_current else [],
-        "brokers": _brokers(cluster.brokers, processes, is_current=is_current),
+        "brokers": _brokers(cluster, quorum, processes, is_current=is_current),
         "topic_count": None if report is None else cluster.topic_count,
         "topics": None if report is None else report.topics,
     }
@@ -64,11 +64,16 @@ def _controller(row: ControllerStatus) -> Json:
 
 
 def _brokers(
-    registered: Sequence[pb.Broker], processes: Mapping[str, str], *, is_current: bool
+    cluster: pb.DescribeClusterResponse,
+    quorum: QuorumStatus,
+    processes: Mapping[str, str],
+    *,
+    is_current: bool,
 ) -> list[Json]:
     if is_current:
-        return [_broker(broker) for broker in registered]
-    ids = {broker.broker_id for broker in registered}
+        unresponsive = unresponsive_brokers(quorum, cluster)
+        return [_broker(broker, unresponsive) for broker in cluster.brokers]
+    ids = {broker.broker_id for broker in cluster.brokers}
     ids |= {int(name.removeprefix("broker-")) for name in processes if name.startswith("broker-")}
     return [
         {"id": node_id, "state": "unknown", "leads": None, "replicas": None}
@@ -76,10 +81,10 @@ def _brokers(
     ]
 
 
-def _broker(broker: pb.Broker) -> Json:
+def _broker(broker: pb.Broker, unresponsive: set[int]) -> Json:
     return {
         "id": broker.broker_id,
-        "state": broker_state(broker),
+        "state": "unresponsive" if broker.broker_id in unresponsive else broker_state(broker),
         "leads": broker.leader_count,
         "replicas": broker.replica_count,
     }

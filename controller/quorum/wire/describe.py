@@ -31,6 +31,7 @@ def describe(
     no_vote: NoVote | None,
     resigned_brokers: Sequence[NodeId],
     failing_tasks: Sequence[str],
+    unresponsive_brokers: Sequence[NodeId],
     links: Links,
 ) -> pb.DescribeQuorumResponse:
     """Describe the quorum as this controller sees it.
@@ -91,6 +92,7 @@ def describe(
         responder_features=features_to_proto(supported()),
         responder_resigned_broker_ids=resigned_brokers,
         responder_failing_tasks=failing_tasks,
+        responder_unresponsive_broker_ids=unresponsive_brokers,
     )
     if isinstance(role, Leader):
         for row in (*response.current_voters, *response.observers):

@@ -1,6 +1,7 @@
 """With any number of dead nodes, the verdict of `klamm status` agrees with real writes."""
 
 import json
+import re
 from pathlib import Path
 from typing import Any
 
@@ -8,6 +9,7 @@ import pytest
 from confluent_kafka import Producer
 
 from klamm.common.errors import KlammError
+from klamm.testing import Cluster
 from klamm.v1 import admin_pb2 as admin
 from klamm.v1.records_pb2 import CONFIG_RESOURCE_TYPE_TOPIC
 from tests.deadline import PROCESSES_S, until
@@ -47,6 +49,21 @@ def test_the_verdict_agrees_with_real_writes(dead_controllers: int, tmp_path: Pa
         if not has_majority:
             with pytest.raises(KlammError):
                 cluster.do(change_metadata(cluster, FAILURE_MS))
+
+
+def test_brokers_that_freeze_together_are_named_before_they_are_fenced() -> None:
+    settings = {"broker.session.timeout.ms": "600000"}
+    with Cluster(controllers=1, brokers=2, config=settings) as cluster:
+        command = "status", "--controller", cluster.controller_addresses[0]
+
+        def writes() -> Any:
+            return json.loads(klamm(*command, "-o", "json")[1])["verdict"]["writes"]
+
+        with cluster.paused("broker-1"), cluster.paused("broker-2"):
+            until(lambda: writes()["unresponsive"], "a broker to be named")
+            assert writes()["answer"] == "unknown"
+            assert re.search(r"broker-\d +unresponsive", klamm(*command)[1])
+        until(lambda: writes()["answer"] == "yes", "the brokers to return")
 
 
 def check_with_majority(cluster: Running, dead_controllers: int, dead_brokers: int) -> None:

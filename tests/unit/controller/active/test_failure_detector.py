@@ -100,6 +100,27 @@ CASES = {
 }
 
 
+@pytest.mark.parametrize(
+    ("events", "now_ms", "expected"),
+    [
+        pytest.param((), TIMEOUT_MS - 1, (), id="all are busy"),
+        pytest.param(CUT, 850, (), id="heartbeats may only be late"),
+        pytest.param(CUT, 851, (1, 2), id="most are silent"),
+        pytest.param((*CUT, *beats(200, 2_000)), 2_100, (2,), id="one still sends heartbeats"),
+        pytest.param((*CUT, "900: 2 pings begin"), 901, (1,), id="one has returned"),
+        pytest.param(("2000: 1 pings end",), 2_250, (), id="a busy one may be reconnecting"),
+        pytest.param(DEAD, 2, (1,), id="killed"),
+    ],
+)
+def test_when_a_broker_is_reported_as_unresponsive(
+    events: tuple[str, ...], now_ms: int, expected: tuple[int, ...]
+) -> None:
+    detector = after(*events)
+    assert detector.unresponsive(BROKERS, now_ms) == expected
+    fenced = {node_id: replace(broker, fenced=True) for node_id, broker in BROKERS.items()}
+    assert detector.unresponsive(fenced, now_ms) == ()
+
+
 @pytest.mark.parametrize("case", CASES)
 def test_when_a_broker_is_lost(case: str) -> None:
     events, expected_ms = CASES[case]

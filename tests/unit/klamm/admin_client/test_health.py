@@ -101,6 +101,43 @@ def test_a_failing_task_is_reported(task: str, severity: str, writes: str) -> No
     assert verdict[1].startswith(writes)
 
 
+@pytest.mark.parametrize(
+    ("description", "writes", "tolerance"),
+    [
+        pytest.param(
+            HEALTHY,
+            "unknown: Unknown. broker-5 and broker-6 have stopped responding, and will be fenced "
+            "unless they return. Writes may stall until then.",
+            "unknown: Unknown.",
+            id="the metadata looks healthy",
+        ),
+        pytest.param(
+            cluster(5, under_min_isr_partition_count=1, missing_broker_ids=[5]),
+            "outage: Partly. Writes with acks=all fail on 1 of 6 partitions: 1 has too few in-sync "
+            "replicas. broker-6 has stopped responding, and will be fenced unless it returns. "
+            "Bring back broker-5.",
+            "warning: It can lose only 1 controller.",
+            id="a known outage stays one",
+        ),
+        pytest.param(
+            cluster(5, 6, writable_partition_counts={0: 6}),
+            "ok: Yes. Writes with acks=all work on all 6 partitions.",
+            "warning: It can lose only 1 controller.",
+            id="they were fenced in the meantime",
+        ),
+    ],
+)
+def test_unresponsive_brokers(
+    description: pb.DescribeClusterResponse, writes: str, tolerance: str
+) -> None:
+    view = leader(1)
+    assert view.description is not None
+    view.description.responder_unresponsive_broker_ids.extend([5, 6])
+    verdict = answers(description, view)
+    assert verdict[1] == writes
+    assert verdict[2].startswith(tolerance)
+
+
 def test_a_failed_standby_is_a_warning() -> None:
     *_, tolerance = answers(HEALTHY, leader(1, hears=(2,)))
     assert tolerance.startswith("warning: It can lose only 1 broker.")

@@ -45,3 +45,12 @@ def test_the_leader_is_shown_only_while_it_leads(
 def test_the_cause_of_a_failed_request_is_shown(survey: Survey, cause: str) -> None:
     shown = overview.describe(REPORT, combine(survey), {}, "the certificate has expired")
     assert (shown["problem"] or shown["notes"][-1]).startswith(cause)
+
+
+def test_an_unresponsive_broker_is_not_shown_as_active() -> None:
+    view = leader(1)
+    assert view.description is not None
+    view.description.responder_unresponsive_broker_ids.append(7)
+    shown = overview.describe(REPORT, combine(Survey((view,))), {}, None)
+    assert shown["brokers"][0]["state"] == "unresponsive"
+    assert shown["verdict"]["writes"]["unresponsive"] == ("broker-7",)
