@@ -102,11 +102,15 @@ class ControllerApi(Protocol):
 
 def bootstrap_servers_of(brokers: "Iterable[metadata.Broker]", security_protocol: str) -> str:
     """Return the comma-separated host:port of these brokers' listeners with this security
-    protocol."""
+    protocol. Active brokers come first, because a fenced one may accept a request that it cannot
+    forward to the controllers."""
+    from klamm.v1.metadata_pb2 import BROKER_STATE_ACTIVE
+
+    ranked = sorted(brokers, key=lambda broker: broker.state != BROKER_STATE_ACTIVE)
     # Containers have a listener for their network, and another one for the host.
     return ",".join(
         format_address(endpoint.host, endpoint.port)
-        for broker in brokers
+        for broker in ranked
         for endpoint in broker.endpoints
         if endpoint.security_protocol in ("", security_protocol)
     )

@@ -29,6 +29,7 @@ from klamm.common.config.security import PLAIN_TEXT, LinkSecurity
 from klamm.common.errors import (
     CommandError,
     HandshakeError,
+    KlammError,
     NoMetadataError,
     UnreachableError,
 )
@@ -45,6 +46,9 @@ NODE_ID = re.compile(r"[0-9]{1,10}")
 
 FOREVER_S = 10.0**6
 """The timeout of commands that run until Ctrl-C."""
+
+RANKING_TIMEOUT_MS = 2_000
+"""How long to wait for the controllers to say which brokers are active."""
 
 
 class WithoutMajority(Enum):
@@ -315,9 +319,9 @@ async def _check_brokers(network: Network, target: Target) -> None:
 def brokers(
     network: Network, target: Target, timeout_s: float, *, may_be_empty: bool = False
 ) -> "Brokers":
-    """Return the cluster's brokers. If necessary, this asks any controller, except in a container
-    whose own broker is running. With `may_be_empty`, it is not an error if that controller knows no
-    brokers.
+    """Return the cluster's brokers, preferring active ones. If necessary, this asks any controller,
+    except in a container whose own broker is running. With `may_be_empty`, it is not an error if
+    that controller knows no brokers.
 
     Raises:
         UnreachableError: The cluster is down, or the security protocol is wrong.
@@ -327,8 +331,9 @@ def brokers(
 
     if target.bootstrap_servers:
         lookups.run(_check_brokers(network.to(target.security), target))
+        servers = _active_first(network, target)
         return same_cluster.Brokers(
-            target.bootstrap_servers, target.security, target.identity(), timeout_s=timeout_s
+            servers, target.security, target.identity(), timeout_s=timeout_s
         )
 
     if target.is_of_container:
@@ -364,6 +369,36 @@ def brokers(
     if not found.servers:
         raise UnreachableError("The cluster has no brokers yet.")
     return found
+
+
+def _active_first(network: Network, target: Target) -> str:
+    """Return the target's bootstrap servers, with a cut local cluster's active brokers first.
+
+    A broker that is cut off from the controllers may still accept requests, which then time out.
+    Clients skip brokers that are down or paused by themselves, so without a cut, the command saves
+    the time of asking the controllers.
+    """
+    cluster = None if target.directory is None else cluster_file.read(target.directory)
+    if cluster is None or not cluster.cuts:
+        return target.bootstrap_servers
+
+    from klamm.v1 import metadata_pb2 as pb
+
+    network = network.to(target.security, target.identity())
+
+    async def active_ids() -> set[int]:
+        controllers = network.connect(target.controllers)
+        try:
+            listed = await controllers.list_brokers(pb.ListBrokersRequest(), RANKING_TIMEOUT_MS)
+        except KlammError:  # Many requests to brokers work without a majority.
+            return set()
+        finally:
+            await controllers.close()
+        return {row.broker_id for row in listed.brokers if row.state == pb.BROKER_STATE_ACTIVE}
+
+    active = network.run(active_ids())
+    ranked = sorted(cluster.brokers, key=lambda broker: broker.node_id not in active)
+    return ",".join(broker.address for broker in ranked)
 
 
 def _addresses(option: str, text: str) -> tuple[str, ...]:
