@@ -7,13 +7,16 @@ prefetch.
 """
 
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any
+from typing import TYPE_CHECKING, Any, cast
 
 from klamm.common.config.client import security_of
 from klamm.common.config.durations import duration_ms
 from klamm.common.config.security import LinkSecurity
 from klamm.common.config.sources import Given
 from klamm.common.errors import StartError
+
+if TYPE_CHECKING:
+    from confluent_kafka import Message
 
 Warn = Callable[[str, str], None]
 """Called with a setting that has no effect, and with the reason."""
@@ -284,3 +287,15 @@ def security_settings(security: LinkSecurity) -> dict[str, str]:
             "sasl.password": login.password,
         }
     return {key: text for key, text in settings.items() if text}
+
+
+def headers_of(message: "Message") -> list[tuple[str, bytes | None]] | None:
+    """Return a consumed record's headers, or None if one of their names is not UTF-8.
+
+    confluent-kafka offers no way to read any of the headers in that case.
+    """
+    try:
+        # The message class declares wider types, because producers may pass text and dictionaries.
+        return cast("list[tuple[str, bytes | None]]", message.headers() or [])
+    except (UnicodeDecodeError, SystemError):  # Its C code turns the former into the latter.
+        return None

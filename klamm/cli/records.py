@@ -232,13 +232,21 @@ def _message_json(message: "Message") -> dict[str, Any]:
         "timestamp_ms": message.timestamp()[1],
         "key": _text(message.key()),
         "value": _text(message.value()),
-        "headers": [[name, _text(value)] for name, value in _headers(message)],
+        "headers": _headers_json(message),
     }
 
 
-def _headers(message: "Message") -> list[tuple[str, str | bytes | None]]:
-    headers = message.headers() or []
-    return list(headers.items()) if isinstance(headers, dict) else headers
+def _headers_json(message: "Message") -> list[list[str | None]] | None:
+    from klamm.admin_client.librdkafka import headers_of
+
+    headers = headers_of(message)
+    if headers is None:
+        output.note(
+            f"Left out the headers at offset {message.offset()} of {message.topic()}-"
+            f"{message.partition()}: one of their names is not UTF-8."
+        )
+        return None
+    return [[name, _text(value)] for name, value in headers]
 
 
 def _text(value: bytes | str | None) -> str | None:

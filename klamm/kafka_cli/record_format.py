@@ -2,10 +2,10 @@
 
 import struct
 from collections.abc import Callable, Mapping
-from typing import cast
 
 from confluent_kafka import Message
 
+from klamm.admin_client.librdkafka import headers_of
 from klamm.kafka_cli.command import ToolError
 from klamm.kafka_cli.lines import is_true
 
@@ -77,8 +77,9 @@ def _columns(properties: Mapping[str, str]) -> list[Column]:
     between = properties.get("headers.separator", ",").encode()
 
     def headers(message: Message) -> bytes:
-        # The message class declares wider types, because producers may pass text and dictionaries.
-        pairs = cast("list[tuple[str, bytes | None]]", message.headers())
+        pairs = headers_of(message)
+        if pairs is None:
+            return b"UNREADABLE_HEADERS"
         if not pairs:
             return b"NO_HEADERS"
         return between.join([name.encode() + b":" + header(text) for name, text in pairs])

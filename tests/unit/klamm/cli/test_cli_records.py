@@ -1,11 +1,13 @@
 """Records from lines of text, and errors of clients."""
 
+from unittest.mock import Mock
+
 import pytest
 import typer
-from confluent_kafka import KafkaError
+from confluent_kafka import KafkaError, Message
 
 from klamm.admin_client import producer_consumer
-from klamm.cli.records import LINE_BYTES_MAX, _records
+from klamm.cli.records import LINE_BYTES_MAX, _message_json, _records
 from klamm.common.errors import CommandError, UnreachableError
 
 
@@ -38,3 +40,12 @@ def test_the_messages_for_errors_of_clients() -> None:
     refused = producer_consumer.failure(KafkaError(KafkaError.TOPIC_AUTHORIZATION_FAILED))
     assert isinstance(refused, CommandError)
     assert "(TOPIC_AUTHORIZATION_FAILED)" in str(refused)
+
+
+def test_unreadable_headers_are_null_with_a_note(capsys: pytest.CaptureFixture[str]) -> None:
+    message = Mock(Message, headers=Mock(side_effect=SystemError))
+    message.timestamp.return_value = (1, 0)
+    message.value.return_value = b"second"
+    shown = _message_json(message)
+    assert (shown["value"], shown["headers"]) == ("second", None)
+    assert "not UTF-8" in capsys.readouterr().err

@@ -76,3 +76,9 @@ def test_a_commit_of_apache_kafka_4_is_formatted() -> None:
     assert line(b"\0\2\0\1g", b"members") == b""
     with pytest.raises(ToolError, match="Could not read record"):
         line(key, value[:9])
+
+
+def test_a_header_name_that_is_not_utf8_does_not_stop_the_consumer() -> None:
+    message = Mock(Message, value=Mock(return_value=b"v"), headers=Mock(side_effect=SystemError))
+    line = formatter("DefaultMessageFormatter", {"print.headers": "true"})(message)
+    assert line == b"UNREADABLE_HEADERS\tv\n"
