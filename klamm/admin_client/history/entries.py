@@ -142,6 +142,8 @@ class ReasonKind(Enum):
     VOTERS_CHANGED = auto()
     NOT_READY = auto()
     SHUT_DOWN = auto()
+    RESTARTED = auto()
+    """A broker registered again before its previous process had been fenced."""
     LOG_ENDS_REPORTED = auto()
     PREFERRED_REPLICA_IN_SYNC = auto()
     REASSIGNMENT_COMPLETED = auto()

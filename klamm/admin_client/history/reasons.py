@@ -52,6 +52,8 @@ def reason_for(requester: Requester | None, request: str, changes: Sequence[Chan
         case _, "ReportLostReplicas":
             if any(isinstance(change.field, LogEndOf) for change in changes):
                 return Reason(ReasonKind.LOG_ENDS_REPORTED)
+        case _, "RegisterBroker" if _replaces_unfenced_process(changes):
+            return Reason(ReasonKind.RESTARTED, brokers)
         case _, "RegisterBroker" | "UnfenceBroker":
             return _after_state_change(ReasonKind.REQUESTED, brokers)
     return Reason(ReasonKind.REQUESTED, brokers)
@@ -68,6 +70,17 @@ def caveats_of(events: "Sequence[pb.WatchEvent]") -> Iterator[Caveat]:
         yield Caveat.LONGEST_LOG
     if unclean_leaders:
         yield Caveat.UNCLEAN
+
+
+def _replaces_unfenced_process(changes: Sequence[Change]) -> bool:
+    """Whether a registration is the first sign that the broker's previous process has ended."""
+    states = {change.before for change in changes if change.field is Attribute.STATE}
+    if states == {None}:
+        # The log was compacted since the broker last changed state. Only the registration of an
+        # unfenced broker hands its partitions to other leaders.
+        moves = (change for change in changes if change.is_partition_leader_change)
+        return any(change.before != NO_NODE for change in moves)
+    return not states.isdisjoint({BrokerState.ACTIVE, BrokerState.CONTROLLED_SHUTDOWN})
 
 
 def _isr_change_reason(leader: Requester | None, changes: Sequence[Change]) -> Reason:

@@ -81,6 +81,7 @@ _REASONS = {
     ReasonKind.VOTERS_CHANGED: Sentence("the voter set changed"),
     ReasonKind.NOT_READY: Sentence("{who} was not ready"),
     ReasonKind.SHUT_DOWN: Sentence("{brokers} shut down", STOPS),
+    ReasonKind.RESTARTED: Sentence("{who} restarted", RETURNS),
     ReasonKind.LOG_ENDS_REPORTED: Sentence("{who} reported its log end offsets", RECOVERY),
     ReasonKind.PREFERRED_REPLICA_IN_SYNC: Sentence(
         "the preferred replica was back in sync", RETURNS

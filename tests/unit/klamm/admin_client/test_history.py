@@ -360,3 +360,11 @@ def test_a_recovery_shows_the_end_of_each_replica_until_the_next_outage() -> Non
 def test_a_graceful_stop_is_not_called_a_disconnection() -> None:
     shutdown = ("Broker:2", "ControlledShutdown", [broker(2, in_controlled_shutdown=True)])
     assert sentence(told(History(), ORDERS, shutdown, FENCED)) == "broker 2 shut down"
+
+
+@pytest.mark.parametrize("is_state_known", [True, False])
+def test_a_broker_that_registers_before_it_was_fenced_has_restarted(is_state_known: bool) -> None:
+    earlier = [("Broker:2", "UnfenceBroker", [broker(2, fenced=False)])] if is_state_known else []
+    moved = changed(records.PartitionChange(partition=0, leader=1))
+    registered = "Broker:2", "RegisterBroker", [moved, started(2)]
+    assert sentence(told(History(), ORDERS, *earlier, registered)) == "broker 2 restarted"
