@@ -86,7 +86,7 @@ _PROBLEMS = (
     ("UNAVAILABLE: failed to connect.*Connection refused", "connection refused"),
     ("UNAVAILABLE: failed to connect.*(No route to host|is unreachable)", "no route to the host"),
     (
-        "UNAVAILABLE: failed to connect.*(Timeout|timed out|Endpoint closing)",
+        "UNAVAILABLE: failed to connect.*(Timeout|timed out|Endpoint closing|handshaker shutdown)",
         "timed out while connecting",
     ),
     ("UNAVAILABLE: failed to connect.*(Socket closed|reset by peer|Broken pipe)", _CLOSED_AT_ONCE),

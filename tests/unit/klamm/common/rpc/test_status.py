@@ -141,3 +141,11 @@ def test_errors_of_the_connection(
 ) -> None:
     error = grpc.aio.AioRpcError(code, grpc.aio.Metadata(), grpc.aio.Metadata(), details=details)
     assert type(status.from_call(error)) is kind
+
+
+def test_an_abandoned_attempt_to_connect_is_described_in_plain_words() -> None:
+    error = UnreachableError(
+        "UNAVAILABLE: failed to connect to all addresses; last error: "
+        "UNKNOWN: ipv4:172.18.0.2:9093: tcp handshaker shutdown"
+    )
+    assert status.problem(error) == "timed out while connecting"
