@@ -157,7 +157,8 @@ def _metadata(quorum: QuorumStatus) -> Metadata:
         return Metadata(answer=Answer.YES, severity=severity, failing_tasks=failing)
     if quorum.state in (QuorumState.NO_RESPONSE, QuorumState.UNCONFIRMED_LEADER):
         return Metadata(answer=Answer.UNKNOWN, severity=Severity.UNKNOWN)
-    present_count = sum(voter.state is ControllerState.LEADERLESS for voter in quorum.voters)
+    present = (ControllerState.LEADERLESS, ControllerState.UNCONFIRMED)
+    present_count = sum(voter.state in present for voter in quorum.voters)
     return Metadata(
         answer=Answer.NO,
         severity=Severity.OUTAGE,

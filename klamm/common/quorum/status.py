@@ -73,6 +73,8 @@ class ControllerState(StrEnum):
     """The controller's id is in the voter set, but it cannot currently vote."""
     OBSERVER = "observer"
     """The controller is running, but is not in the voter set."""
+    UNCONFIRMED = "unconfirmed"
+    """The controller names a leader, possibly itself, but no majority confirmed one in time."""
     LEADERLESS = "leaderless"
     """The controller responds, but is not following an active controller."""
     UNREACHABLE = "unreachable"
@@ -262,7 +264,7 @@ def combine(survey: Survey, local: LocalControllers | None = None) -> QuorumStat
             state = ControllerState(stopped[node_id])
         else:
             state = _controller_state(
-                node_id, view, confirmation, description, is_voter=node_id in voters
+                node_id, view, confirmation, description, stopped, is_voter=node_id in voters
             )
         controllers.append(
             ControllerStatus(
@@ -391,6 +393,7 @@ def _controller_state(
     view: OwnView | None,
     confirmation: OwnView | None,
     description: "DescribeQuorumResponse | None",
+    stopped: Container[int],
     *,
     is_voter: bool,
 ) -> ControllerState:
@@ -399,12 +402,17 @@ def _controller_state(
     Args:
         confirmation: A report that names a confirmed leader, if there is one.
         description: That leader's description of the quorum, if available.
+        stopped: The ids of the local controllers that are down or paused.
     """
     if confirmation is not None and node_id == confirmation.leader_id:
         return ControllerState.ACTIVE
     if _no_vote(node_id, view, description) is not None:
         return ControllerState.NO_VOTE if is_voter else ControllerState.OBSERVER
-    if view is not None and (confirmation is None or view.leader_id != confirmation.leader_id):
+    if view is not None and confirmation is None:
+        # On an overloaded machine, a working leader may just be slow to get its confirmation.
+        may_have_leader = view.leader_id is not None and view.leader_id not in stopped
+        return ControllerState.UNCONFIRMED if may_have_leader else ControllerState.LEADERLESS
+    if view is not None and confirmation is not None and view.leader_id != confirmation.leader_id:
         return ControllerState.LEADERLESS
     if view is not None and not is_voter:
         return ControllerState.OBSERVER

@@ -87,6 +87,15 @@ CASES = {
         QuorumState.LEADER,
         "active, standby, down",
     ),
+    "the confirmation is slow": (
+        [
+            leader(1, is_confirmed=False),
+            *(follower(node, 1, is_confirmed=False) for node in (2, 3)),
+        ],
+        None,
+        QuorumState.UNCONFIRMED_LEADER,
+        "unconfirmed, unconfirmed, unconfirmed",
+    ),
     "the leader was killed a moment ago": (
         [follower(2, 1)],
         local("down running running"),
@@ -109,7 +118,7 @@ CASES = {
         [leader(1, is_confirmed=False)],
         local("running paused down"),
         QuorumState.NO_MAJORITY,
-        "leaderless, paused, down",
+        "unconfirmed, paused, down",
     ),
     "one is down, and the others are cut off from each other": (
         [],
