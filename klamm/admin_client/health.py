@@ -5,6 +5,7 @@ failures can the cluster survive? The answers come from the controllers' descrip
 is written to find out. `health_wording` turns them into sentences.
 """
 
+from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from enum import StrEnum
 from typing import TYPE_CHECKING
@@ -13,7 +14,7 @@ from klamm.common.quorum.periodic_task import FAILOVER_TASKS
 from klamm.common.quorum.status import ControllerState, QuorumState, QuorumStatus, majority_of
 
 if TYPE_CHECKING:  # Generated code takes a tenth of a second to import.
-    from klamm.v1.metadata_pb2 import Broker, DescribeClusterResponse
+    from klamm.v1.metadata_pb2 import Broker, DescribeClusterResponse, Topic
 
 
 class Answer(StrEnum):
@@ -94,6 +95,9 @@ class Tolerance:
     """None if unknown."""
     bring_back: tuple[str, ...] = ()
     """The names of the missing nodes that the other two answers do not mention."""
+    fragile_topics: tuple[str, ...] = ()
+    """The names of the topics that cannot spare a replica even when all are in sync. Listed only
+    while no replica is out of sync, and only among the topics that were assessed."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,13 +109,16 @@ class Health:
     tolerance: Tolerance
 
 
-def assess(quorum: QuorumStatus, cluster: "DescribeClusterResponse | None") -> Health:
+def assess(
+    quorum: QuorumStatus, cluster: "DescribeClusterResponse | None", topics: "Iterable[Topic]" = ()
+) -> Health:
     """Answer the three questions.
 
     Args:
         quorum: The state of the quorum.
         cluster: A current description of the cluster, or None if there is none. It is ignored
             while dead brokers are not being removed from the ISRs.
+        topics: Some or all of its topics. They matter only if `has_fragile_topics`.
     """
     metadata = _metadata(quorum)
     unresponsive: tuple[str, ...] = ()
@@ -121,13 +128,19 @@ def assess(quorum: QuorumStatus, cluster: "DescribeClusterResponse | None") -> H
         # The ISRs still include those brokers, so they can prove an outage, but not its absence.
         if not unresponsive or writes.answer is not Answer.YES:
             writes = replace(writes, unresponsive=unresponsive)
-            return Health(metadata, writes, _tolerance(quorum, cluster, writes))
+            return Health(metadata, writes, _tolerance(quorum, cluster, writes, topics))
     writes = Writes(answer=Answer.UNKNOWN, severity=Severity.UNKNOWN, unresponsive=unresponsive)
     if metadata.answer is Answer.NO:
         tolerance = Tolerance(severity=Severity.WARNING, controllers=0, brokers=0)
     else:
         tolerance = Tolerance(severity=Severity.UNKNOWN, controllers=quorum.can_lose)
     return Health(metadata, writes, tolerance)
+
+
+def has_fragile_topics(cluster: "DescribeClusterResponse") -> bool:
+    """Whether some partitions have no replica to spare, although all replicas are in sync."""
+    at_min_isr = cluster.writable_partition_counts.get(0, 0)
+    return at_min_isr > 0 and not cluster.under_replicated_partition_count
 
 
 def unresponsive_brokers(quorum: QuorumStatus, cluster: "DescribeClusterResponse") -> set[int]:
@@ -190,7 +203,10 @@ def _writes(cluster: "DescribeClusterResponse") -> Writes:
 
 
 def _tolerance(
-    quorum: QuorumStatus, cluster: "DescribeClusterResponse", writes: Writes
+    quorum: QuorumStatus,
+    cluster: "DescribeClusterResponse",
+    writes: Writes,
+    topics: "Iterable[Topic]",
 ) -> Tolerance:
     active = _active_brokers(cluster)
     brokers = 0
@@ -213,6 +229,15 @@ def _tolerance(
         controllers=quorum.can_lose,
         brokers=brokers,
         bring_back=tuple(name for name in absent if name not in writes.bring_back),
+        fragile_topics=_fragile_topics(topics) if has_fragile_topics(cluster) else (),
+    )
+
+
+def _fragile_topics(topics: "Iterable[Topic]") -> tuple[str, ...]:
+    return tuple(
+        topic.name
+        for topic in topics
+        if any(len(row.replicas) <= topic.min_insync_replicas for row in topic.partitions)
     )
 
 

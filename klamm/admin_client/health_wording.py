@@ -15,6 +15,9 @@ if TYPE_CHECKING:
 NAMES_MAX = 6
 """The most nodes that a sentence names. The JSON lists all of them."""
 
+TOPIC_NAMES_MAX = 3
+"""The most topics that a sentence names."""
+
 
 def to_json(health: Health, quorum: QuorumStatus) -> dict[str, dict[str, Any]]:
     """Return the fields of `health`, adding a `question`, a short `headline` and a `detail` of
@@ -155,6 +158,10 @@ def _tolerance(health: Health) -> Iterator[str]:
         yield f"{_have(partitions.under_replicated)} replicas that are out of sync."
     if partitions.total and not partitions.under_replicated and not partitions.rejecting:
         yield "All replicas are in sync."
+    if fragile := health.tolerance.fragile_topics:
+        names = listed(fragile, at_most=TOPIC_NAMES_MAX)
+        verb = "has" if len(fragile) == 1 else "have"
+        yield f"But {names} {verb} no more replicas than min.insync.replicas."
     yield from _bring_back(health.tolerance.bring_back)
 
 

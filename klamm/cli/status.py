@@ -10,7 +10,7 @@ import typer
 
 from klamm.admin_client import health_wording
 from klamm.admin_client.controllers import ControllerApi, all_pages
-from klamm.admin_client.health import Severity, assess, unresponsive_brokers
+from klamm.admin_client.health import Severity, assess, has_fragile_topics, unresponsive_brokers
 from klamm.cli import diagnosis, output
 from klamm.cli.brokers import broker_json
 from klamm.cli.connection import Connection, pass_connection
@@ -31,6 +31,9 @@ from klamm.local_cluster.processes import cluster_file, state
 
 if TYPE_CHECKING:
     from klamm.v1.quorum_pb2 import ReplicaState
+
+TOPICS_TIMEOUT_MS = 1_000
+"""How long to wait for the topics, without which the verdict only lacks their names."""
 
 COLOURS = {
     Severity.OK: typer.colors.GREEN,
@@ -117,10 +120,17 @@ async def _with_leader(
 
     assert quorum.leader is not None
     cluster = await controllers.describe_cluster(pb.DescribeClusterRequest(), timeout_ms=timeout_ms)
+    topics = []
+    if has_fragile_topics(cluster):
+        with suppress(KlammError):  # The user may not be allowed to describe topics.
+            first_page = await controllers.describe_topics(
+                pb.DescribeTopicsRequest(), TOPICS_TIMEOUT_MS
+            )
+            topics = list(first_page.topics)
     behind = {row.node_id: row.records_behind for row in _replicas(quorum) if row.is_reader}
     unresponsive = unresponsive_brokers(quorum, cluster)
     return {
-        "verdict": health_wording.to_json(assess(quorum, cluster), quorum),
+        "verdict": health_wording.to_json(assess(quorum, cluster, topics), quorum),
         "cluster_id": cluster.header.cluster_id,
         "leader_id": quorum.leader.id,
         "epoch": quorum.epoch,

@@ -1,6 +1,6 @@
 """Builds the console's health summary and node tables, marking any values that are unknown."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
@@ -20,6 +20,8 @@ class Report:
     cluster: pb.DescribeClusterResponse
     topics: list[Json]
     """See `grid.of_topics`."""
+    described_topics: Sequence[pb.Topic] = ()
+    """The topics from which that grid was built."""
 
 
 def describe(
@@ -40,7 +42,8 @@ def describe(
     # An election ends before a request fails, so a short one needs no explanation.
     if failure is not None and leader is None:
         notes.append(wording.problem(quorum, quorum.names))
-    health = assess(quorum, cluster if is_current else None)
+    topics = () if report is None else report.described_topics
+    health = assess(quorum, cluster if is_current else None, topics)
     return {
         "verdict": health_wording.to_json(health, quorum),
         "leader": leader.name if leader is not None and is_current else None,

@@ -181,7 +181,9 @@ class View:
         if self.brokers.identity != ANY_CLUSTER:
             identity = Identity(cluster.header.cluster_id, cluster.header.cluster_uid)
             self.brokers = replace(self.brokers, identity=identity)
-        return overview.Report(cluster, grid.of_topics(topics.topics, cluster.brokers))
+        return overview.Report(
+            cluster, grid.of_topics(topics.topics, cluster.brokers), topics.topics
+        )
 
     def _processes(self) -> dict[str, str] | None:
         """Return running, paused or down for each node, or None if the cluster is not local."""

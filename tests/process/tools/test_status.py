@@ -80,6 +80,7 @@ def check_with_majority(cluster: Running, dead_controllers: int, dead_brokers: i
     cluster.do(change_metadata(cluster, round(1_000 * PROCESSES_S)))
     assert writes["answer"] == ("yes", "partly", "partly", "no")[dead_brokers]
     assert writes["bring_back"] == [f"broker-{number + 1}" for number in range(dead_brokers)]
+    assert tolerance["fragile_topics"] == ([] if dead_brokers else ["strict"])
     assert (tolerance["controllers"], tolerance["brokers"]) == (1 - dead_controllers, 0)
     topics = list(TOPICS)
     failures = failed_writes(cluster, topics[dead_brokers:], round(1_000 * PROCESSES_S))

@@ -189,3 +189,23 @@ def test_no_rebalance_is_promised_to_a_broker_that_has_resigned() -> None:
             "Once the network is repaired, see `kafka-leader-election --help`."
         )
     ]
+
+
+@pytest.mark.parametrize(
+    ("out_of_sync_count", "ending"),
+    [
+        (0, "All replicas are in sync. But pair has no more replicas than min.insync.replicas."),
+        (1, "1 partition has no in-sync replica to spare."),
+    ],
+)
+def test_a_topic_with_too_few_replicas_is_named(out_of_sync_count: int, ending: str) -> None:
+    topics = [
+        pb.Topic(name=name, min_insync_replicas=2, partitions=[pb.Partition(replicas=replicas)])
+        for name, replicas in (("pair", [4, 5]), ("triple", [4, 5, 6]))
+    ]
+    description = cluster(
+        writable_partition_counts={0: 1, 1: 5}, under_replicated_partition_count=out_of_sync_count
+    )
+    quorum = combine(Survey((leader(1),)))
+    verdict = health_wording.to_json(assess(quorum, description, topics), quorum)
+    assert verdict["tolerance"]["detail"].endswith(ending)
