@@ -6,6 +6,7 @@ from typing import Any
 from klamm.admin_client.health import Severity
 from klamm.admin_client.history.entries import INTERNAL
 from klamm.common.ids import NO_NODE
+from klamm.common.prose import counted
 from klamm.v1 import metadata_pb2 as pb
 
 PARTITIONS_MAX = 2_000
@@ -19,8 +20,8 @@ def of_topics(topics: Iterable[pb.Topic], brokers: Iterable[pb.Broker]) -> list[
 
     Each topic has its `name`, `severity`, `partition_count` and first `partitions`. A partition
     maps the id of each broker with a replica to "leader", "in sync", "behind" or "offline".
-    `rejecting` lists the partitions that reject `acks=all` writes, and `is_collapsed` is true for
-    a healthy internal topic.
+    `rejecting` lists the partitions that reject `acks=all` writes. An internal topic `is_collapsed`
+    to its one-line `summary`, because its many partitions would push the history off the screen.
     """
     serving = {broker.broker_id for broker in brokers if broker.state != pb.BROKER_STATE_FENCED}
     ranked = [(_severity(topic), topic.name.startswith(INTERNAL), topic) for topic in topics]
@@ -34,7 +35,8 @@ def of_topics(topics: Iterable[pb.Topic], brokers: Iterable[pb.Broker]) -> list[
             {
                 "name": topic.name,
                 "severity": severity,
-                "is_collapsed": is_internal and severity is Severity.OK,
+                "is_collapsed": is_internal,
+                "summary": _summary(topic),
                 "partition_count": len(topic.partitions),
                 "partitions": [
                     {broker: _state(row, broker, broker in serving) for broker in row.replicas}
@@ -49,6 +51,15 @@ def of_topics(topics: Iterable[pb.Topic], brokers: Iterable[pb.Broker]) -> list[
 def _rejects_writes(topic: pb.Topic, partition: pb.Partition) -> bool:
     needed = min(topic.min_insync_replicas, len(partition.replicas))
     return partition.leader_id == NO_NODE or len(partition.isr) < needed
+
+
+def _summary(topic: pb.Topic) -> str:
+    total = counted(len(topic.partitions), "partition")
+    if rejecting := sum(_rejects_writes(topic, row) for row in topic.partitions):
+        return f"{total}, {rejecting} rejecting writes"
+    if degraded := sum(len(row.isr) < len(row.replicas) for row in topic.partitions):
+        return f"{total}, {degraded} under-replicated"
+    return f"{total}, all in sync"
 
 
 def _severity(topic: pb.Topic) -> Severity:

@@ -1,12 +1,13 @@
 // The partitions of each topic by brokers, as tables. `grid.py` decides the states.
 
-import {button, by, counted, element, fill, heading, symbol, unseen} from "./dom.js";
+import {button, by, element, fill, heading, symbol, unseen} from "./dom.js";
 import {showTopic} from "./topic.js";
 import {showWhy} from "./why.js";
 
 const COLUMNS_MAX = 12;   // More partitions continue in another table, so that a topic wraps.
+const TONES = {ok: "quiet", warning: "warn", outage: "bad"};
 
-const expanded = new Set();   // The healthy internal topics that the user has opened.
+const expanded = new Set();   // The internal topics that the user has opened.
 
 export function showGrid(topics, brokers, topicCount, isCurrent) {
   if (!topics) return fill(by("topics"), [element("p", "unavailable")]);
@@ -18,9 +19,10 @@ export function showGrid(topics, brokers, topicCount, isCurrent) {
   fill(by("topics"), made);
 }
 
-function ofTopic({name, partitions, partition_count, rejecting, is_collapsed}, registered) {
+function ofTopic({name, partitions, partition_count, rejecting, is_collapsed, summary, severity}, registered) {
   const made = element("div", undefined, "topic"), title = element("h3");
   title.append(button(name, `records of ${name}`, () => { showTopic(name) }, "link"));
+  title.firstChild.title = name;   // A long name is cut short, so that all grids start at the same height.
   made.append(title);
   if (is_collapsed) {
     const verb = expanded.has(name) ? "hide" : "show";
@@ -30,7 +32,7 @@ function ofTopic({name, partitions, partition_count, rejecting, is_collapsed}, r
     }));
     made.classList.add("internal");
     if (!expanded.has(name)) {
-      made.append(element("p", `${counted(partition_count, "partition")}, all in sync`, "quiet"));
+      made.append(element("p", summary, TONES[severity]));
       return made;
     }
   }

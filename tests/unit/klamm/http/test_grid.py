@@ -40,7 +40,7 @@ def test_internal_topics_are_last_and_partitions_beyond_the_limit_are_counted() 
     ]
 
 
-def test_problems_come_first_and_only_healthy_internal_topics_are_collapsed() -> None:
+def test_problems_come_first_and_internal_topics_are_collapsed() -> None:
     isrs = {"__healthy": [1, 2, 3], "healthy": [1, 2, 3], "degraded": [1, 2], "__stopped": [1]}
     topics = [pb.Topic(name=name, min_insync_replicas=2) for name in isrs]
     for topic in topics:
@@ -49,8 +49,19 @@ def test_problems_come_first_and_only_healthy_internal_topics_are_collapsed() ->
         (topic["name"], topic["rejecting"], topic["is_collapsed"])
         for topic in grid.of_topics(topics, BROKERS)
     ] == [
-        ("__stopped", [0], False),
+        ("__stopped", [0], True),
         ("degraded", [], False),
         ("healthy", [], False),
         ("__healthy", [], True),
     ]
+
+
+@pytest.mark.parametrize(
+    ("isr", "state"),
+    [([1, 2, 3], "all in sync"), ([1, 2], "1 under-replicated"), ([1], "1 rejecting writes")],
+)
+def test_a_collapsed_topic_is_summarized(isr: list[int], state: str) -> None:
+    topic = pb.Topic(name="__consumer_offsets", min_insync_replicas=2)
+    for in_sync in ([1, 2, 3], isr):
+        topic.partitions.add(leader_id=1, replicas=[1, 2, 3], isr=in_sync)
+    assert grid.of_topics([topic], BROKERS)[0]["summary"] == f"2 partitions, {state}"
