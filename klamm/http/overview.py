@@ -7,8 +7,10 @@ from typing import Any
 from klamm.admin_client import health_wording
 from klamm.admin_client.health import assess, broker_state, unresponsive_brokers
 from klamm.common.quorum import wording
-from klamm.common.quorum.status import ControllerState, ControllerStatus, QuorumStatus
+from klamm.common.quorum.status import ControllerState, ControllerStatus, QuorumState, QuorumStatus
 from klamm.v1 import metadata_pb2 as pb
+
+BROKERS_UNKNOWN = "Only an active controller tracks the brokers. They may still be serving clients."
 
 Json = dict[str, Any]
 
@@ -38,10 +40,12 @@ def describe(
     cluster = pb.DescribeClusterResponse() if report is None else report.cluster
     leader = quorum.leader
     is_current = leader is not None and report is not None and failure is None
-    notes = wording.notes(quorum)
     # An election ends before a request fails, so a short one needs no explanation.
-    if failure is not None and leader is None:
-        notes.append(wording.problem(quorum, quorum.names))
+    is_outage = failure is not None and leader is None
+    notes = _outage_notes(quorum) if is_outage else wording.notes(quorum)
+    broker_notes = health_wording.imbalance(cluster, quorum) if is_current else []
+    if is_outage:
+        broker_notes = [BROKERS_UNKNOWN]
     topics = () if report is None else report.described_topics
     health = assess(quorum, cluster if is_current else None, topics)
     return {
@@ -51,11 +55,20 @@ def describe(
         "problem": None if leader is None else failure,
         "controllers": [_controller(row) for row in quorum.controllers],
         "notes": [wording.sentence(note) for note in dict.fromkeys(notes)],
-        "broker_notes": health_wording.imbalance(cluster, quorum) if is_current else [],
+        "broker_notes": broker_notes,
         "brokers": _brokers(cluster, quorum, processes, is_current=is_current),
         "topic_count": None if report is None else cluster.topic_count,
         "topics": None if report is None else report.topics,
     }
+
+
+def _outage_notes(quorum: QuorumStatus) -> list[str]:
+    """Explain why there is no leader, without repeating the report on which that is based."""
+    explainer = quorum.explainer
+    explained = []
+    if explainer is not None and quorum.state is QuorumState.NO_MAJORITY:
+        explained.append(explainer.id)
+    return [*wording.notes(quorum, explained=explained), wording.problem(quorum, quorum.names)]
 
 
 def _controller(row: ControllerStatus) -> Json:

@@ -5,7 +5,7 @@ controller ids to display names. Nodes and libraries do not know any names, so t
 ids.
 """
 
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 from types import MappingProxyType
 from typing import assert_never
 
@@ -204,8 +204,12 @@ def no_vote(node_id: int, why: NoVote, names: Names = NO_NAMES) -> str:
     assert_never(why.reason)
 
 
-def notes(status: QuorumStatus) -> list[str]:
-    """List details to show after `problem`: network cuts, and who has no vote or no leader."""
+def notes(status: QuorumStatus, *, explained: Container[int] = ()) -> list[str]:
+    """List details to show after `problem`: network cuts, and who has no vote or no leader.
+
+    Args:
+        explained: The ids of controllers whose lack of a leader needs no note.
+    """
     names = status.names
     found = []
     if status.local is not None and status.local.cuts and status.electable:
@@ -213,7 +217,7 @@ def notes(status: QuorumStatus) -> list[str]:
     for row in status.controllers:
         if row.no_vote is not None:
             found.append(no_vote(row.id, row.no_vote, names))
-        elif row.view is not None and row.view.no_leader is not None:
+        elif row.view is not None and row.view.no_leader is not None and row.id not in explained:
             found.append(_own_view(row.id, row.view.no_leader, names))
     working = (ControllerState.ACTIVE, ControllerState.STANDBY)
     hidden = [row for row in status.controllers if row.state in working and not row.view]

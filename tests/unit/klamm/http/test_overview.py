@@ -54,3 +54,10 @@ def test_an_unresponsive_broker_is_not_shown_as_active() -> None:
     shown = overview.describe(REPORT, combine(Survey((view,))), {}, None)
     assert shown["brokers"][0]["state"] == "unresponsive"
     assert shown["verdict"]["writes"]["unresponsive"] == ("broker-7",)
+
+
+def test_a_lost_majority_gets_one_note_and_unknown_brokers_get_a_reason() -> None:
+    shown = overview.describe(REPORT, combine(Survey((leaderless(1, 2, 3),))), {}, "timed out")
+    (note,) = shown["notes"]
+    assert "cannot reach controller-2" in note
+    assert "may still be serving" in shown["broker_notes"][0]
