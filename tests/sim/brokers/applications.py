@@ -52,6 +52,9 @@ THINKS_S_MAX = 0.02
 """Maximum pause between two transactions; so short that one may begin while the last is being
 completed."""
 
+STEADY_PAUSE_S_MAX = 2.5
+"""Maximum pause between two transactions of `SteadyCommitter`; long enough for a failover."""
+
 HASTY = 12
 """Number of transactions of `EarlyAbort`."""
 
@@ -92,6 +95,25 @@ class Transactional(Client):
         )
         key = ApiKey.ADD_PARTITIONS_TO_TXN
         await self.coordinate(TRANSACTIONS_TOPIC, name, key, 3, request, _of_added)
+
+    async def send_offset(
+        self,
+        name: str,
+        producer: ProducerEpoch,
+        group: str,
+        row: TxnOffsetCommitRequestPartition,
+        version: int,
+    ) -> None:
+        """Commit a group's offset of `in` within the transaction."""
+        request = TxnOffsetCommitRequest(
+            transactional_id=name,
+            group_id=group,
+            producer_id=producer.producer_id,
+            producer_epoch=producer.epoch,
+            topics=[TxnOffsetCommitRequestTopic(name=IN, partitions=[row])],
+        )
+        key = ApiKey.TXN_OFFSET_COMMIT
+        await self.coordinate(OFFSETS_TOPIC, group, key, version, request, _of_offsets)
 
     async def end(
         self, name: str, producer: ProducerEpoch, *, is_commit: bool, version: int = 3
@@ -244,16 +266,8 @@ class Application(Transactional):
             committed_offset=last.offset + 1,
             committed_leader_epoch=last.leader_epoch,
         )
-        commit = TxnOffsetCommitRequest(
-            transactional_id=life.name,
-            group_id=self.name,
-            producer_id=producer.producer_id,
-            producer_epoch=producer.epoch,
-            topics=[TxnOffsetCommitRequestTopic(name=IN, partitions=[row])],
-        )
         version = 3 if self._version < 2 else 5
-        key = ApiKey.TXN_OFFSET_COMMIT
-        await self.coordinate(OFFSETS_TOPIC, self.name, key, version, commit, _of_offsets)
+        await self.send_offset(life.name, producer, self.name, row, version)
 
     async def _position(self) -> int:
         topics = [OffsetFetchRequestTopics(name=IN, partition_indexes=[self._index])]
@@ -279,6 +293,34 @@ def _of_offsets(answer: Any) -> Iterable[int]:
 def _of_fetched(answer: Any) -> Iterable[int]:
     (group,) = answer.groups
     return group.error_code, *(row.error_code for topic in group.topics for row in topic.partitions)
+
+
+class SteadyCommitter(Transactional):
+    """Commits small transactions with transaction version 2, until it is stopped.
+
+    Each involves only one group's coordinator, which is often another broker than the transaction
+    coordinator. So it goes on while that one is cut off, whereas an `Application` has to wait.
+    """
+
+    NAME = "steady"
+    GROUPS = "steady-0", "steady-1"
+    is_stopping = False
+
+    async def run(self) -> None:
+        rng = self.world.rng
+        producer = await self.begin(self.NAME)
+        while not self.is_stopping:
+            try:
+                row = TxnOffsetCommitRequestPartition()
+                await self.send_offset(self.NAME, producer, rng.choice(self.GROUPS), row, 5)
+                producer = await self.end(self.NAME, producer, is_commit=True, version=5)
+            except RefusedError as error:
+                if error.code not in FENCED:
+                    raise
+                log = self.world.transaction_log
+                log.check_refusal(self.NAME, producer, error, is_aborting=False)
+                producer = await self.begin(self.NAME)
+            await asyncio.sleep(rng.uniform(0, STEADY_PAUSE_S_MAX))
 
 
 NEVER = b"-1"

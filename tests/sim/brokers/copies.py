@@ -14,6 +14,7 @@ from tests.sim.brokers.applications import (
     EarlyAbort,
     PartitionsAtOnce,
     Reader,
+    SteadyCommitter,
     Writer,
 )
 from tests.sim.brokers.client import Read
@@ -51,9 +52,11 @@ class Copies(Scenario):
             Application(self, partition, 2 * (partition % 2)) for partition in range(PARTITIONS)
         ]
         self.readers = [Reader(world, partition) for partition in range(PARTITIONS)]
+        self._steady = SteadyCommitter(world)
 
     def start(self) -> None:
         world = self.world
+        world.go_on(self._steady.run())
         world.go_on(AbandonedTransaction(world).run())
         world.go_on(EarlyAbort(world).run())
         for index in range(PARTITIONS):
@@ -75,6 +78,7 @@ class Copies(Scenario):
         return f"{commits} transactions committed, {refusals} refusals"
 
     async def judge(self) -> None:
+        self._steady.is_stopping = True
         expected = sorted(
             b"%d %d" % (index, number) for index in range(PARTITIONS) for number in range(COUNT)
         )

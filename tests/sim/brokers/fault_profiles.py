@@ -11,7 +11,9 @@ from functools import partial
 from itertools import takewhile
 from pathlib import Path
 
+from broker.coordination.led_partitions import partition_of
 from broker.replica.disk.checkpoint_files import HIGH_WATERMARKS, decode_saved
+from broker.transactions.coordinator import TRANSACTIONS_TOPIC
 from klamm.common.directory import META_PROPERTIES
 from klamm.common.ids import NodeId
 from klamm.common.log import checkpoint
@@ -19,7 +21,7 @@ from klamm.common.log.record_batch import iter_batches
 from klamm.common.log.records import CorruptBatchError
 from klamm.common.metadata.image import MetadataImage
 from tests.sim import threads
-from tests.sim.brokers.applications import IN
+from tests.sim.brokers.applications import IN, SteadyCommitter
 from tests.sim.brokers.broker import DATA, SimBroker
 from tests.sim.brokers.copies import Copies
 from tests.sim.brokers.groups import GroupScenario
@@ -213,10 +215,6 @@ class Faults(FaultProfile):
         victim = self._victim()
         ends = [*(broker for broker in BROKERS if broker != victim), CLIENTS, *CONTROLLERS]
         self._cut_from(victim, rng.sample(ends, rng.randint(1, len(ends))))
-
-    def _isolate(self) -> None:
-        """A broker loses only the controllers."""
-        self._cut_from(self._victim(), CONTROLLERS, both_ways=1)
 
     def _cut_from(self, victim: NodeId, others: Iterable[NodeId], both_ways: float = 0.7) -> None:
         for other in others:
@@ -530,6 +528,9 @@ class OldLeaders(Disks):
         *("isolate", "isolate", "pause", "pause", "pause", "resume"),
     )
 
+    def _isolate(self) -> None:
+        self._cut_from(self._victim(), CONTROLLERS, both_ways=1)
+
 
 class UnawareLeaders(FaultProfile):
     """Partitions of `in` get new leaders, and the former leader learns of it a round later."""
@@ -638,7 +639,7 @@ class ApplicationFaults(Faults):
     """As Faults; in addition, applications are started a second time, and coordinators are
     replaced while clients still reach them."""
 
-    KINDS: tuple[str, ...] = (*Faults.KINDS, "begin_again", "isolate", "isolate")
+    KINDS: tuple[str, ...] = (*Faults.KINDS, "begin_again", *("isolate_coordinator",) * 3)
 
     def __init__(self, scenario: Scenario) -> None:
         super().__init__(scenario)
@@ -646,6 +647,20 @@ class ApplicationFaults(Faults):
         self._copies = scenario
         self._alone = [0] * PARTITIONS
         """For each application, the last instance that died when no other was alive."""
+
+    def _coordinator(self) -> tuple[int, NodeId]:
+        """The partition and the coordinator of a producer with transaction version 2."""
+        index = partition_of(SteadyCommitter.NAME, PARTITIONS)
+        topic = self.world.controllers.image.topics.named(TRANSACTIONS_TOPIC)
+        assert topic is not None, "the scenario has created it"
+        return index, topic.partitions[index].leader
+
+    def _isolate_coordinator(self) -> None:
+        """The network is repaired, but a transaction coordinator loses the controllers."""
+        self._mend()
+        _, coordinator = self._coordinator()
+        if coordinator in BROKERS:
+            self._cut_from(coordinator, CONTROLLERS, both_ways=1)
 
     def _begin_again(self) -> None:
         """Start another instance. The last one is killed, paused, or goes on beside it."""
@@ -704,13 +719,29 @@ class Crowds(GroupFaults):
 
 
 class OldCoordinators(ApplicationFaults):
-    """One broker after the other loses only the controllers, and is replaced before it knows."""
+    """Transaction coordinators are replaced before they know, while clients still reach them."""
 
-    KINDS = ("isolate_next", "isolate_next", "mend", "move", "move", "begin_again", "resume")
+    KINDS = ("isolate_coordinator", "replace_unnoticed", "mend", "move", "begin_again", "resume")
 
-    def _isolate_next(self) -> None:
+    def _replace_unnoticed(self) -> None:
+        """The former coordinator keeps its session, but gets no metadata for a while."""
+        world = self.world
         self._mend()
-        self._isolate()
+        index, coordinator = self._coordinator()
+        if coordinator in BROKERS:
+            world.brokers[coordinator].hears_metadata = False
+            successor = world.rng.choice([broker for broker in BROKERS if broker != coordinator])
+            move = partial(world.controllers.move_leader, TRANSACTIONS_TOPIC, index, successor)
+            world.go_on(world.operate(move))
+
+    def _mend(self) -> None:
+        super()._mend()
+        for broker in self.world.brokers.values():
+            broker.hears_metadata = True
+
+    def heal(self) -> None:
+        self._mend()
+        super().heal()
 
 
 class Rivals(ApplicationFaults):
