@@ -16,16 +16,21 @@ PROJECT = "klammswitched"
 """The name under which Compose runs the files in the directory `switched`."""
 
 OLD_COMPOSE = """\
-docker() {
-  if [ "$1" != compose ]; then command docker "$@"; return; fi
-  shift
-  docker-compose "${@/#--wait/--detach}"
-  if [[ " $* " = *" --wait "* ]]; then
-    while command docker ps --filter name=klamm- | grep -E 'starting|unhealthy'; do sleep 1; done
-  fi
-}
+export REAL_DOCKER=$(command -v docker)
+WRAPPER=$(mktemp -d)/docker
+cat > $WRAPPER <<'END'
+#!/bin/bash -e
+if [ "$1" != compose ]; then exec "$REAL_DOCKER" "$@"; fi
+shift
+if [[ " $* " != *" --wait "* ]]; then exec docker-compose "$@"; fi
+docker-compose "${@/#--wait/--detach}"
+while "$REAL_DOCKER" ps --filter name=klamm- | grep -E 'starting|unhealthy'; do sleep 1; done
+END
+chmod +x $WRAPPER
+PATH=${WRAPPER%/*}:$PATH
 """
-"""Lets `docker compose` run docker-compose 1.29, which lacks `--wait`."""
+"""Lets `docker compose` run docker-compose 1.29, which lacks `--wait`. A shell function would not
+reach the commands that a page runs in a second terminal."""
 
 
 def has_engine() -> bool:
