@@ -32,7 +32,7 @@ SECTIONS = {
         "events": (_HISTORY, "Show what happened, and who or what caused it."),
         "why": (_HISTORY, "Explain how a topic got its leaders, replicas and configs."),
         "console": ("klamm.cli.console", "Serve the web console."),
-        "verify": ("klamm.cli.verify", "Check that no record is lost while you break nodes."),
+        "verify": ("klamm.cli.verify", "Check that nothing is lost while you break nodes."),
         "sweep": ("klamm.cli.sweep", "Find the faults that break a test."),
         "tour": (
             "klamm.cli.tour",

@@ -19,16 +19,21 @@ from klamm.common.errors import KlammError, UnreachableError
 from klamm.common.net import lookups
 from klamm.common.prose import counted, listed
 from klamm.verify import report
+from klamm.verify.metadata_history import NotChecked
 from klamm.verify.verdict import Acks, Verdict
 
 if TYPE_CHECKING:  # Kafka's messages take a moment to import.
     from klamm.verify.check import Options
+    from klamm.verify.metadata_check import MetadataCheck
     from klamm.verify.topic import Topic
 
 TOPIC_PREFIX = "klamm-verify-"
 
 SEND_INTERVAL_S = 0.04
 """About 150 records per second in six partitions, so that two cores have room for a failover."""
+
+DURATION_S = 3_600
+"""The topic deletes nothing, so a check that somebody has forgotten must not run forever."""
 
 EXIT_STATUS = {Verdict.PASSED: 0, Verdict.FAILED: 4, Verdict.INCONCLUSIVE: 5}
 """Statuses 1 to 3 keep their usual meanings, so a script cannot mistake a typo for data loss."""
@@ -45,13 +50,13 @@ def add_to(app: typer.Typer) -> None:
 def verify(
     connection: Connection,
     duration_s: Annotated[
-        float | None,
+        float,
         typer.Option(
             "--duration",
             min=0.1,
-            help="Send records for this many seconds. [default: until Ctrl-C]",
+            help="Send records for this many seconds, or until Ctrl-C.",
         ),
-    ] = None,
+    ] = DURATION_S,
     acks: Annotated[
         Acks,
         typer.Option("--acks", help="The acknowledgements to wait for. `all` uses idempotence."),
@@ -61,16 +66,18 @@ def verify(
         typer.Option(
             "--recovery-timeout",
             min=5,
-            help="How many seconds to wait at the end for a partition to recover.",
+            help="How many seconds to wait at the end for the cluster to recover.",
         ),
     ] = 60,
     format_: OutputOption = Output.TABLE,
 ) -> None:
-    """Check that no record is lost while you kill, pause or disconnect nodes.
+    """Check that no record or metadata is lost while you kill, pause or disconnect nodes.
 
-    This command produces and consumes numbered records in a new topic, and reports every
-    interruption. At the end, it rereads the topic and looks for lost, duplicated and reordered
-    records. It deletes the topic only if the check passed. It also works against Apache Kafka.
+    This command produces and consumes numbered records in a new topic, makes numbered changes to
+    that topic's configs, and reports every interruption. At the end, it rereads every in-sync
+    replica. It looks for lost, duplicated and reordered records, damaged copies, lost changes and
+    stale reads. It deletes the topic only if the check passed. Against Apache Kafka, it checks only
+    the records.
 
     Exit status: 0 passed, 4 failed, 5 inconclusive; 1, 2 or 3 if the check could not start.
 
@@ -91,7 +98,7 @@ def verify(
     with output.tolerating_closed(sys.stderr):
         if result.verdict is Verdict.PASSED:
             _delete_topic(topic, connection.timeout_s)
-        else:
+        elif not result.is_topic_lost:
             output.note(f"Not deleting topic {topic.name}, so that you can inspect it.")
     raise typer.Exit(EXIT_STATUS[result.verdict])
 
@@ -120,25 +127,26 @@ def _create_topic(connection: Connection) -> "Topic":
 
 
 async def _run(
-    connection: Connection, topic: "Topic", options: "Options", duration_s: float | None
+    connection: Connection, topic: "Topic", options: "Options", duration_s: float
 ) -> report.Report:
     from klamm.cli.verify_session import Session
     from klamm.verify.check import Check
 
     async with AsyncExitStack() as cleanup:
         try:
-            controllers = await _connect_to_controllers(connection, topic, cleanup)
+            controllers, metadata = await _connect_to_controllers(connection, topic, cleanup)
         except KlammError as error:
-            output.note(f"Quorum outages will not be timed. {error}")
+            output.note(f"Metadata will not be checked, nor quorum outages timed. {error}")
             controllers = None
-        check = Check(topic, options, controllers)
+            metadata = NotChecked(str(error).rstrip("."))
+        check = Check(topic, options, controllers, metadata)
         return await Session(check, duration_s, start_timeout_s=connection.timeout_s).run()
 
 
 async def _connect_to_controllers(
     connection: Connection, topic: "Topic", cleanup: AsyncExitStack
-) -> ControllerApi:
-    """Return a client that has just completed a linearizable read.
+) -> "tuple[ControllerApi, MetadataCheck | NotChecked]":
+    """Return a client that has just completed a linearizable read, and the check of the metadata.
 
     Raises:
         KlammError: The controllers cannot be reached, reject the user, or are not Klamm's.
@@ -147,7 +155,7 @@ async def _connect_to_controllers(
 
     brokers = topic.brokers
     if not brokers.identity.cluster_uid:  # Apache Kafka has none.
-        raise UnreachableError("That needs Klamm's controllers.")
+        raise UnreachableError("The cluster has no Klamm controllers.")
     network = connection.network.to(brokers.security, brokers.identity)
     addresses: Sequence[str] = connection.target.controllers
     if not addresses:
@@ -162,7 +170,28 @@ async def _connect_to_controllers(
             f"Cannot reach {listed(unreachable)}, so the quorum may seem to be down when it is "
             "not. For containers, pass the published ports of all controllers to --controller."
         )
-    return controllers
+    try:
+        if status.leader is not None and status.leader.view is None:
+            raise UnreachableError("The active controller cannot be reached.")
+        return controllers, await _metadata_check(topic, addresses, connection.timeout_ms, cleanup)
+    except KlammError as error:
+        output.note(f"Metadata will not be checked. {error}")
+        return controllers, NotChecked(str(error).rstrip("."))
+
+
+async def _metadata_check(
+    topic: "Topic", addresses: Sequence[str], timeout_ms: int, cleanup: AsyncExitStack
+) -> "MetadataCheck":
+    """Raises KlammError if the user cannot change the topic's configs at these controllers."""
+    from klamm.common.controller_client.client import ControllerClient
+    from klamm.common.rpc.transport import Transport
+    from klamm.verify.metadata_check import MetadataCheck
+
+    transport = Transport(topic.brokers.security.tls)
+    client = ControllerClient(addresses, transport=transport, expected=topic.brokers.identity)
+    metadata = MetadataCheck(topic, await cleanup.enter_async_context(client))
+    await metadata.check_access(timeout_ms)
+    return metadata
 
 
 def _delete_topic(topic: "Topic", timeout_s: float) -> None:

@@ -1,25 +1,30 @@
-"""Runs a check: sends traffic to every partition until stopped, then looks for lost records."""
+"""Runs a check: sends traffic to every partition until stopped, then looks for losses."""
 
 import asyncio
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 
 from klamm.admin_client.controllers import ControllerApi
 from klamm.common.clock import SystemClock
 from klamm.verify import quorum_probe
 from klamm.verify.availability import Availability
+from klamm.verify.metadata_check import MetadataCheck
+from klamm.verify.metadata_history import NotChecked
 from klamm.verify.producer import NumberedProducer
 from klamm.verify.reader import PartitionReader
 from klamm.verify.report import QUORUM, Incident, Report, Subject
 from klamm.verify.topic import Topic
-from klamm.verify.verdict import Acks, Findings, History, NotJudged, PartitionResult
+from klamm.verify.verdict import Acks, History, NotJudged, PartitionResult
 
 WRITE_THRESHOLD_MS = 500
 """A shorter pause in a partition's writes counts as an interruption only if the leader changed."""
 
 INCIDENTS_MAX = 1_000
 """The report keeps this many of the latest interruptions that have ended."""
+
+_NO_METADATA_CHECK = NotChecked("It was not requested")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -28,7 +33,7 @@ class Options:
     send_interval_s: float
     """The time between two records of a partition. It is also the resolution of pauses."""
     recovery_timeout_s: float
-    """How long the final read of a partition may make no progress."""
+    """How long the final read of a partition, or of the metadata, may make no progress."""
 
 
 class PartitionCheck:
@@ -48,8 +53,8 @@ class PartitionCheck:
         self.reader = PartitionReader(topic, partition, self.history, controllers)
         self.producer_errors: list[str] = []
         """Why the producer had to be replaced, since `Check.take_producer_errors` was called."""
-        self.outcome: Findings | NotJudged | None = None
-        """None until the final read has ended."""
+        self.is_finished = False
+        """Whether the final read has ended."""
         self._options = options
         self._now_ms = now_ms
         self._producer = NumberedProducer(
@@ -67,7 +72,7 @@ class PartitionCheck:
         return bool(self.history.acknowledged and self.history.consumed)
 
     async def run(self, stop: asyncio.Event) -> None:
-        """Send and consume records until `stop` is set, then set `outcome`."""
+        """Send and consume records until `stop` is set, then reread the partition."""
         try:
             async with asyncio.TaskGroup() as tasks:
                 consuming = tasks.create_task(self.reader.consume(self.availability.on_leader))
@@ -78,18 +83,20 @@ class PartitionCheck:
                 self.availability.on_finished()
         finally:
             await self._producer.close()
-        self.outcome = await self.reader.reread(self._options.recovery_timeout_s, self._on_marker)
+        await self.reader.reread(self._options.recovery_timeout_s, self._on_marker)
+        self.is_finished = True
 
     def _on_marker(self, broker_id: int) -> None:
         self.availability.on_success(self._now_ms(), broker_id)
         self.availability.on_finished()
 
     def result(self, now_ms: int) -> PartitionResult:
-        interrupted = NotJudged(self.reader.obstacle or "The final read was interrupted")
+        not_judged = NotJudged(self.reader.obstacle or "The final read was interrupted")
         return PartitionResult(
             partition=self.partition,
             history=self.history,
-            outcome=self.outcome or interrupted,
+            outcome=self.reader.findings or not_judged,
+            replicas=self.reader.replicas.all,
             longest_pause_ms=self.availability.longest_pause_ms(now_ms),
         )
 
@@ -101,10 +108,19 @@ class Check:
     """
 
     def __init__(
-        self, topic: Topic, options: Options, controllers: ControllerApi | None = None
+        self,
+        topic: Topic,
+        options: Options,
+        controllers: ControllerApi | None = None,
+        metadata: MetadataCheck | NotChecked = _NO_METADATA_CHECK,
     ) -> None:
-        """With `controllers`, which must have just responded, quorum outages are timed too."""
+        """
+        Args:
+            controllers: If given, quorum outages are timed too. They must have just responded.
+            metadata: The check of the metadata to run alongside, or why there is none.
+        """
         self.stop = asyncio.Event()
+        self.metadata = metadata
         self._topic = topic
         self.options = options
         self._controllers = controllers
@@ -137,14 +153,24 @@ class Check:
         """Send traffic until `stop` is set. Return when every final read has ended."""
         async with asyncio.TaskGroup() as tasks:
             probing = tasks.create_task(self._probe_quorum())
-            await asyncio.wait([tasks.create_task(each.run(self.stop)) for each in self.partitions])
+            running = [tasks.create_task(each.run(self.stop)) for each in self.partitions]
+            if isinstance(self.metadata, MetadataCheck):
+                await self.metadata.run(self.stop, self.options.recovery_timeout_s)
+                if self.metadata.findings().is_topic_lost:  # It cannot recover.
+                    for partition, task in zip(self.partitions, running, strict=True):
+                        partition.reader.obstacle = "The topic is gone"
+                        task.cancel()
+            await asyncio.wait(running)
             probing.cancel()
 
     async def _probe_quorum(self) -> None:
-        if self._controllers is not None:
-            quorum = self._availability[QUORUM]
-            name = self._topic.name
-            await quorum_probe.probe(self._controllers, name, quorum, self.elapsed_ms, self.stop)
+        if self._controllers is None:
+            return
+        if isinstance(self.metadata, MetadataCheck):
+            read = partial(self.metadata.probe, self._controllers)
+        else:
+            read = partial(quorum_probe.read, self._controllers, self._topic.name)
+        await quorum_probe.probe(read, self._availability[QUORUM], self.elapsed_ms, self.stop)
 
     def take_ended(self) -> list[Incident]:
         """Return the interruptions that have ended since the previous call."""
@@ -180,10 +206,12 @@ class Check:
         self.take_ended()
         now_ms = self.elapsed_ms()
         quorum = self._availability.get(QUORUM)
+        metadata = self.metadata
         return Report(
             topic=self._topic.name,
             acks=self.options.acks,
             partitions=[check.result(now_ms) for check in self.partitions],
+            metadata=metadata if isinstance(metadata, NotChecked) else metadata.findings(),
             incidents=[*self._incidents, *self.ongoing()],
             longest_quorum_pause_ms=None if quorum is None else quorum.longest_pause_ms(now_ms),
         )

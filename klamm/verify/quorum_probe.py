@@ -5,7 +5,7 @@ A linearizable read succeeds only if a majority confirms the leader (Raft disser
 """
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 
 from klamm.admin_client.controllers import ControllerApi
 from klamm.common.errors import KlammError
@@ -22,7 +22,7 @@ get past a frozen standby, which is not an outage."""
 
 
 async def read(
-    controllers: ControllerApi, topic: str, timeout_ms: int
+    controllers: ControllerApi, topic: str, timeout_ms: int = READ_TIMEOUT_MS
 ) -> metadata.DescribeTopicsResponse:
     """Describe `topic` with a linearizable read.
 
@@ -35,8 +35,7 @@ async def read(
 
 
 async def probe(
-    controllers: ControllerApi,
-    topic: str,
+    read_once: Callable[[], Awaitable[metadata.DescribeTopicsResponse]],
     availability: Availability,
     now_ms: Callable[[], int],
     stop: asyncio.Event,
@@ -44,7 +43,7 @@ async def probe(
     """Read repeatedly and update `availability`, until a read succeeds after `stop` is set."""
     while True:
         try:
-            leader_id = (await read(controllers, topic, READ_TIMEOUT_MS)).header.leader_id
+            leader_id = (await read_once()).header.leader_id
         except KlammError:
             pass  # It is reported as a pause.
         else:

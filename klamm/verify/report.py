@@ -7,7 +7,20 @@ from typing import Any, Final, Literal, NamedTuple
 
 from klamm.common.prose import listed
 from klamm.verify.availability import Interruption, State
-from klamm.verify.verdict import Acks, Findings, NotJudged, PartitionResult, Verdict, decide
+from klamm.verify.metadata_history import MetadataFindings, NotChecked
+from klamm.verify.number_set import NumberSet
+from klamm.verify.replicas import Fault, Replica, ReplicaState
+from klamm.verify.verdict import (
+    Acks,
+    Findings,
+    NotJudged,
+    PartitionResult,
+    Verdict,
+    judge_metadata,
+    judge_records,
+    judge_replica,
+    worst,
+)
 
 QUORUM: Final = "quorum"
 
@@ -17,6 +30,29 @@ Subject = int | Literal["quorum"]
 RANGES_SHOWN_MAX = 3
 """How many ranges of lost records the text lists for a partition. The JSON lists all of them."""
 
+_FAULTS = {
+    Fault.DAMAGED: "served damaged records",
+    Fault.DIFFERENT: "served other records than the leader",
+    Fault.REFUSED: "refused to serve its copy, as a broker does when it finds damage or "
+    "loses the controllers",
+}
+
+_WHY_NOT_READ = {
+    ReplicaState.DOWN: "is down",
+    ReplicaState.OUT_OF_SYNC: "is not in sync",
+    ReplicaState.UNREAD: "is in sync but could not be read up to the marker",
+}
+
+_METADATA_REMARKS = {
+    Verdict.FAILED: "The metadata check failed.",
+    Verdict.INCONCLUSIVE: "The metadata could not be judged.",
+}
+
+_REPLICA_REMARKS = {
+    Verdict.FAILED: "An in-sync replica is damaged or differs.",
+    Verdict.INCONCLUSIVE: "An in-sync replica could not be verified.",
+}
+
 
 class Incident(NamedTuple):
     """An interruption, together with what was interrupted."""
@@ -24,19 +60,35 @@ class Incident(NamedTuple):
     subject: Subject
     interruption: Interruption
 
+    @property
+    def is_delay(self) -> bool:
+        """Whether this is a pause in a partition's writes that ended without a leader change."""
+        has_ended = self.interruption.state is State.ENDED
+        return self.subject != QUORUM and has_ended and self.interruption.leader_change is None
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Report:
     topic: str
     acks: Acks
     partitions: Sequence[PartitionResult]
+    metadata: MetadataFindings | NotChecked
     incidents: Sequence[Incident]
     longest_quorum_pause_ms: int | None
     """None if the quorum was not probed."""
 
     @property
     def verdict(self) -> Verdict:
-        return decide(self.partitions, self.acks)
+        records = (judge_records(result, self.acks) for result in self.partitions)
+        return worst([*records, self.replica_verdict, judge_metadata(self.metadata)])
+
+    @property
+    def replica_verdict(self) -> Verdict:
+        return worst(judge_replica(replica) for _, replica in _replicas(self.partitions))
+
+    @property
+    def is_topic_lost(self) -> bool:
+        return isinstance(self.metadata, MetadataFindings) and self.metadata.is_topic_lost
 
 
 class _Totals(NamedTuple):
@@ -72,7 +124,7 @@ def summary(report: Report) -> list[str]:
     pauses = f"Longest pause: {_seconds(totals.longest_pause_ms)} for writes"
     if report.longest_quorum_pause_ms is not None:
         pauses += f", {_seconds(report.longest_quorum_pause_ms)} for the quorum"
-    lines = list(_problems(report.partitions))
+    lines = [*_problems(report.partitions), *_replica_problems(report.partitions)]
     if totals.acknowledged:
         lines.append(f"{pauses}.")
     ongoing = [
@@ -84,7 +136,14 @@ def summary(report: Report) -> list[str]:
         lines.append("The quorum was still not answering when the check ended.")
     if report.acks is Acks.LEADER and (totals.duplicated or totals.reordered):
         lines.append("With acks=1, duplicated and reordered records do not fail the check.")
+    if replicas := [replica for _, replica in _replicas(report.partitions)]:
+        intact = sum(replica.state is ReplicaState.INTACT for replica in replicas)
+        lines.append(f"{intact} of {len(replicas)} replicas read and found intact.")
+    return [*lines, *_describe_metadata(report.metadata), _verdict_line(report, totals)]
 
+
+def _verdict_line(report: Report, totals: _Totals) -> str:
+    """The verdict with the counts of records, and its other causes, if it has any."""
     judged = sum(isinstance(result.outcome, Findings) for result in report.partitions)
     counts = (
         f"{totals.lost:,} lost, {totals.duplicated:,} duplicated, {totals.reordered:,} reordered"
@@ -93,8 +152,63 @@ def summary(report: Report) -> list[str]:
         counts = "but no partition could be judged"
     elif judged < len(report.partitions):
         counts += f"; only {judged} of {len(report.partitions)} partitions could be judged"
-    verdict = report.verdict.name
-    return [*lines, f"{verdict}: {totals.acknowledged:,} records acknowledged, {counts}."]
+    sentences = [
+        f"{report.verdict.name}: {totals.acknowledged:,} records acknowledged, {counts}.",
+        _REPLICA_REMARKS.get(report.replica_verdict),
+        _METADATA_REMARKS.get(judge_metadata(report.metadata)),
+    ]
+    return " ".join(filter(None, sentences))
+
+
+def _describe_metadata(metadata: MetadataFindings | NotChecked) -> Iterator[str]:
+    if isinstance(metadata, NotChecked):
+        yield f"Metadata was not checked: {metadata.reason}."
+        return
+    if metadata.is_topic_lost:
+        yield "The controllers no longer have the topic: it was lost, or somebody deleted it."
+    elif metadata.lost:
+        yield f"The quorum lost these metadata changes: {_ranges_text(metadata.lost)}."
+    if metadata.not_judged is not None:
+        yield f"Could not read the metadata at the end: {metadata.not_judged}."
+    yield (
+        f"{metadata.acknowledged:,} metadata changes acknowledged, {len(metadata.lost):,} lost, "
+        f"{metadata.stale_reads:,} stale reads."
+    )
+
+
+def _replicas(results: Sequence[PartitionResult]) -> Iterator[tuple[int, Replica]]:
+    """Each replica with its partition. If a partition was not judged, that already explains why its
+    replicas were not read, so only those with a fault are included."""
+    for result in results:
+        for replica in result.replicas:
+            if isinstance(result.outcome, Findings) or replica.fault is not None:
+                yield result.partition, replica
+
+
+def _replica_problems(results: Sequence[PartitionResult]) -> Iterator[str]:
+    faults = []
+    not_read = []
+    for partition, replica in _replicas(results):
+        broker = f"broker {replica.broker_id}"
+        if replica.fault is not None:
+            faults.append((partition, f"{broker} {_FAULTS[replica.fault]}{_sequel(replica)}"))
+        if replica.state in _WHY_NOT_READ:
+            not_read.append((partition, f"{broker}, which {_WHY_NOT_READ[replica.state]}"))
+    for names, fault in by_reason(faults):
+        yield f"In {names}, {fault}."
+    for names, broker in by_reason(not_read):
+        yield f"Did not read {names} on {broker}."
+
+
+def _sequel(replica: Replica) -> str:
+    """What became of a replica after its fault."""
+    if replica.violates:
+        return ", and stayed in the ISR"
+    if replica.state is ReplicaState.INTACT:
+        return ". Its copy was intact when it was read again"
+    if replica.state is ReplicaState.OUT_OF_SYNC:
+        return ". The cluster has removed it from the ISR"
+    return ""
 
 
 def _problems(results: Sequence[PartitionResult]) -> Iterator[str]:
@@ -114,12 +228,8 @@ def describe_findings(findings: Findings) -> str:
     """List a partition's lost, duplicated and reordered records. Empty if it has none."""
     parts = []
     if findings.lost:
-        ranges = [
-            f"#{span[0]}" if len(span) == 1 else f"#{span[0]} to #{span[-1]}"
-            for span in findings.lost.ranges
-        ]
         parts.append(
-            f"{len(findings.lost):,} lost ({listed(ranges, at_most=RANGES_SHOWN_MAX)}), "
+            f"{len(findings.lost):,} lost ({_ranges_text(findings.lost)}), "
             f"of which {findings.lost_after_consumed:,} had already been consumed"
         )
     if findings.duplicated:
@@ -129,16 +239,34 @@ def describe_findings(findings: Findings) -> str:
     return "; ".join(parts)
 
 
+def _ranges_text(numbers: NumberSet) -> str:
+    ranges = [
+        f"#{span[0]}" if len(span) == 1 else f"#{span[0]} to #{span[-1]}" for span in numbers.ranges
+    ]
+    return listed(ranges, at_most=RANGES_SHOWN_MAX)
+
+
 def describe_incidents(incidents: Iterable[Incident]) -> Iterator[str]:
-    """One sentence for each incident, except that partitions that have stopped share one."""
+    """One sentence for each incident. Partitions that have stopped share one, and so do partitions
+    that have resumed with the same leader."""
     stopped = []
-    for subject, interruption in incidents:
-        if interruption.state is State.ENDED:
+    delays = []
+    for incident in incidents:
+        subject, interruption = incident
+        if incident.is_delay:
+            delays.append(incident)
+        elif interruption.state is State.ENDED:
             yield _describe_ended(subject, interruption)
         elif isinstance(subject, int):
             stopped.append(subject)
         else:
             yield "The quorum stopped answering."
+    if delays:
+        partitions = sorted({int(incident.subject) for incident in delays})
+        longest = _seconds(max(incident.interruption.duration_ms for incident in delays))
+        duration = longest if len(delays) == 1 else f"up to {longest}"
+        names = partition_names(partitions).capitalize()
+        yield f"{names} accepted no writes for {duration}, without a leader change."
     if stopped:
         yield f"{partition_names(stopped).capitalize()} stopped accepting writes."
 
@@ -184,6 +312,7 @@ def as_json(report: Report) -> dict[str, Any]:
         **_totals(report.partitions)._asdict(),
         "longest_quorum_pause_ms": report.longest_quorum_pause_ms,
         "partitions": [_partition_json(result) for result in report.partitions],
+        "metadata": _metadata_json(report.metadata),
         "interruptions": [
             {"partition": subject, **_interruption_json(interruption)}
             for subject, interruption in incidents
@@ -197,13 +326,35 @@ def as_json(report: Report) -> dict[str, Any]:
     }
 
 
+def _metadata_json(metadata: MetadataFindings | NotChecked) -> dict[str, Any]:
+    if isinstance(metadata, NotChecked):
+        unknown = ("acknowledged", "lost", "lost_ranges", "stale_reads", "topic_lost", "not_judged")
+        return {**dict.fromkeys(unknown), "not_checked": metadata.reason}
+    return {
+        "acknowledged": metadata.acknowledged,
+        "lost": len(metadata.lost),
+        "lost_ranges": _ranges_json(metadata.lost),
+        "stale_reads": metadata.stale_reads,
+        "topic_lost": metadata.is_topic_lost,
+        "not_judged": metadata.not_judged,
+        "not_checked": None,
+    }
+
+
+def _ranges_json(numbers: NumberSet) -> list[list[int]]:
+    return [[span[0], span[-1]] for span in numbers.ranges]
+
+
 def _partition_json(result: PartitionResult) -> dict[str, Any]:
-    shown = {"partition": result.partition, **_totals([result])._asdict()}
+    replicas = [
+        {"broker": replica.broker_id, "state": replica.state, "fault": replica.fault}
+        for replica in result.replicas
+    ]
+    shown = {"partition": result.partition, **_totals([result])._asdict(), "replicas": replicas}
     if isinstance(result.outcome, NotJudged):
         unknown = ("lost", "lost_after_consumed", "duplicated", "reordered", "lost_ranges")
         return {**shown, **dict.fromkeys(unknown), "not_judged": result.outcome.reason}
-    ranges = [[span[0], span[-1]] for span in result.outcome.lost.ranges]
-    return {**shown, "lost_ranges": ranges, "not_judged": None}
+    return {**shown, "lost_ranges": _ranges_json(result.outcome.lost), "not_judged": None}
 
 
 def _interruption_json(interruption: Interruption) -> dict[str, Any]:

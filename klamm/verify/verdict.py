@@ -1,14 +1,16 @@
-"""Decides whether a cluster kept its records.
+"""Decides whether a cluster kept its records, and combines all results into the verdict.
 
 The records of each partition are numbered 0, 1, 2, and so on. A `History` holds what the clients
 observed during the run, and an `Audit` compares it with one read of the whole partition.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
 
+from klamm.verify.metadata_history import MetadataFindings, NotChecked
 from klamm.verify.number_set import NumberSet
+from klamm.verify.replicas import Replica
 
 
 class Acks(StrEnum):
@@ -21,9 +23,9 @@ class Acks(StrEnum):
 class Verdict(StrEnum):
     PASSED = "passed"
     FAILED = "failed"
-    """A violation was proven in at least one partition."""
+    """A violation was proven in a partition, in one of its replicas, or in the metadata."""
     INCONCLUSIVE = "inconclusive"
-    """No violation was proven, but a partition was not judged, or acknowledged no record."""
+    """No violation was proven, but something could not be judged, or acknowledged nothing."""
 
 
 @dataclass(slots=True)
@@ -69,6 +71,7 @@ class PartitionResult:
     partition: int
     history: History
     outcome: Findings | NotJudged
+    replicas: Sequence[Replica]
     longest_pause_ms: int
 
 
@@ -107,12 +110,34 @@ class Audit:
         )
 
 
-def decide(results: Iterable[PartitionResult], acks: Acks) -> Verdict:
-    """Combine the results of all partitions. One proven violation outweighs everything else."""
-    verdict = Verdict.PASSED
-    for result in results:
-        if isinstance(result.outcome, Findings) and result.outcome.violates(acks):
-            return Verdict.FAILED
-        if isinstance(result.outcome, NotJudged) or not result.history.acknowledged:
-            verdict = Verdict.INCONCLUSIVE
-    return verdict
+def judge_records(result: PartitionResult, acks: Acks) -> Verdict:
+    """The verdict on the log of one partition's leader."""
+    if isinstance(result.outcome, NotJudged):
+        return Verdict.INCONCLUSIVE
+    if result.outcome.violates(acks):
+        return Verdict.FAILED
+    return Verdict.PASSED if result.history.acknowledged else Verdict.INCONCLUSIVE
+
+
+def judge_replica(replica: Replica) -> Verdict:
+    """The verdict on one replica. One that is down or out of sync promises nothing, and passes."""
+    if replica.violates:
+        return Verdict.FAILED
+    return Verdict.PASSED if replica.is_settled else Verdict.INCONCLUSIVE
+
+
+def judge_metadata(metadata: MetadataFindings | NotChecked) -> Verdict:
+    """The verdict on the metadata. If it was not checked, the records decide alone."""
+    if isinstance(metadata, NotChecked):
+        return Verdict.PASSED
+    if metadata.violates:
+        return Verdict.FAILED
+    if metadata.not_judged is not None or not metadata.acknowledged:
+        return Verdict.INCONCLUSIVE
+    return Verdict.PASSED
+
+
+def worst(verdicts: Iterable[Verdict]) -> Verdict:
+    """Combine verdicts. One proven violation outweighs everything else."""
+    order = (Verdict.PASSED, Verdict.INCONCLUSIVE, Verdict.FAILED)
+    return max(verdicts, key=order.index, default=Verdict.PASSED)

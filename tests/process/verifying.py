@@ -48,6 +48,16 @@ class Verifier:
         acknowledged, _ = next_progress()
         until(lambda: next_progress()[1] > acknowledged, "more records")
 
+    def wait_for_changes(self, count: int) -> None:
+        """Wait until `count` more metadata changes have been acknowledged."""
+
+        def acknowledged() -> int:
+            start = len(self.stderr.read_text())
+            return int(self.wait_for(r"(\d+) metadata changes", start=start)[1])
+
+        wanted = acknowledged() + count
+        until(lambda: acknowledged() >= wanted, "more metadata changes")
+
     def press_ctrl_c(self) -> None:
         self.process.send_signal(signal.SIGINT)
 

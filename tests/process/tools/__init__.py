@@ -3,6 +3,8 @@
 test_command_line.py           `klamm up` and all other commands
 test_producers.py              Klamm's own producers
 test_verify.py                 the verdicts of `klamm verify`
+test_verify_metadata.py        its checks of the quorum
+test_verify_replicas.py        its checks of each replica
 test_rest.py                   the REST API
 test_silent_brokers.py         commands and APIs when a broker does not respond
 test_console.py                the web console, in a browser

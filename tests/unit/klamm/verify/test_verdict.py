@@ -5,9 +5,17 @@ from dataclasses import replace
 
 import pytest
 
-from klamm.verify.availability import Interruption, State
-from klamm.verify.report import QUORUM, Incident, Report, as_json, summary
+from klamm.verify.availability import Interruption, LeaderChange, State
+from klamm.verify.metadata_history import MetadataFindings, NotChecked
+from klamm.verify.number_set import NumberSet
+from klamm.verify.replicas import Fault, Replica, ReplicaState
+from klamm.verify.report import QUORUM, Incident, Report, as_json, describe_incidents, summary
 from klamm.verify.verdict import Acks, Audit, History, NotJudged, PartitionResult
+
+METADATA = MetadataFindings(
+    acknowledged=9, lost=NumberSet(), stale_reads=0, is_topic_lost=False, not_judged=None
+)
+METADATA_LINE = "9 metadata changes acknowledged, 0 lost, 0 stale reads."
 
 
 def partition(acknowledged: str, consumed: str, log: str | None) -> PartitionResult:
@@ -20,12 +28,19 @@ def partition(acknowledged: str, consumed: str, log: str | None) -> PartitionRes
     audit = Audit(history)
     audit.read(map(int, log or ""))
     outcome = NotJudged("There is no leader") if log is None else audit.findings()
-    return PartitionResult(partition=0, history=history, outcome=outcome, longest_pause_ms=1_500)
+    return PartitionResult(
+        partition=0, history=history, outcome=outcome, replicas=(), longest_pause_ms=1_500
+    )
 
 
 def report(*partitions: PartitionResult, acks: Acks = Acks.ALL) -> Report:
     return Report(
-        topic="t", acks=acks, partitions=partitions, incidents=[], longest_quorum_pause_ms=None
+        topic="t",
+        acks=acks,
+        partitions=partitions,
+        metadata=METADATA,
+        incidents=[],
+        longest_quorum_pause_ms=None,
     )
 
 
@@ -73,6 +88,7 @@ def test_the_summary_names_the_lost_records() -> None:
     assert summary(report(partition("0123456", "012", "046"))) == [
         "Partition 0: 4 lost (#1 to #3 and #5), of which 2 had already been consumed.",
         "Longest pause: 1.50 s for writes.",
+        METADATA_LINE,
         "FAILED: 7 records acknowledged, 4 lost, 0 duplicated, 0 reordered.",
     ]
 
@@ -82,6 +98,7 @@ def test_an_unknown_loss_is_not_reported_as_zero() -> None:
     assert summary(report(offline)) == [
         "Could not judge partition 0: There is no leader.",
         "Longest pause: 1.50 s for writes.",
+        METADATA_LINE,
         "INCONCLUSIVE: 2 records acknowledged, but no partition could be judged.",
     ]
     verdict = summary(report(offline, partition("0", "", "0")))[-1]
@@ -91,9 +108,116 @@ def test_an_unknown_loss_is_not_reported_as_zero() -> None:
 def test_the_summary_says_which_pauses_never_ended() -> None:
     ongoing = Interruption(state=State.ONGOING, start_ms=0, duration_ms=1_500)
     incidents = [Incident(0, ongoing), Incident(QUORUM, ongoing)]
-    assert summary(replace(report(partition("0", "", None)), incidents=incidents))[-3:-1] == [
+    assert summary(replace(report(partition("0", "", None)), incidents=incidents))[-4:-2] == [
         "Writes to partition 0 had not resumed when the check ended.",
         "The quorum was still not answering when the check ended.",
+    ]
+
+
+@pytest.mark.parametrize(
+    ("metadata", "verdict", "line"),
+    [
+        (METADATA, "passed", METADATA_LINE),
+        (NotChecked("No access"), "passed", "Metadata was not checked: No access."),
+        (
+            replace(METADATA, lost=NumberSet([range(5, 8)])),
+            "failed",
+            "The quorum lost these metadata changes: #5 to #7.",
+        ),
+        (
+            replace(METADATA, stale_reads=2, not_judged="No majority"),
+            "failed",
+            "9 metadata changes acknowledged, 0 lost, 2 stale reads.",
+        ),
+        (
+            replace(METADATA, is_topic_lost=True),
+            "failed",
+            "The controllers no longer have the topic: it was lost, or somebody deleted it.",
+        ),
+        (
+            replace(METADATA, not_judged="No majority"),
+            "inconclusive",
+            "Could not read the metadata at the end: No majority.",
+        ),
+        (
+            replace(METADATA, acknowledged=0),
+            "inconclusive",
+            "0 metadata changes acknowledged, 0 lost, 0 stale reads.",
+        ),
+    ],
+)
+def test_the_metadata_counts_toward_the_verdict(
+    metadata: MetadataFindings | NotChecked, verdict: str, line: str
+) -> None:
+    result = replace(report(partition("0", "0", "0")), metadata=metadata)
+    assert result.verdict == verdict
+    assert line in summary(result)
+    assert ("The metadata" in summary(result)[-1]) == (verdict != "passed")
+
+
+@pytest.mark.parametrize(
+    ("replica", "verdict", "line"),
+    [
+        (
+            Replica(broker_id=2, state=ReplicaState.DOWN),
+            "passed",
+            "Did not read partition 0 on broker 2, which is down.",
+        ),
+        (
+            Replica(broker_id=2, state=ReplicaState.OUT_OF_SYNC, fault=Fault.DAMAGED),
+            "passed",
+            (
+                "In partition 0, broker 2 served damaged records. "
+                "The cluster has removed it from the ISR."
+            ),
+        ),
+        (
+            Replica(broker_id=2, state=ReplicaState.INTACT, fault=Fault.DAMAGED),
+            "passed",
+            (
+                "In partition 0, broker 2 served damaged records. "
+                "Its copy was intact when it was read again."
+            ),
+        ),
+        (
+            Replica(broker_id=2, state=ReplicaState.UNREAD),
+            "inconclusive",
+            (
+                "Did not read partition 0 on broker 2, "
+                "which is in sync but could not be read up to the marker."
+            ),
+        ),
+        (
+            Replica(broker_id=2, state=ReplicaState.DAMAGED, fault=Fault.DAMAGED),
+            "inconclusive",
+            "In partition 0, broker 2 served damaged records.",
+        ),
+        (
+            Replica(
+                broker_id=2, state=ReplicaState.DIFFERENT, fault=Fault.DIFFERENT, violates=True
+            ),
+            "failed",
+            "In partition 0, broker 2 served other records than the leader, and stayed in the ISR.",
+        ),
+    ],
+)
+def test_each_replica_counts_toward_the_verdict(replica: Replica, verdict: str, line: str) -> None:
+    result = report(replace(partition("0", "0", "0"), replicas=[replica]))
+    assert result.verdict == verdict
+    assert summary(result)[0] == line
+    assert ("An in-sync replica" in summary(result)[-1]) == (verdict != "passed")
+
+
+def test_pauses_without_a_leader_change_share_a_sentence() -> None:
+    pause = Interruption(state=State.ENDED, start_ms=0, duration_ms=600)
+    incidents = [
+        Incident(0, pause),
+        Incident(1, replace(pause, leader_change=LeaderChange(1, 2))),
+        Incident(2, replace(pause, duration_ms=800)),
+    ]
+    assert list(describe_incidents(incidents)) == [
+        "Partition 1 accepted no writes for 0.60 s; broker 2 took over from broker 1.",
+        "Partitions 0 and 2 accepted no writes for up to 0.80 s, without a leader change.",
     ]
 
 
