@@ -26,8 +26,9 @@ from typing import Any
 
 from controller.active.decisions import DecisionLog
 from controller.quorum.quorum import CONFIRM_MS, Quorum
-from controller.server.freshness import Freshness
+from controller.server.freshness import Freshness, check_consistency, no_metadata
 from klamm.common.config.security import AuthorizerConfig
+from klamm.common.ids import Offset
 from klamm.common.metadata.image import MetadataImage
 from klamm.common.security.acls import Acls, Authorizer
 from klamm.v1 import metadata_pb2 as pb
@@ -40,6 +41,12 @@ _WITHOUT_LEADER = (
 
 _READ_STREAMS = frozenset(
     f"/klamm.v1.MetadataService/{name}" for name in ("Watch", "WatchPartitions", "Backup")
+)
+
+_WITHOUT_READ_INDEX = (
+    pb.CONSISTENCY_LEVEL_LOCAL,
+    pb.CONSISTENCY_LEVEL_BOUNDED,
+    pb.CONSISTENCY_LEVEL_EXACT,
 )
 
 _QUORUM_CHANGES = frozenset(
@@ -62,14 +69,28 @@ class CurrentAcls:
     async def catch_up(self, method: str, request: Any) -> None:
         """Wait until the image is as new as this call requires.
 
+        The caller may have no rights at all. So it cannot make this wait for longer than
+        CONFIRM_MS, and the errors do not reveal where the log ends.
+
         Raises:
             BadRequestError: The request's consistency is invalid.
             UnreachableError: The image was not new enough in time. Another controller may respond.
         """
         if method.startswith(_WITHOUT_LEADER) or getattr(request, "allow_stale", False):
             return
-        linearizable = pb.Consistency(timeout_ms=CONFIRM_MS)
-        await self._freshness.catch_up(getattr(request, "consistency", linearizable))
+        asked = getattr(request, "consistency", pb.Consistency())
+        check_consistency(asked)
+        timeout_ms = min(asked.timeout_ms or CONFIRM_MS, CONFIRM_MS)
+        # The ACLs after a read index are new enough for any offset that has been committed.
+        needs_read_index = asked.level not in _WITHOUT_READ_INDEX
+        if needs_read_index or max(asked.min_offset, asked.offset) > self._applied:
+            await self._freshness.catch_up(pb.Consistency(timeout_ms=timeout_ms))
+        elif self._applied == 0:
+            raise no_metadata(self._quorum)
+
+    @property
+    def _applied(self) -> Offset:
+        return self._metadata.image.provenance.offset
 
     async def catch_up_with_stream(self, method: str) -> None:
         """Wait until the image includes every record that a stream can have read.
@@ -80,7 +101,7 @@ class CurrentAcls:
             UnreachableError: The image was not new enough in time.
         """
         committed = self._quorum.high_watermark
-        if method in _READ_STREAMS and self._metadata.image.provenance.offset < committed:
+        if method in _READ_STREAMS and self._applied < committed:
             await self._freshness.catch_up(
                 pb.Consistency(level=pb.CONSISTENCY_LEVEL_BOUNDED, min_offset=committed)
             )

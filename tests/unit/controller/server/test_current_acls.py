@@ -380,6 +380,7 @@ async def test_a_bounded_read_is_authorized_at_its_offset(
         min_offset=node.quorum.high_watermark + 1,
         timeout_ms=min(DEADLINE_MS, 60_000),
     )
+    node.unfetched.append(awaited)
     node.log.wait_applied = AsyncMock(side_effect=lambda *_: node.fetch(awaited))  # type: ignore[method-assign]
     assert await read(node, "ListTopics", pb.ListTopicsRequest(consistency=bounded)) is expected
 
@@ -438,3 +439,14 @@ async def test_a_whole_controller_confirms_its_acls_before_it_denies_a_call(tmp_
         cluster.running[1]._quorum.read_index = AsyncMock(side_effect=UnreachableError("cut off"))
         assert await outcome(metadata.ListAcls(pb.ListAclsRequest())) is UNAVAILABLE
         assert await outcome(metadata.ListAcls(pb.ListAclsRequest(consistency=LOCAL))) is DENIED
+
+
+async def test_a_user_without_rights_cannot_wait_for_an_offset(tmp_path: Path) -> None:
+    async with secured(tmp_path, 1) as cluster:
+        metadata: Any = MetadataServiceStub(cluster.channel("guest"))
+        for far_ahead in (
+            pb.Consistency(level=pb.CONSISTENCY_LEVEL_BOUNDED, min_offset=10**9),
+            pb.Consistency(level=pb.CONSISTENCY_LEVEL_EXACT, offset=10**9),
+        ):
+            request = pb.ListAclsRequest(consistency=far_ahead)
+            assert await outcome(metadata.ListAcls(request)) is DENIED
