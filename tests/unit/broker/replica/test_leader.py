@@ -369,13 +369,19 @@ def test_writes_wait_for_a_follower_that_was_caught_up_unless_it_is_throttled_or
     assert state.high_watermark == (20 if is_awaited else 30)
 
 
-def test_writes_do_not_wait_for_a_returning_follower_until_it_has_caught_up_again() -> None:
+@pytest.mark.parametrize("misses_records", ["before it is fenced", "while it is fenced"])
+def test_writes_do_not_wait_for_a_returning_follower_until_it_has_caught_up_again(
+    misses_records: str,
+) -> None:
     """It may take a while to reconnect, or reach only the controllers."""
     without_three = {ME: 11, TWO: 12}
     state, _ = fetch(epoch_state(), THREE, 10)
     image = led_image((1, 2), partition_epoch=8)
+    if misses_records == "before it is fenced":
+        state = append(state, 20)
     state, _ = leader.on_metadata(state, image, 2, NOW_MS, without_three)
-    state, _ = leader.on_appended(state, Offset(20), NOW_MS, without_three)
+    if misses_records == "while it is fenced":
+        state, _ = leader.on_appended(state, Offset(20), NOW_MS, without_three)
     state, _ = fetch(state, TWO, 20, active=without_three)
 
     state, _ = fetch(append(state, 30), TWO, 30)
