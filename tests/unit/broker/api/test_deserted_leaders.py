@@ -61,6 +61,16 @@ async def test_a_leader_without_controllers_serves_while_all_replicas_follow_it(
     assert row(refusal(cut_off, 1)).error_code == ErrorCode.NOT_LEADER_OR_FOLLOWER
 
 
+async def test_followers_with_a_long_fetch_wait_are_not_taken_for_gone(tmp_path: Path) -> None:
+    replicas = Replicas(tmp_path, replica_fetch_wait_max_ms="5000")
+    replicas.publish(partition_image())
+    replicas.in_session = False
+    for node_id in (TWO, THREE):
+        follow(replicas, node_id, 0)
+    replicas.clock.now_ms += 5_000
+    assert not fetched_row(fetch_from(replicas, 0, wait_ms=0)).error_code
+
+
 async def test_waiting_requests_are_refused_when_the_contact_is_lost(cut_off: Replicas) -> None:
     for node_id in (TWO, THREE):
         follow(cut_off, node_id, 0)
