@@ -52,8 +52,9 @@ def load(root: Path) -> dict[str, Result]:
 
 
 def _result(fields: dict[str, Any]) -> Result:
-    recorded_load = fields["load"] and Load(**fields["load"])
-    return Result(**fields | {"outcome": Outcome(fields["outcome"]), "load": recorded_load})
+    fields["outcome"] = Outcome(fields["outcome"])
+    fields["load"] = fields["load"] and Load(**fields["load"])
+    return Result(**fields)
 
 
 def save(root: Path, results: Mapping[str, Result]) -> None:
