@@ -5,13 +5,13 @@ Each group id or transactional id is hashed to a partition of `__consumer_offset
 when a request first needs it.
 
 A broker that is cut off from the cluster would send clients to an old coordinator forever. So it
-does not name itself if it may have been replaced. If it has no coordinator to name and no session
-with the controllers, it also closes the connection, which makes the client ask another broker.
+does not name itself if it may have been replaced, and closes the connection, which makes the client
+ask another broker.
 """
 
 from collections.abc import Awaitable
 
-from broker.api import auto_create
+from broker.api import auto_create, cut_off
 from broker.api.context import BrokerServices, LastAnswerError, RequestContext
 from broker.api.declaration import DESCRIBE, Api, Caller, Rule
 from broker.coordination.led_partitions import partition_of
@@ -59,10 +59,19 @@ def _answer(
     keys = request.coordinator_keys if is_batched else [request.key]
     found = [_coordinator(services, context, request.key_type, key) for key in keys]
     response = FindCoordinatorResponse(coordinators=found) if is_batched else _unbatched(found[0])
-    is_missing = any(row.error_code == ErrorCode.COORDINATOR_NOT_AVAILABLE for row in found)
-    if is_missing and not services.replicas.in_session():
+    refused = (row.key for row in found if row.error_code)
+    if any(_may_be_replaced(services, request.key_type, key) for key in refused):
         raise LastAnswerError(response)
     return response
+
+
+def _may_be_replaced(services: BrokerServices, key_type: int, key: str) -> bool:
+    """Whether this broker is the coordinator by its own metadata, but may have been replaced."""
+    topic = services.image.topics.named(TOPICS.get(key_type, ""))
+    if topic is None:
+        return False
+    index = partition_of(key, len(topic.partitions))
+    return cut_off.may_have_lost(services.replicas, [(topic.name, index)])
 
 
 def _unbatched(one: Coordinator) -> FindCoordinatorResponse:
@@ -85,10 +94,8 @@ def _coordinator(
     topic = image.topics.named(name)
     if topic is None:
         return _none(key, ErrorCode.COORDINATOR_NOT_AVAILABLE, f"{name} is being created")
-    index = partition_of(key, len(topic.partitions))
-    leader = topic.partitions[index].leader
-    replica = services.replicas.partition(name, index)
-    if leader == services.node_id and replica is not None and replica.may_be_replaced:
+    leader = topic.partitions[partition_of(key, len(topic.partitions))].leader
+    if leader == services.node_id and _may_be_replaced(services, key_type, key):
         why = "this broker has no session with the controllers, and may have been replaced"
         return _none(key, ErrorCode.COORDINATOR_NOT_AVAILABLE, why)
     broker = image.brokers.get(leader)

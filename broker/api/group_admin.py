@@ -20,6 +20,7 @@ from broker.api.declaration import (
     Rule,
     on_name,
 )
+from broker.api.group_refusals import confirm
 from broker.groups.assignors import NOTHING, Partitions, by_topic
 from broker.groups.classic import ClassicGroup
 from broker.groups.consumer import ConsumerGroup
@@ -278,19 +279,19 @@ async def delete(
     return DeleteGroupsResponse(
         results=[
             DeletableGroupResult(
-                group_id=groups_name, error_code=await _delete(services, groups_name)
+                group_id=groups_name, error_code=await _delete(services, context, groups_name)
             )
             for groups_name in dict.fromkeys(request.groups_names)
         ]
     )
 
 
-async def _delete(services: BrokerServices, group_id: str) -> ErrorCode:
+async def _delete(services: BrokerServices, context: RequestContext, group_id: str) -> ErrorCode:
     try:
         partition = services.groups.partitions.of(group_id)
         entry = partition.groups.get(group_id)
         if entry is None or entry.group.members:
-            await partition.confirm()
+            await confirm(services, context, group_id)
             return ErrorCode.GROUP_ID_NOT_FOUND if entry is None else ErrorCode.NON_EMPTY_GROUP
         partition.delete(entry, partition.places(entry))
         await partition.wait_until_committed(entry, None)

@@ -32,14 +32,14 @@ def confirming(handle: Handler, also_final: frozenset[ErrorCode] = frozenset()) 
         except ApiError as error:
             if error.code not in final:
                 raise
-            return _confirm_and_raise(services, request.group_id, error)
+            return _confirm_and_raise(services, context, request.group_id, error)
         if isinstance(response, Future):
             # The request was accepted, and waits for its commit or for the other members.
             return response
         if isinstance(response, Awaitable):
             return wait_and_confirm(services, context, request.group_id, response)
         if is_final(context, response):
-            return _confirm_and_return(services, request.group_id, response)
+            return _confirm_and_return(services, context, request.group_id, response)
         return response
 
     async def wait_and_confirm(
@@ -49,20 +49,46 @@ def confirming(handle: Handler, also_final: frozenset[ErrorCode] = frozenset()) 
             response = await pending
         except ApiError as error:
             if error.code in final:
-                await services.groups.partitions.of(group_id).confirm()
+                await confirm(services, context, group_id)
             raise
         if is_final(context, response):
-            await services.groups.partitions.of(group_id).confirm()
+            await confirm(services, context, group_id)
         return response
 
     return handle_and_confirm
 
 
-async def _confirm_and_return(services: BrokerServices, group_id: str, response: Answer) -> Answer:
-    await services.groups.partitions.of(group_id).confirm()
+async def confirm(services: BrokerServices, context: RequestContext, group_id: str) -> None:
+    """Confirm that this broker coordinates the group. All pieces of a request share one attempt, or
+    a single request could cause thousands of writes or timeouts.
+
+    Raises:
+        ApiError: As `LedPartitions.of` and `CoordinatedPartition.confirm`.
+    """
+    partition = services.groups.partitions.of(group_id)
+    results = context.connection.confirmations
+    if results is None:
+        results = {}
+    if partition not in results:
+        try:
+            await partition.confirm()
+        except ApiError as error:
+            results[partition] = error
+        else:
+            results[partition] = None
+    if (failure := results[partition]) is not None:
+        raise ApiError(failure.code, failure.message)
+
+
+async def _confirm_and_return(
+    services: BrokerServices, context: RequestContext, group_id: str, response: Answer
+) -> Answer:
+    await confirm(services, context, group_id)
     return response
 
 
-async def _confirm_and_raise(services: BrokerServices, group_id: str, error: ApiError) -> Answer:
-    await services.groups.partitions.of(group_id).confirm()
+async def _confirm_and_raise(
+    services: BrokerServices, context: RequestContext, group_id: str, error: ApiError
+) -> Answer:
+    await confirm(services, context, group_id)
     raise error

@@ -161,12 +161,13 @@ class Verification:
             else:
                 timer = loop.call_later(REPLACED_CHECK_S, check)
 
-        async with asyncio.timeout(None) as limit:
-            timer = loop.call_later(REPLACED_CHECK_S, check)
-            try:
+        limit = asyncio.timeout(None)
+        timer = loop.call_later(REPLACED_CHECK_S, check)
+        try:
+            async with limit:
                 yield
-            finally:
-                timer.cancel()
+        finally:
+            timer.cancel()
 
     async def _ask_peer(
         self,

@@ -22,7 +22,7 @@ from klamm.common.protocol.results import error_finder
 from klamm.v1 import admin_pb2 as pb
 from tests.deadline import wait_until
 from tests.unit.broker.api.asking import ask, message
-from tests.unit.broker.api.one_broker import ME, OneBroker
+from tests.unit.broker.api.one_broker import ME, OneBroker, RawClient
 from tests.unit.broker.groups.coordinator import join
 from tests.unit.broker.transactions import steps
 
@@ -244,6 +244,27 @@ async def test_refusals_share_a_confirmation_that_began_after_they_arrived(one: 
     await follow(one, TRANSACTIONS_TOPIC)
     assert await asyncio.gather(*later) == [{NO_TRANSACTION.code}] * 50
     assert records_written(one) == before + 2
+
+
+@pytest.mark.parametrize(
+    ("key", "fields"),
+    [
+        (ApiKey.DELETE_GROUPS, {"groups_names": [f"none-{number}" for number in range(100)]}),
+        (
+            ApiKey.LEAVE_GROUP,
+            {"group_id": "g", "members": [{"member_id": f"{number}"} for number in range(100)]},
+        ),
+    ],
+)
+async def test_each_request_causes_one_confirmation(
+    one: OneBroker, key: ApiKey, fields: dict[str, Any]
+) -> None:
+    client = await RawClient.connect(one.listeners.ports["PLAINTEXT"])
+    before = records_written(one)
+    for count in (1, 2):
+        response = await client.ask(key, key.max_version, message(key, fields))
+        assert len(error_finder(key, key.max_version)(response)) == 100
+        assert records_written(one) == before + count
 
 
 async def test_a_refusal_that_nobody_confirms_becomes_retriable(
