@@ -212,9 +212,18 @@ class FailureDetector:
 
         This is only for reports. It needs the same evidence as fencing a single broker, so a busy
         broker is not included, but it does not wait longer if most brokers fall silent together.
+        It also includes brokers that this controller has never heard from, although it was elected
+        a while ago, as after a restart of the whole cluster.
         """
+        is_overdue = not _is_recent(self._elected_ms, PINGS_RETURN_MS, now_ms)
+
+        def is_unresponsive(process: _Process) -> bool:
+            if process.heartbeat_ms is None and process.pings is Pings.ABSENT:
+                return is_overdue
+            return _is_unresponsive(process, now_ms)
+
         unfenced = (broker for broker in brokers.values() if not broker.fenced)
-        found = (broker for broker in unfenced if _is_unresponsive(self._find(broker), now_ms))
+        found = (broker for broker in unfenced if is_unresponsive(self._find(broker)))
         return tuple(sorted(broker.broker_id for broker in found))
 
     def is_disconnected(self, broker: BrokerImage) -> bool:

@@ -121,6 +121,15 @@ def test_when_a_broker_is_reported_as_unresponsive(
     assert detector.unresponsive(fenced, now_ms) == ()
 
 
+def test_brokers_that_never_reach_a_new_controller_are_reported_as_unresponsive() -> None:
+    detector = FailureDetector(TIMEOUT_MS)
+    detector.on_elected(0)
+    detector.on_heartbeat(ONE, 100)
+    detector.on_pings_began(TWO, BROKERS, 100)
+    assert detector.unresponsive(BROKERS, 1_000) == ()
+    assert detector.unresponsive(BROKERS, 3_001) == (THREE.broker_id,)
+
+
 @pytest.mark.parametrize("case", CASES)
 def test_when_a_broker_is_lost(case: str) -> None:
     events, expected_ms = CASES[case]
