@@ -11,7 +11,8 @@ from collections.abc import Collection
 from dataclasses import dataclass, replace
 from enum import StrEnum
 
-from klamm.common.log.record_batch import iter_batches
+from klamm.common.log.record_batch import BatchHeader, iter_batches
+from klamm.common.log.records import CorruptBatchError
 
 
 class ReplicaState(StrEnum):
@@ -116,7 +117,8 @@ class Digest:
     """A hash of a replica's batches, from the start of the log up to the marker.
 
     Followers store the leader's batches unchanged, so equal logs have equal bytes. That includes
-    the offsets and leader epochs, which a batch's own checksum does not cover.
+    the offsets and leader epochs, which a batch's own checksum does not cover. A difference does
+    not say which copy is wrong, so each copy's offsets and epochs are also checked on their own.
     """
 
     def __init__(self, offsets: range) -> None:
@@ -125,6 +127,7 @@ class Digest:
         self.next_offset = offsets.start
         """Where to continue reading."""
         self._hash = hashlib.sha256()
+        self._last: BatchHeader | None = None
 
     @property
     def is_complete(self) -> bool:
@@ -135,9 +138,26 @@ class Digest:
         return self._hash.digest()
 
     def add(self, batches: bytes | memoryview) -> None:
-        """Add the batches of a response. Replicas may split a log into responses differently."""
+        """Add the batches of a response. Replicas may split a log into responses differently.
+
+        Raises:
+            CorruptBatchError: The offsets have a gap or an overlap, or the leader epoch decreases.
+        """
         for header, batch in iter_batches(batches):
             if self.is_complete:
                 return
+            self._check_order(header)
             self._hash.update(batch)
+            self._last = header
             self.next_offset = header.next_offset
+
+    def _check_order(self, header: BatchHeader) -> None:
+        """The topic is not compacted, so a healthy log has no gaps."""
+        if self._last is None:
+            # After DeleteRecords, the log may start in the middle of a batch.
+            is_in_order = header.base_offset <= self.next_offset < header.next_offset
+        else:
+            is_adjacent = header.base_offset == self.next_offset
+            is_in_order = is_adjacent and header.leader_epoch >= self._last.leader_epoch
+        if not is_in_order:
+            raise CorruptBatchError(f"wrong offset or leader epoch at offset {self.next_offset}")

@@ -4,7 +4,7 @@ import pytest
 
 from klamm.common.ids import Epoch, Offset
 from klamm.common.log.record_batch import build_batch
-from klamm.common.log.records import NewRecord
+from klamm.common.log.records import CorruptBatchError, NewRecord
 from klamm.verify.replicas import Digest, Fault, Replicas, ReplicaState
 from klamm.verify.verdict import judge_replica
 
@@ -57,8 +57,8 @@ def test_one_replica(script: str, verdict: str, fault: str | None) -> None:
     assert replicas.unsettled_ids == ([] if verdict == "passed" else [2])
 
 
-def batch(offset: int, value: bytes = b"", epoch: int = 0) -> bytes:
-    records = [NewRecord(key=None, value=value)]
+def batch(offset: int, value: bytes = b"", epoch: int = 0, count: int = 1) -> bytes:
+    records = [NewRecord(key=None, value=value)] * count
     return bytes(
         build_batch(records, base_offset=Offset(offset), leader_epoch=Epoch(epoch), timestamp_ms=0)
     )
@@ -70,11 +70,10 @@ def batch(offset: int, value: bytes = b"", epoch: int = 0) -> bytes:
         ([batch(0), b"", batch(1) + batch(2)], True),
         ([batch(0) + batch(1)[:-1], batch(1) + batch(2)], True),
         ([batch(0) + batch(1) + batch(2) + batch(3)], True),
-        ([batch(0) + batch(2)], False),
         ([batch(0) + batch(1, b"other") + batch(2)], False),
         ([batch(0) + batch(1) + batch(2, epoch=1)], False),
     ],
-    ids=["split", "cut-short", "beyond-the-marker", "gap", "value", "epoch"],
+    ids=["split", "cut-short", "beyond-the-marker", "value", "epoch"],
 )
 def test_copies_are_compared_up_to_the_marker(responses: list[bytes], is_equal: bool) -> None:
     leader = Digest(range(3))
@@ -85,3 +84,31 @@ def test_copies_are_compared_up_to_the_marker(responses: list[bytes], is_equal: 
         follower.add(response)
     assert follower.is_complete
     assert (follower.value == leader.value) == is_equal
+
+
+@pytest.mark.parametrize(
+    "responses",
+    [
+        pytest.param([batch(5) + batch(7)], id="gap"),
+        pytest.param([batch(5), batch(7)], id="gap-between-responses"),
+        pytest.param([batch(5) + batch(1 << 60)], id="beyond-the-marker"),
+        pytest.param([batch(5) + batch(5, count=2)], id="overlap"),
+        pytest.param([batch(6)], id="starts-late"),
+        pytest.param([batch(4)], id="starts-early"),
+        pytest.param([batch(5, epoch=16) + batch(6)], id="epoch"),
+        pytest.param([batch(5, epoch=16), batch(6)], id="epoch-between-responses"),
+    ],
+)
+def test_offsets_or_epochs_out_of_order_are_damage(responses: list[bytes]) -> None:
+    digest = Digest(range(5, 9))
+    *earlier, last = responses
+    for response in earlier:
+        digest.add(response)
+    with pytest.raises(CorruptBatchError):
+        digest.add(last)
+
+
+def test_a_log_may_start_inside_a_batch_and_skip_epochs() -> None:
+    digest = Digest(range(5, 9))
+    digest.add(batch(3, epoch=2, count=4) + batch(7, epoch=2) + batch(8, epoch=6))
+    assert digest.is_complete
