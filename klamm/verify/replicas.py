@@ -2,8 +2,8 @@
 
 Any in-sync replica may be elected next, so each must have what the leader has. A bad copy alone
 does not fail the check, because the cluster may be about to remove it from the ISR and repair it.
-It fails the check if it is still in the ISR when it is read again, and the last read finds it bad
-too.
+It fails the check if it is still in the ISR when the recovery timeout ends, and the last two reads
+both found it bad.
 """
 
 import hashlib
@@ -50,8 +50,10 @@ class Replica:
     state: ReplicaState = ReplicaState.UNREAD
     """The latest state."""
     fault: Fault | None = None
-    violates: bool = False
+    is_still_bad: bool = False
     """Whether the last two reads both found it bad, and it has stayed in the ISR."""
+    violates: bool = False
+    """Whether it was still bad when the recovery timeout ended."""
 
     @property
     def is_settled(self) -> bool:
@@ -92,8 +94,10 @@ class Replicas:
         """Record the result of reading a replica that the latest metadata showed in the ISR."""
         replica = self._get(broker_id)
         fault = BAD.get(state, replica.fault)
-        violates = state in BAD and replica.state in BAD
-        self._by_id[broker_id] = replace(replica, state=state, fault=fault, violates=violates)
+        is_still_bad = state in BAD and replica.state in BAD
+        self._by_id[broker_id] = replace(
+            replica, state=state, fault=fault, is_still_bad=is_still_bad
+        )
 
     def on_fault(self, broker_id: int, fault: Fault) -> None:
         """Record a fault for the report, unless the replica has one. It decides nothing."""
@@ -106,11 +110,16 @@ class Replicas:
             if replica.state not in EXEMPT:
                 self._set(replica, ReplicaState.UNREAD)
 
+    def on_timeout(self) -> None:
+        """Record that the cluster has had the whole recovery timeout to repair its bad copies."""
+        for replica in self.all:
+            self._by_id[replica.broker_id] = replace(replica, violates=replica.is_still_bad)
+
     def _get(self, broker_id: int) -> Replica:
         return self._by_id.get(broker_id, Replica(broker_id=broker_id))
 
     def _set(self, replica: Replica, state: ReplicaState) -> None:
-        self._by_id[replica.broker_id] = replace(replica, state=state, violates=False)
+        self._by_id[replica.broker_id] = replace(replica, state=state, is_still_bad=False)
 
 
 class Digest:

@@ -25,6 +25,8 @@ from klamm.verify.verdict import judge_replica
         # A bad copy fails the check only if it stays in the ISR.
         ("in damaged in damaged", "failed", "damaged"),
         ("in different in different in", "failed", "different"),
+        ("in damaged in damaged ctrl-c", "inconclusive", "damaged"),
+        ("in different in different in ctrl-c", "inconclusive", "different"),
         ("in damaged", "inconclusive", "damaged"),
         ("in damaged in damaged out", "passed", "damaged"),
         ("in damaged in damaged down", "passed", "damaged"),
@@ -39,15 +41,20 @@ from klamm.verify.verdict import judge_replica
     ],
 )
 def test_one_replica(script: str, verdict: str, fault: str | None) -> None:
-    """`in`, `out` and `down` are what the metadata says. Most other steps are results of reads."""
+    """`in`, `out` and `down` are what the metadata says. Most other steps are results of reads.
+    The script ends with the recovery timeout, unless the user interrupts the wait."""
     replicas = Replicas()
-    for step in script.split():
+    for step in [*script.split(), "timeout"]:
+        if step == "ctrl-c":
+            break
         if step in ("in", "out", "down"):
             isr = [2] if step == "in" else []
             live = [] if step == "down" else [2]
             replicas.on_metadata(assigned=[2], isr=isr, live=live)
         elif step == "new-leader":
             replicas.on_leader_lost()
+        elif step == "timeout":
+            replicas.on_timeout()
         elif step == "refused":
             replicas.on_fault(2, Fault.REFUSED)
         else:
