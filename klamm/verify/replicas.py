@@ -21,7 +21,7 @@ class ReplicaState(StrEnum):
     DAMAGED = "damaged"
     DIFFERENT = "different"
     UNREAD = "unread"
-    """The broker is live and in the ISR, but no read of its copy has succeeded."""
+    """No read of its copy has succeeded, and the broker is not known to be down or out of sync."""
     OUT_OF_SYNC = "out_of_sync"
     DOWN = "down"
 
@@ -65,15 +65,20 @@ class Replicas:
 
     def __init__(self) -> None:
         self._by_id: dict[int, Replica] = {}
+        self._assigned: Collection[int] = ()
 
     @property
     def all(self) -> tuple[Replica, ...]:
-        return tuple(replica for _, replica in sorted(self._by_id.items()))
+        return tuple(self._get(broker_id) for broker_id in sorted({*self._assigned, *self._by_id}))
 
     @property
     def unsettled_ids(self) -> list[int]:
         """The brokers whose copies still have to be read."""
         return [replica.broker_id for replica in self.all if not replica.is_settled]
+
+    def on_assigned(self, broker_ids: Collection[int]) -> None:
+        """Record which brokers have a copy, so that they are reported even if no read begins."""
+        self._assigned = broker_ids
 
     def on_metadata(
         self, *, assigned: Collection[int], isr: Collection[int], live: Collection[int]

@@ -84,7 +84,12 @@ class Report:
 
     @property
     def replica_verdict(self) -> Verdict:
-        return worst(judge_replica(replica) for _, replica in _replicas(self.partitions))
+        # A partition that was not judged is inconclusive already, and not because of its followers.
+        return worst(
+            judge_replica(replica)
+            for result, replica in _replicas(self.partitions)
+            if isinstance(result.outcome, Findings) or replica.fault is not None
+        )
 
     @property
     def is_topic_lost(self) -> bool:
@@ -176,23 +181,21 @@ def _describe_metadata(metadata: MetadataFindings | NotChecked) -> Iterator[str]
     )
 
 
-def _replicas(results: Sequence[PartitionResult]) -> Iterator[tuple[int, Replica]]:
-    """Each replica with its partition. If a partition was not judged, that already explains why its
-    replicas were not read, so only those with a fault are included."""
-    for result in results:
-        for replica in result.replicas:
-            if isinstance(result.outcome, Findings) or replica.fault is not None:
-                yield result.partition, replica
+def _replicas(results: Sequence[PartitionResult]) -> Iterator[tuple[PartitionResult, Replica]]:
+    return ((result, replica) for result in results for replica in result.replicas)
 
 
 def _replica_problems(results: Sequence[PartitionResult]) -> Iterator[str]:
     faults = []
     not_read = []
-    for partition, replica in _replicas(results):
+    for result, replica in _replicas(results):
+        partition = result.partition
         broker = f"broker {replica.broker_id}"
         if replica.fault is not None:
             faults.append((partition, f"{broker} {_FAULTS[replica.fault]}{_sequel(replica)}"))
-        if replica.state in _WHY_NOT_READ:
+        if replica.state is ReplicaState.UNREAD and isinstance(result.outcome, NotJudged):
+            not_read.append((partition, broker))  # The partition's own line gives the reason.
+        elif replica.state in _WHY_NOT_READ:
             not_read.append((partition, f"{broker}, which {_WHY_NOT_READ[replica.state]}"))
     for names, fault in by_reason(faults):
         yield f"In {names}, {fault}."

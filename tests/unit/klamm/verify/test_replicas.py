@@ -64,6 +64,13 @@ def test_one_replica(script: str, verdict: str, fault: str | None) -> None:
     assert replicas.unsettled_ids == ([] if verdict == "passed" else [2])
 
 
+def test_the_assigned_replicas_are_listed_even_if_no_read_begins() -> None:
+    replicas = Replicas()
+    replicas.on_assigned([1, 2])
+    replicas.on_assigned([3, 2])
+    assert [(each.broker_id, each.state) for each in replicas.all] == [(2, "unread"), (3, "unread")]
+
+
 def batch(offset: int, value: bytes = b"", epoch: int = 0, count: int = 1) -> bytes:
     records = [NewRecord(key=None, value=value)] * count
     return bytes(

@@ -208,6 +208,18 @@ def test_each_replica_counts_toward_the_verdict(replica: Replica, verdict: str, 
     assert ("An in-sync replica" in summary(result)[-1]) == (verdict != "passed")
 
 
+def test_the_replicas_of_a_partition_that_was_not_judged_are_counted_and_named() -> None:
+    replicas = [
+        Replica(broker_id=1, state=ReplicaState.DAMAGED, fault=Fault.DAMAGED),
+        Replica(broker_id=2, state=ReplicaState.UNREAD),
+        Replica(broker_id=3, state=ReplicaState.DOWN),
+    ]
+    lines = summary(report(replace(partition("0", "0", None), replicas=replicas)))
+    assert "Did not read partition 0 on broker 2." in lines
+    assert "Did not read partition 0 on broker 3, which is down." in lines
+    assert "0 of 3 replicas read and found intact." in lines
+
+
 def test_pauses_without_a_leader_change_share_a_sentence() -> None:
     pause = Interruption(state=State.ENDED, start_ms=0, duration_ms=600)
     incidents = [
