@@ -85,7 +85,9 @@ def events(
                 output.write_json_line(wording.entry_json(entry, internal=all_))
             else:
                 typer.echo(_entry_text(entry, previous, wording, internal=all_))
-            previous = entry
+            # An entry that is printed late must not lengthen the gap before the next one.
+            if previous is None or previous.at_ms <= entry.at_ms:
+                previous = entry
         return reader
 
     reader = connection.ask(question, at_most_s=target.FOREVER_S, needs_majority=False)

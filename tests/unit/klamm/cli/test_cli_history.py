@@ -82,6 +82,18 @@ def test_events_have_the_time_since_the_one_before(
     assert "starts at offset 41" in notes
 
 
+def test_an_event_that_is_printed_late_does_not_lengthen_the_next_gap(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    """The repeats of a config change are printed like this: later than events that followed."""
+    events = list(log(*(altered(topic, 0) for topic in ("first", "late", "next"))))
+    for event, at_ms in zip(events, (60_000, 10_000, 61_300), strict=True):
+        event.timestamp_ms = at_ms
+    controllers = FakeControllers(events=events, watch_ends=HandshakeError("ended"))
+    run(["events", "--follow", "--controller", "c:1"], controllers.network())
+    assert "+1300 ms" in capsys.readouterr().out
+
+
 def test_only_events_since_a_time_are_shown(
     controllers: FakeControllers, capsys: pytest.CaptureFixture[str]
 ) -> None:
