@@ -6,7 +6,7 @@ import sys
 from collections.abc import Sequence
 from contextlib import AsyncExitStack
 from datetime import UTC, datetime
-from functools import partial
+from functools import cache, partial
 from typing import TYPE_CHECKING, Annotated
 
 import typer
@@ -18,7 +18,7 @@ from klamm.cli.options import Output, OutputOption
 from klamm.common.errors import KlammError, UnreachableError
 from klamm.common.net import lookups
 from klamm.common.prose import counted, listed
-from klamm.verify import report
+from klamm.verify import access, report
 from klamm.verify.metadata_history import NotChecked
 from klamm.verify.verdict import Acks, Verdict
 
@@ -157,41 +157,57 @@ async def _connect_to_controllers(
     if not brokers.identity.cluster_uid:  # Apache Kafka has none.
         raise UnreachableError("The cluster has no Klamm controllers.")
     network = connection.network.to(brokers.security, brokers.identity)
+
+    async def find() -> Sequence[str]:
+        ask = partial(network.find_controllers, brokers.servers, connection.timeout_s)
+        addresses, _ = await asyncio.wrap_future(lookups.in_thread(ask))
+        return addresses
+
+    timeout_s = connection.timeout_s
+    on_wait = partial(_note_wait, timeout_s)
     addresses: Sequence[str] = connection.target.controllers
     if not addresses:
-        find = partial(network.find_controllers, brokers.servers, connection.timeout_s)
-        addresses, _ = await asyncio.wrap_future(lookups.in_thread(find))
+        addresses = await access.through_failover(find, timeout_s, on_wait)
     controllers = network.connect(addresses)
     cleanup.push_async_callback(controllers.close)
-    await quorum_probe.read(controllers, topic.name, connection.timeout_ms)
-    status = await diagnosis.quorum_status(controllers, connection.target.directory)
-    if unreachable := [voter.name for voter in status.voters if voter.view is None]:
-        output.note(
-            f"Cannot reach {listed(unreachable)}, so the quorum may seem to be down when it is "
-            "not. For containers, pass the published ports of all controllers to --controller."
-        )
-    try:
+    read = partial(quorum_probe.read, controllers, topic.name, connection.timeout_ms)
+    await access.through_failover(read, timeout_s, on_wait)
+    metadata = await _metadata_check(topic, addresses, cleanup)
+    note_once = cache(output.note)
+
+    async def check_access() -> None:
+        status = await diagnosis.quorum_status(controllers, connection.target.directory)
+        if unreachable := [voter.name for voter in status.voters if voter.view is None]:
+            note_once(
+                f"Cannot reach {listed(unreachable)}, so the quorum may seem to be down when it is "
+                "not. For containers, pass the published ports of all controllers to --controller."
+            )
         if status.leader is not None and status.leader.view is None:
             raise UnreachableError("The active controller cannot be reached.")
-        return controllers, await _metadata_check(topic, addresses, connection.timeout_ms, cleanup)
+        await metadata.check_access(connection.timeout_ms)
+
+    try:
+        await access.through_failover(check_access, timeout_s, on_wait)
     except KlammError as error:
         output.note(f"Metadata will not be checked. {error}")
         return controllers, NotChecked(str(error).rstrip("."))
+    return controllers, metadata
+
+
+def _note_wait(timeout_s: float, error: KlammError) -> None:
+    output.note(f"Waiting for the controllers, for up to {timeout_s:g} s. {error}")
 
 
 async def _metadata_check(
-    topic: "Topic", addresses: Sequence[str], timeout_ms: int, cleanup: AsyncExitStack
+    topic: "Topic", addresses: Sequence[str], cleanup: AsyncExitStack
 ) -> "MetadataCheck":
-    """Raises KlammError if the user cannot change the topic's configs at these controllers."""
     from klamm.common.controller_client.client import ControllerClient
     from klamm.common.rpc.transport import Transport
     from klamm.verify.metadata_check import MetadataCheck
 
     transport = Transport(topic.brokers.security.tls)
     client = ControllerClient(addresses, transport=transport, expected=topic.brokers.identity)
-    metadata = MetadataCheck(topic, await cleanup.enter_async_context(client))
-    await metadata.check_access(timeout_ms)
-    return metadata
+    return MetadataCheck(topic, await cleanup.enter_async_context(client))
 
 
 def _delete_topic(topic: "Topic", timeout_s: float) -> None:

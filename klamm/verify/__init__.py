@@ -9,6 +9,7 @@ metadata check, it needs only Kafka's protocol, so it also works against Apache 
     reader            consumes one partition during the run, and rereads its replicas at the end
     links             sends the reader's requests
     epochs            asks all nodes whether the leader of that final read has been replaced
+    access            waits out a controller failover while the check starts
     metadata_check    makes numbered changes to the topic's configs, and reads them back
     quorum_probe      times quorum outages with linearizable reads
 
