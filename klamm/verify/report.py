@@ -105,6 +105,7 @@ class _Totals(NamedTuple):
     lost: int
     lost_after_consumed: int
     duplicated: int
+    resent: int
     reordered: int
     longest_pause_ms: int
 
@@ -118,6 +119,7 @@ def _totals(results: Sequence[PartitionResult]) -> _Totals:
         lost=sum(len(findings.lost) for findings in judged),
         lost_after_consumed=sum(findings.lost_after_consumed for findings in judged),
         duplicated=sum(findings.duplicated for findings in judged),
+        resent=sum(findings.resent for findings in judged),
         reordered=sum(findings.reordered for findings in judged),
         longest_pause_ms=max(result.longest_pause_ms for result in results),
     )
@@ -141,6 +143,11 @@ def summary(report: Report) -> list[str]:
         lines.append("The quorum was still not answering when the check ended.")
     if report.acks is Acks.LEADER and (totals.duplicated or totals.reordered):
         lines.append("With acks=1, duplicated and reordered records do not fail the check.")
+    if totals.resent:
+        lines.append(
+            f"librdkafka resent {totals.resent:,} of the stored records in a new producer epoch, "
+            "so they were stored again. No broker can detect that, and it does not fail the check."
+        )
     if replicas := [replica for _, replica in _replicas(report.partitions)]:
         intact = sum(replica.state is ReplicaState.INTACT for replica in replicas)
         lines.append(f"{intact} of {len(replicas)} replicas read and found intact.")
@@ -269,7 +276,7 @@ def describe_incidents(incidents: Iterable[Incident]) -> Iterator[str]:
         longest = _seconds(max(incident.interruption.duration_ms for incident in delays))
         duration = longest if len(delays) == 1 else f"up to {longest}"
         names = partition_names(partitions).capitalize()
-        yield f"{names} accepted no writes for {duration}, without a leader change."
+        yield f"{names} accepted no writes for {duration}, and resumed with the same leader."
     if stopped:
         yield f"{partition_names(stopped).capitalize()} stopped accepting writes."
 
@@ -355,7 +362,14 @@ def _partition_json(result: PartitionResult) -> dict[str, Any]:
     ]
     shown = {"partition": result.partition, **_totals([result])._asdict(), "replicas": replicas}
     if isinstance(result.outcome, NotJudged):
-        unknown = ("lost", "lost_after_consumed", "duplicated", "reordered", "lost_ranges")
+        unknown = (
+            "lost",
+            "lost_after_consumed",
+            "duplicated",
+            "resent",
+            "reordered",
+            "lost_ranges",
+        )
         return {**shown, **dict.fromkeys(unknown), "not_judged": result.outcome.reason}
     return {**shown, "lost_ranges": _ranges_json(result.outcome.lost), "not_judged": None}
 

@@ -4,7 +4,8 @@ The records of each partition are numbered 0, 1, 2, and so on. A `History` holds
 observed during the run, and an `Audit` compares it with one read of the whole partition.
 """
 
-from collections.abc import Iterable, Sequence
+from collections import defaultdict
+from collections.abc import Hashable, Iterable, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
 
@@ -47,7 +48,10 @@ class Findings:
     lost_after_consumed: int
     """How many of the lost records had been consumed."""
     duplicated: int
-    """The number of extra copies."""
+    """The number of extra copies within one producer epoch."""
+    resent: int
+    """The number of extra copies from another epoch. The client is responsible for these: once it
+    has bumped its epoch, no broker can recognize its retries (KIP-360)."""
     reordered: int
     """How many acknowledged records came after an acknowledged record that was sent later."""
 
@@ -81,15 +85,23 @@ class Audit:
     def __init__(self, history: History) -> None:
         self._history = history
         self._present = NumberSet()
+        self._by_epoch: defaultdict[Hashable, NumberSet] = defaultdict(NumberSet)
         self._duplicated = 0
+        self._resent = 0
         self._reordered = 0
         self._highest_acknowledged = 0
 
-    def read(self, numbers: Iterable[int]) -> None:
-        """Process the numbers of the next records, in log order."""
+    def read(self, numbers: Iterable[int], producer_epoch: Hashable) -> None:
+        """Process the numbers of the next records, in log order. `producer_epoch` stands for the
+        producer id and epoch of their batch."""
+        of_epoch = self._by_epoch[producer_epoch]
         for number in numbers:
-            if number in self._present:
+            if number in of_epoch:
                 self._duplicated += 1
+                continue
+            of_epoch.add(number)
+            if number in self._present:
+                self._resent += 1
                 continue
             self._present.add(number)
             # A write that its producer gave up on may arrive at any time, even after the writes of
@@ -106,6 +118,7 @@ class Audit:
             lost=(history.acknowledged | history.consumed) - self._present,
             lost_after_consumed=len(history.consumed - self._present),
             duplicated=self._duplicated,
+            resent=self._resent,
             reordered=self._reordered,
         )
 

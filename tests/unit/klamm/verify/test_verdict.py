@@ -19,14 +19,16 @@ METADATA_LINE = "9 metadata changes acknowledged, 0 lost, 0 stale reads."
 
 
 def partition(acknowledged: str, consumed: str, log: str | None) -> PartitionResult:
-    """Each digit is a record's number. Without a log, the partition is not judged."""
+    """Each digit is a record's number. A space in the log begins a new producer epoch. Without a
+    log, the partition is not judged."""
     history = History(sent=10)
     for digit in acknowledged:
         history.acknowledged.add(int(digit))
     for digit in consumed:
         history.consumed.add(int(digit))
     audit = Audit(history)
-    audit.read(map(int, log or ""))
+    for epoch, digits in enumerate((log or "").split()):
+        audit.read(map(int, digits), epoch)
     outcome = NotJudged("There is no leader") if log is None else audit.findings()
     return PartitionResult(
         partition=0, history=history, outcome=outcome, replicas=(), longest_pause_ms=1_500
@@ -61,6 +63,9 @@ def report(*partitions: PartitionResult, acks: Acks = Acks.ALL) -> Report:
         ("012", "", "01012", (0, 2, 0), "failed", "passed"),
         ("0", "", "011", (0, 1, 0), "failed", "passed"),
         ("012", "", "021", (0, 0, 1), "failed", "passed"),
+        # But it does so only within one producer epoch.
+        ("012", "", "01 12", (0, 0, 0), "passed", "passed"),
+        ("012", "", "01 112", (0, 1, 0), "failed", "passed"),
         # These prove nothing.
         ("", "0", "0", (0, 0, 0), "inconclusive", "inconclusive"),
         ("012", "012", None, (None, None, None), "inconclusive", "inconclusive"),
@@ -229,7 +234,7 @@ def test_pauses_without_a_leader_change_share_a_sentence() -> None:
     ]
     assert list(describe_incidents(incidents)) == [
         "Partition 1 accepted no writes for 0.60 s; broker 2 took over from broker 1.",
-        "Partitions 0 and 2 accepted no writes for up to 0.80 s, without a leader change.",
+        "Partitions 0 and 2 accepted no writes for up to 0.80 s, and resumed with the same leader.",
     ]
 
 
@@ -240,7 +245,13 @@ def test_memory_does_not_grow_with_the_number_of_records() -> None:
             history.acknowledged.add(number)
             history.consumed.add(number)
         audit = Audit(history)
-        audit.read(range(count))
+        audit.read(range(count), 0)
         return len(pickle.dumps(audit))
 
     assert size_after(3_000) == size_after(300)
+
+
+def test_records_that_the_client_has_resent_in_a_new_epoch_are_reported() -> None:
+    resent = report(partition("0123", "", "012 123"))
+    assert as_json(resent)["resent"] == 2
+    assert any(line.startswith("librdkafka resent 2 of") for line in summary(resent))
