@@ -152,6 +152,8 @@ class Verification:
             TimeoutError: The block was ended.
         """
         loop = asyncio.get_running_loop()
+        limit = asyncio.timeout(None)
+        timer: asyncio.TimerHandle
 
         def check() -> None:
             nonlocal timer
@@ -161,7 +163,6 @@ class Verification:
             else:
                 timer = loop.call_later(REPLACED_CHECK_S, check)
 
-        limit = asyncio.timeout(None)
         timer = loop.call_later(REPLACED_CHECK_S, check)
         try:
             async with limit:

@@ -50,7 +50,7 @@ class ConsumerGroup:
     def findings(self, partition: int, history: History) -> Findings:
         """Audit what the group has received. Records that it has yet to receive count as lost."""
         audit = Audit(history)
-        audit.read(list(self._received[partition]))
+        audit.read(list(self._received[partition]), None)  # A consumer cannot see epochs.
         return audit.findings()
 
     def _consume(self, owned: set[int]) -> None:
