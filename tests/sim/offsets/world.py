@@ -13,7 +13,7 @@ from typing import Any, Concatenate, ParamSpec
 from broker.coordination.record_writer import COMMIT_MS_MAX
 from broker.groups.coordinator import MINUTE_MS, OFFSETS_TOPIC
 from broker.replica.producer_state import TRANSACTION_V2, Marker
-from klamm.common.errors import ErrorCode
+from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import TopicPartition
 from klamm.common.protocol.api import ApiKey
 from tests.clock import FakeClock
@@ -114,7 +114,10 @@ class World:
         return end
 
     async def _code(self, key: ApiKey, version: int, fields: dict[str, Any]) -> ErrorCode:
-        response = await self.broker.ask(key, version, message(key, fields))
+        try:
+            response = await self.broker.ask(key, version, message(key, fields))
+        except ApiError as error:  # The listener would turn this into a response.
+            return error.code
         if key is ApiKey.DELETE_GROUPS:
             return ErrorCode(response.results[0].error_code)
         top_code = getattr(response, "error_code", 0)
