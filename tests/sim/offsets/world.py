@@ -12,9 +12,11 @@ from typing import Any, Concatenate, ParamSpec
 
 from broker.coordination.record_writer import COMMIT_MS_MAX
 from broker.groups.coordinator import MINUTE_MS, OFFSETS_TOPIC
+from broker.groups.group_partition import GroupPartition
 from broker.replica.producer_state import TRANSACTION_V2, Marker
 from klamm.common.errors import ApiError, ErrorCode
-from klamm.common.ids import TopicPartition
+from klamm.common.ids import Offset, TopicPartition
+from klamm.common.log.record_batch import iter_batches, read_records
 from klamm.common.protocol.api import ApiKey
 from tests.clock import FakeClock
 from tests.sim.offsets.broker import PARTITIONS, Broker
@@ -107,11 +109,18 @@ class World:
         before = log.end_offset
         request = asyncio.create_task(work)
         await self.broker.settle()
-        end = self._requests[request] = log.end_offset if log.end_offset > before else None
+        has_written = log.end_offset > before and not self._is_confirmation(before)
+        end = self._requests[request] = log.end_offset if has_written else None
         if end is None and self.broker.has_follower:
             code = request.result() if request.done() else ErrorCode.NONE
             assert code in refusals, f"nothing was appended, with {code.name}"
         return end
+
+    def _is_confirmation(self, offset: Offset) -> bool:
+        """Whether the batch at this offset only confirms a refusal, and so changes nothing."""
+        (header, batch), *_ = iter_batches(self.broker.partition.log.read(offset, 1))
+        keys = [record.key for record in read_records(batch, header=header)]
+        return keys == [GroupPartition.no_op_record().key]
 
     async def _code(self, key: ApiKey, version: int, fields: dict[str, Any]) -> ErrorCode:
         try:
