@@ -145,8 +145,8 @@ class Verification:
 
     @asynccontextmanager
     async def _while_leading(self, partitions: list[TopicPartition]) -> AsyncIterator[None]:
-        """End the block if this broker may have lost all of these partitions. When it is cut off
-        from the cluster, the producer would otherwise wait for `replica.socket.timeout.ms`.
+        """End the block if this broker leads these partitions, but may have been replaced. When it
+        is cut off, the producer would otherwise wait for `replica.socket.timeout.ms`.
 
         Raises:
             TimeoutError: The block was ended.
@@ -158,7 +158,7 @@ class Verification:
         def check() -> None:
             nonlocal timer
             replicas = (self._replicas.partition(*name) for name in partitions)
-            if all(replica is None or replica.may_be_replaced for replica in replicas):
+            if all(replica and replica.leader and replica.may_be_replaced for replica in replicas):
                 limit.reschedule(loop.time())
             else:
                 timer = loop.call_later(REPLACED_CHECK_S, check)
