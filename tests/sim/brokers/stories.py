@@ -292,6 +292,7 @@ class GivenUp(CreatedAgain):
     async def use_former_topics(self) -> None:
         await self.step_in_background(lambda: self.world.watched(self._write_unless_aborted()))
         await self.step(self.first.finish, False)
+        await asyncio.sleep(HEAD_START_S)  # The markers arrive, unless one of them is held back.
 
 
 class Zombie(Story):
