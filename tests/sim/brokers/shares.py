@@ -143,7 +143,9 @@ class Shares(GroupScenario):
         allowed = {history.values.get(offset) for offset in history.rejecting | history.given_up}
         assert letters <= {*allowed, b""}, f"nobody has rejected {letters - allowed}"
         for offset, rejected_s in history.rejected_s.items():
-            if rejected_s >= since_s and offset in kept:
+            # As in Kafka, a late rejection succeeds without effect if another member has accepted
+            # the record, and the group's start offset has passed it.
+            if rejected_s >= since_s and offset in kept and offset not in history.accepting:
                 value = kept[offset]
                 assert value in letters, f"{value!r} of partition {index} has no dead letter"
 
