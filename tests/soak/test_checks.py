@@ -139,7 +139,7 @@ def test_the_resident_size_may_grow_slowly(medians: list[float], is_leak: bool) 
     assert resources.keeps_growing(resources.RESIDENT, medians) == is_leak
 
 
-@pytest.mark.skipif(not heap.is_measurable(), reason="it needs glibc")
+@pytest.mark.skipif(not heap.is_measurable(), reason="only glibc 2.33 or later has mallinfo2")
 @pytest.mark.parametrize("object_bytes", [400, 4_000, 1_000_000])
 def test_memory_in_use_counts_what_is_kept_but_not_the_gaps_between(object_bytes: int) -> None:
     total_bytes = 40 * resources.MB
