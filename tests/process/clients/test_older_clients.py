@@ -38,7 +38,7 @@ def failures_on_kafka(client: str, mechanism: str) -> dict[str, str]:
         return {"connect": "SASL authentication error: Authentication failed"}
     if client.startswith("sarama"):
         # Kafka 4.0 has removed OffsetCommit 1 and DescribeLogDirs 0 (KIP-896).
-        return {"commit_without_retention": "EOF", "describe_log_dirs": "EOF"}
+        return {"commit_without_retention": "disconnected", "describe_log_dirs": "disconnected"}
     return {}
 
 

@@ -4,8 +4,10 @@ package main
 import (
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"reflect"
+	"syscall"
 	"time"
 
 	"github.com/Shopify/sarama"
@@ -40,12 +42,27 @@ func run(step func(sarama.ClusterAdmin)) (result string) {
 	defer func() {
 		if failure := recover(); failure != nil {
 			result = fmt.Sprintf("%q", fmt.Sprint(failure))
+			if err, isError := failure.(error); isError && isDisconnection(err) {
+				result = "disconnected: " + result
+			}
 		}
 	}()
 	admin := must(sarama.NewClusterAdmin(addresses, newConfig()))
 	defer admin.Close()
 	step(admin)
 	return "ok"
+}
+
+// isDisconnection reports whether an error means that the broker has closed the connection.
+// A consumer's fetches, heartbeats and commits share one connection, so the first error that it
+// reports depends on what each of them was doing at that moment.
+func isDisconnection(err error) bool {
+	for _, cause := range []error{io.EOF, syscall.ECONNRESET, syscall.EPIPE, sarama.ErrNotConnected} {
+		if errors.Is(err, cause) {
+			return true
+		}
+	}
+	return false
 }
 
 // newConfig leaves the version of SaslHandshake at its default, which is 0.
