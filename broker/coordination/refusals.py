@@ -5,11 +5,12 @@ that writes something, because a replaced leader cannot commit. A refusal writes
 it could be based on state that the next coordinator has already changed.
 
 The rule: **if an error depends on the coordinator's state, and clients do not recover from it by
-themselves, it is sent only after a record that was appended after the refusal has been committed.**
-No in-sync replica can have been the leader before it copied that record, so no other coordinator
-existed at the time of the refusal. If the record cannot be committed, the client gets a retriable
-error instead, and looks for the coordinator again. `CoordinatedPartition.confirm` does the waiting.
-It needs only the partition's replicas, so zombies are still fenced while the controllers are down.
+themselves, it is sent only after the commit of a record that was appended after the request
+arrived.** No in-sync replica can have been the leader before it copied that record, so no other
+coordinator existed when the request arrived. If the record cannot be committed, the client gets a
+retriable error instead, and looks for the coordinator again. `CoordinatedPartition.confirm` does
+the waiting. It needs only the partition's replicas, so zombies are still fenced while the
+controllers are down.
 
 All other errors are sent immediately:
 
