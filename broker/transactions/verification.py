@@ -7,6 +7,7 @@ nobody ever ends. That hanging transaction would block read_committed consumers 
 import asyncio
 from collections.abc import AsyncIterator, Iterable, Mapping
 from contextlib import asynccontextmanager
+from dataclasses import dataclass, field
 from weakref import WeakValueDictionary
 
 from broker.coordination.led_partitions import coordinator_of
@@ -47,6 +48,17 @@ COORDINATOR_LOAD_IN_PROGRESS, because the other codes would make it look for its
 coordinator."""
 
 
+@dataclass
+class _Queue:
+    """The batches of one producer epoch that wait for verification. It exists while any do."""
+
+    turn: asyncio.Lock = field(default_factory=asyncio.Lock)
+    """Makes sure that they are appended in the order in which they came."""
+    is_fenced: bool = False
+    """Whether the coordinator has fenced this epoch. That is permanent, so the remaining batches
+    are refused without asking again, which would cost the coordinator a commit for each."""
+
+
 class Verification:
     """Verifies transactional batches on one broker."""
 
@@ -62,9 +74,8 @@ class Verification:
         self._replicas = replicas
         self._coordinator = coordinator
         self._peers = peers
-        self._turns: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
-        """One lock for each transactional id, so that its batches are appended in the order in
-        which they came."""
+        self._queues = WeakValueDictionary[tuple[str, ProducerEpoch], _Queue]()
+        """By transactional id and producer epoch, so that no producer waits behind its zombies."""
 
     def needs_to_ask(self, producer: ProducerEpoch, partition: TopicPartition) -> bool:
         """Whether the producer's open transaction has no records in this partition yet. If it does,
@@ -82,8 +93,8 @@ class Verification:
     ) -> Verified:
         """Whether the producer may write to these partitions, which this broker leads.
 
-        If callers append right after this returns, without another `await`, batches are appended in
-        the order of the calls.
+        If callers append right after this returns, without another `await`, the batches of one
+        producer epoch are appended in the order of the calls.
 
         Args:
             transactional_id: The producer's transactional id.
@@ -91,14 +102,18 @@ class Verification:
             partitions: The partitions that it wants to write to.
             adds: Whether to add any missing partitions to the transaction (transaction version 2).
         """
-        turn = self._turns.setdefault(transactional_id, asyncio.Lock())
-        async with turn:
+        queue = self._queues.setdefault((transactional_id, producer), _Queue())
+        async with queue.turn:
             partitions = list(partitions)
             ends = self._last_ends(producer, partitions)
             to_ask = [name for name in ends if self.needs_to_ask(producer, name)]
             if not to_ask or not (adds or self._dynamic.transaction_partition_verification_enable):
                 return ends
-            outcomes = await self._ask(transactional_id, producer, to_ask, adds)
+            if queue.is_fenced:
+                outcomes = dict.fromkeys(to_ask, ErrorCode.INVALID_PRODUCER_EPOCH)
+            else:
+                outcomes = await self._ask(transactional_id, producer, to_ask, adds)
+                queue.is_fenced = ErrorCode.INVALID_PRODUCER_EPOCH in outcomes.values()
             if adds:
                 # The coordinator may have completed the previous transaction first, whose markers
                 # have moved the ends. Late batches of this transaction are refused by their epoch.

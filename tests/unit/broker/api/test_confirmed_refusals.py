@@ -12,6 +12,7 @@ from broker.api.declaration import Role
 from broker.api.served import APIS
 from broker.groups.coordinator import OFFSETS_TOPIC
 from broker.replica.partition import Partition
+from broker.replica.producer_state import ProducerEpoch
 from broker.transactions import transaction_partition
 from broker.transactions.coordinator import TRANSACTIONS_TOPIC
 from klamm.common.errors import ErrorCode
@@ -244,6 +245,26 @@ async def test_refusals_share_a_confirmation_that_began_after_they_arrived(one: 
     await follow(one, TRANSACTIONS_TOPIC)
     assert await asyncio.gather(*later) == [{NO_TRANSACTION.code}] * 50
     assert records_written(one) == before + 2
+
+
+async def test_a_zombies_batches_do_not_hold_up_its_successor(one: OneBroker) -> None:
+    """If each of them waited for a commit of its own, a zombie that retries faster than that would
+    keep its successor from ever writing."""
+
+    def send(epoch: int) -> "asyncio.Task[ErrorCode]":
+        producer = ProducerEpoch(1_001, epoch)
+        return asyncio.create_task(steps.send(one, producer, b"x", version=steps.ADDS_VERSION))
+
+    change_partitions(one, leader=ME)
+    before = records_written(one)
+    zombies = [send(epoch=0) for _ in range(20)]
+    await wait_until(lambda: records_written(one) == before + 1)
+    successor = send(epoch=1)
+    await wait_until(lambda: records_written(one) == before + 2)
+    await follow(one, TRANSACTIONS_TOPIC)
+    await wait_until(lambda: all(task.done() for task in (*zombies, successor)))
+    assert {task.result() for task in zombies} == {ErrorCode.INVALID_PRODUCER_EPOCH}
+    assert successor.result() is ErrorCode.NONE
 
 
 @pytest.mark.parametrize(
