@@ -477,7 +477,9 @@ class LogDirectory:
         try:
             if (file := self._files.open_existing(path / PARTITION_METADATA)) is not None:
                 with closing(file):
-                    if self._has_sync_failed:  # The kernel may have dropped the unwritten pages.
+                    # The kernel may have dropped the unwritten pages. Without the mark there were
+                    # none, and nothing could restore the file if writing it failed.
+                    if self._has_sync_failed and younger_topic_ids(self._files.list(path)):
                         file.rewrite(0, file.size)
                     file.sync()
                 self._files.sync_directory(path)

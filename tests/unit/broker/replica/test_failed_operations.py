@@ -391,6 +391,26 @@ async def test_a_topic_id_is_written_again_after_its_sync_has_failed() -> None:
     assert broker.committed() == COMMITTED
 
 
+async def test_failed_syncs_do_not_endanger_a_topic_id_that_is_already_durable() -> None:
+    """If it were written again, a failed sync could damage it, and no mark would restore it."""
+    broker = Broker()
+    await broker.fill()
+    broker.partition.log.flush()
+    await broker.replicas.manager.save_log_starts()
+    broker.files.kill()
+    await broker.start()
+    broker.files.fail("sync", path=PARTITION_METADATA, once=False)
+    for _ in range(2):
+        await broker.replicas.manager.save_log_starts()
+    broker.files.kill()
+    broker.files.heal()
+    await broker.start()
+    await broker.replicas.manager.save_log_starts()
+    broker.image = partition_image(replicas=(ME,), leader_epoch=2)
+    await broker.lose_power()
+    assert broker.committed() == COMMITTED
+
+
 async def test_a_directory_that_cannot_be_removed_is_removed_by_the_next_start() -> None:
     broker = Broker()
     await broker.fill()
