@@ -50,22 +50,30 @@ async def _lose(world: DriverWorld, leader: Node) -> None:
     others = [node for node in world.nodes if node is not leader]
     await asyncio.sleep(world.rng.random())
     can_send = world.rng.random() < 0.5
+    pings_last_ms = 0 if leader.id in world.network.flooded else liveness.PINGS_END_MS
+    pings_end_ms = {node.id: node.clock.wall_ms() + pings_last_ms for node in others}
     for other in others:
         if not can_send:
             world.network.cut(leader.id, other.id)
         world.network.cut(other.id, leader.id)
     await world.until(lambda: any(node.claims for node in others), REPLACED_S, "new leader")
-    assert LossReason.PINGS_ENDED in map(_last_loss, others), "no follower says that pings ended"
+    assert any(_explains_loss(node, pings_end_ms[node.id]) for node in others), (
+        "no follower says that pings ended"
+    )
     world.network.heal_all()
     await world.watch([], 10)
 
 
-def _last_loss(node: Node) -> LossReason | None:
-    """Why a node has last lost a leader, according to its Raft events."""
+def _explains_loss(node: Node, pings_end_ms: int) -> bool:
+    """Whether a node's Raft events blame the pings for its latest loss of a leader. A fetch that
+    was already waiting may time out first, but only before `pings_end_ms` on the node's clock."""
     assert node.quorum is not None
-    events = [entry.event for entry in node.quorum._driver.recent_events.entries]
-    losses = [event.loss for event in events if event.kind is EventKind.LOST_LEADER]
-    return losses[-1] if losses else None
+    for entry in reversed(node.quorum._driver.recent_events.entries):
+        if entry.event.kind is EventKind.LOST_LEADER:
+            if entry.event.loss is LossReason.FETCH_TIMEOUT:
+                return entry.last_ms <= pings_end_ms
+            return entry.event.loss is LossReason.PINGS_ENDED
+    return False
 
 
 async def _at_once(self: _Peer) -> None:

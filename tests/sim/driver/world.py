@@ -88,6 +88,7 @@ class Node:
         """The process has started and not ended. It is `running` once it has opened its disk."""
         self.wall_ahead_ms = 0
         """How much its wall clock is ahead of the others'."""
+        self.clock = SimClock(world.loop, 1_000_000 * node_id, self)
         self._world = world
         self._count = 0
         self.is_stopping = False
@@ -147,7 +148,7 @@ class Node:
             server = Server(world.network, self.id, incarnation)
             quorum.register(cast("grpc.aio.Server", server))
             world.network.servers[self.id] = server
-            world.opened(self, quorum, SimClock(world.loop, 1_000_000 * self.id, self))
+            world.opened(self, quorum, self.clock)
             try:
                 await quorum.run(self.recorder)
             except asyncio.CancelledError:
@@ -171,7 +172,7 @@ class Node:
         return Quorum.open(
             self._config(self.disk.open()),
             files=self.files,
-            clock=SimClock(world.loop, 1_000_000 * self.id, self),
+            clock=self.clock,
             rng=random.Random(f"{world.seed} {incarnation}"),
             transport=SimulatedTransport(world.network, self.id, incarnation),
         )
