@@ -24,6 +24,7 @@ from broker.replica.partition import Partition
 from klamm.common.ids import LOG_START, Epoch, NodeId, Offset, TopicId, TopicPartition
 from klamm.common.log.files import Files
 from klamm.common.log.log import Log, LogStamp
+from klamm.common.log.recovery import Recoverer
 from klamm.common.log.segment_indexes import SegmentIndexes
 from tests.sim.brokers.broker import DATA
 from tests.sim.disk import SimFiles
@@ -58,6 +59,7 @@ class FlushClaims:
             [
                 _after(Log, "__init__", self._on_opened),
                 _after(SegmentIndexes, "rebuild", self._on_rebuilt),
+                _after(Recoverer, "_scan_from", self._on_scanned),
                 (Log, "flush", self._claiming(Log.flush)),
                 (Log, "flushed_offset", property(self._claiming(flushed_offset))),
                 _after(CheckpointFiles, "note_recovery_point", self._on_recovery_point),
@@ -72,6 +74,13 @@ class FlushClaims:
 
     def _on_rebuilt(self, indexes: SegmentIndexes) -> None:
         self._rebuilt[_disk_of(indexes._files)].add(indexes._log_file.path)
+
+    def _on_scanned(self, recoverer: Recoverer, _first: int) -> None:
+        """If a power cut has torn the epochs' checkpoint, recovery rebuilds all indexes."""
+        if recoverer._known is None:
+            for segment in recoverer._segments:
+                if segment.base_offset < recoverer._recovery_point:
+                    self._on_rebuilt(segment.indexes)
 
     def _check_indexes(self, disk: SimFiles, log: Log, end: Offset) -> None:
         check_indexes(disk, log, end, self._rebuilt[disk])
