@@ -12,6 +12,9 @@ retriable error instead, and looks for the coordinator again. `CoordinatedPartit
 the waiting. It needs only the partition's replicas, so zombies are still fenced while the
 controllers are down.
 
+One confirmed error is reused: once a producer epoch has been fenced, the batches that are waiting
+behind the rejected one get the same error (see `broker.transactions.verification`).
+
 All other errors are sent immediately:
 
 - Errors about the request itself, such as INVALID_REQUEST or INVALID_TRANSACTION_TIMEOUT.

@@ -53,7 +53,7 @@ class _Queue:
     """The batches of one producer epoch that wait for verification. It exists while any do."""
 
     turn: asyncio.Lock = field(default_factory=asyncio.Lock)
-    """Makes sure that they are appended in the order in which they came."""
+    """Ensures that they are appended in the order in which they arrived."""
     is_fenced: bool = False
     """Whether the coordinator has fenced this epoch. That is permanent, so the remaining batches
     are refused without asking again, which would cost the coordinator a commit for each."""

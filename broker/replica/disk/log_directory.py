@@ -477,8 +477,8 @@ class LogDirectory:
         try:
             if (file := self._files.open_existing(path / PARTITION_METADATA)) is not None:
                 with closing(file):
-                    # The kernel may have dropped the unwritten pages. Without the mark there were
-                    # none, and nothing could restore the file if writing it failed.
+                    # A failed sync may have dropped the unwritten pages. But without `Mark.YOUNGER`
+                    # the file is already durable, and rewriting it would risk its only copy.
                     if self._has_sync_failed and younger_topic_ids(self._files.list(path)):
                         file.rewrite(0, file.size)
                     file.sync()
