@@ -50,8 +50,8 @@ async def _lose(world: DriverWorld, leader: Node) -> None:
     others = [node for node in world.nodes if node is not leader]
     await asyncio.sleep(world.rng.random())
     can_send = world.rng.random() < 0.5
-    pings_last_ms = 0 if leader.id in world.network.flooded else liveness.PINGS_END_MS
-    pings_end_ms = {node.id: node.clock.wall_ms() + pings_last_ms for node in others}
+    pings_remaining_ms = 0 if leader.id in world.network.flooded else liveness.PINGS_END_MS
+    pings_end_ms = {node.id: node.clock.wall_ms() + pings_remaining_ms for node in others}
     for other in others:
         if not can_send:
             world.network.cut(leader.id, other.id)
