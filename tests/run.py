@@ -5,8 +5,8 @@ promptly. So the two kinds never run at the same time: first come the tests with
 `process`, and then those with it. Lowering priorities would not do instead, because each node has
 its own session, and Linux shares the CPUs between sessions regardless of `nice`.
 
-Each of the two runs leaves its report in build/reports/NAME-KIND: see `failure_reports.py`. Other
-arguments are passed on to pytest.
+Each of the two runs leaves its report in build/reports/NAME-KIND: see `failure_reports.py`. The
+last line of the output gives the totals of both. Other arguments are passed on to pytest.
 
 Example:
     python -m tests.run test -m "not slow" -k vote
@@ -17,9 +17,12 @@ import shutil
 import signal
 import subprocess
 import sys
+import time
+from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
+from xml.etree import ElementTree
 
 import loky
 import pytest
@@ -51,6 +54,11 @@ KINDS = (
 )
 
 
+def report_path(name: str, kind: Kind) -> Path:
+    """The JUnit report of one kind of a target's tests."""
+    return REPORTS / f"{name}-{kind.name}" / "junit.xml"
+
+
 def pytest_arguments(name: str, marks: str, kind: Kind, cpus: int) -> list[str]:
     """The arguments that run one kind of a target's tests on this many CPUs."""
     workers = int(cpus * kind.workers_per_cpu)
@@ -59,8 +67,26 @@ def pytest_arguments(name: str, marks: str, kind: Kind, cpus: int) -> list[str]:
         *(f"--ignore={directory}" for directory in kind.ignored),
         *("-n", str(workers), "--dist", "loadgroup"),
         *("-p", "tests.failure_reports"),
-        f"--junitxml={REPORTS / f'{name}-{kind.name}' / 'junit.xml'}",
+        f"--junitxml={report_path(name, kind)}",
     ]
+
+
+def describe_totals(name: str) -> str:
+    """Count the outcomes in a target's reports, such as "1 failed, 20 passed"."""
+    counts: Counter[str] = Counter()
+    for kind in KINDS:
+        report = report_path(name, kind)
+        if not report.exists():  # With an option such as --version, pytest writes none.
+            continue
+        for test in ElementTree.parse(report).iter("testcase"):
+            tags = {child.tag for child in test}
+            if tags & {"failure", "error"}:
+                counts["failed"] += 1
+            elif "skipped" in tags:
+                counts["skipped"] += 1
+            else:
+                counts["passed"] += 1
+    return ", ".join(f"{counts[outcome]} {outcome}" for outcome in sorted(counts)) or "no tests ran"
 
 
 def main(argv: Sequence[str]) -> int:
@@ -78,7 +104,8 @@ def main(argv: Sequence[str]) -> int:
     # Ctrl-C also reaches pytest, which needs time to stop its clusters and print its summary.
     signal.signal(signal.SIGINT, lambda *_: None)
     for kind in KINDS:
-        shutil.rmtree(REPORTS / f"{arguments.name}-{kind.name}", ignore_errors=True)
+        shutil.rmtree(report_path(arguments.name, kind).parent, ignore_errors=True)
+    began_s = time.monotonic()
     codes = set()
     for kind in KINDS:
         own = pytest_arguments(arguments.name, arguments.marks, kind, loky.cpu_count())
@@ -87,8 +114,12 @@ def main(argv: Sequence[str]) -> int:
             return code
         codes.add(code)
 
+    print()
     if pytest.ExitCode.TESTS_FAILED in codes:
-        print(f"\nSome tests FAILED. Their reports and logs are in {REPORTS}/{arguments.name}-*.")
+        print(f"Some tests FAILED. Their reports and logs are in {REPORTS}/{arguments.name}-*.")
+    print(f"{describe_totals(arguments.name)} in {time.monotonic() - began_s:.0f} s")
+
+    if pytest.ExitCode.TESTS_FAILED in codes:
         return pytest.ExitCode.TESTS_FAILED
     if pytest.ExitCode.OK in codes:
         return pytest.ExitCode.OK

@@ -27,8 +27,6 @@ CLEAN_UP_S_MAX = 30
 SUMMARY_CHARACTERS_MAX = 200
 ALL_SKIPPED = re.compile(r"\d+ skipped")
 """How pytest's last line starts if no test has passed or failed. Its exit status is still 0."""
-PYTEST_TOTALS = re.compile(r"\d+ (passed|failed|skipped|error).* in [\d.]+s")
-NO_TESTS = "no tests ran"
 COLOUR = re.compile(r"\x1b\[[\d;]*m")
 """Maven prints these escape sequences even in batch mode."""
 
@@ -95,9 +93,6 @@ def _execute(row: Row, root: Path, loads: list[float]) -> tuple[Outcome, str]:
         (root / OUTPUTS / f"{row.name}.txt").write_text(_read(output, root))
     lines = [line.strip("= ") for path in (output, log) for line in _read(path, root).splitlines()]
     own_lines = [line for line in lines if line and not re.match(r"make(\[\d+\])?: ", line)]
-    if own_lines and own_lines[-1].startswith(NO_TESTS):
-        # `tests.run` runs pytest twice, and a selection may leave nothing for the second time.
-        own_lines = list(filter(PYTEST_TOTALS.match, own_lines)) or own_lines
     summary = own_lines[-1][:SUMMARY_CHARACTERS_MAX] if own_lines else f"exit status {status}"
     if status:
         return Outcome.FAILED, summary

@@ -18,7 +18,7 @@ TABLE = (
     Row("hangs", "", 0.001, "tail -f /dev/null"),
     Row("lacks", "", 1, "true", (Need("a unicorn", "false"),)),
     Row("skips-all", "", 1, "echo == 3 skipped in 0.1s =="),
-    Row("skips-some", "", 1, "echo == 1 passed, 2 skipped in 0.1s ==; echo no tests ran in 1s"),
+    Row("skips-some", "", 1, "echo == 1 passed, 2 skipped in 0.1s =="),
     Row("measures", "", 1, r"echo progress >&2; printf '\033[0mrun %s' $$", keeps_output=True),
 )
 

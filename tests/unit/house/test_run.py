@@ -43,7 +43,9 @@ def run_tests(directory: Path, *arguments: str) -> int:
 
 
 @pytest.mark.slow
-def test_clusters_run_afterwards_even_if_a_unit_test_has_failed(tmp_path: Path) -> None:
+def test_clusters_run_afterwards_even_if_a_unit_test_has_failed(
+    tmp_path: Path, capfd: pytest.CaptureFixture[str]
+) -> None:
     stale = tmp_path / "build/reports/some-process/an-earlier-failure"
     stale.mkdir(parents=True)
     assert run_tests(tmp_path, "-m", "not long") == pytest.ExitCode.TESTS_FAILED
@@ -51,6 +53,7 @@ def test_clusters_run_afterwards_even_if_a_unit_test_has_failed(tmp_path: Path) 
     reports = {path.parent.name for path in tmp_path.glob("build/reports/*/junit.xml")}
     assert reports == {"some-unit", "some-process"}
     assert not stale.exists()
+    assert capfd.readouterr().out.splitlines()[-1].startswith("1 failed, 1 passed in ")
 
 
 @pytest.mark.slow
