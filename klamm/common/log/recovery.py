@@ -283,7 +283,10 @@ class Recoverer:
             segment.indexes.begin()
         damage = self._scan_at(segment, start)
         while damage is not None and (end := self._skip(segment, damage)) is not None:
+            skipped = damage.position
             damage = self._scan_at(segment, end)
+            if damage is not None and damage.position == skipped:
+                break  # Repairing the header did not help, and would not help a second time.
         return damage
 
     def _skip(self, segment: Segment, damage: Damage) -> int | None:

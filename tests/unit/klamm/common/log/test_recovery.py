@@ -11,7 +11,13 @@ from klamm.common.errors import CorruptLogError
 from klamm.common.ids import LOG_START, Offset
 from klamm.common.log.epoch_checkpoint import LEADER_EPOCH_CHECKPOINT, decode
 from klamm.common.log.log import Log, LogConfig
-from klamm.common.log.record_batch import MAGIC, MAGIC_AT, iter_batches
+from klamm.common.log.record_batch import (
+    HEADER_BYTES,
+    MAGIC,
+    MAGIC_AT,
+    changed_header,
+    iter_batches,
+)
 from klamm.common.log.recovery import Cut
 from klamm.common.log.segment import log_path
 from klamm.common.log.segment_indexes import BLOCK_RECORDS
@@ -213,6 +219,21 @@ def test_damage_on_both_sides_of_a_segments_end_stays() -> None:
     log = open_log(files, known_durable=ALL)
     assert log.end_offset == len(batches)
     assert len(log.recovery.damaged) == 2
+
+
+def test_a_batch_that_no_repair_makes_valid_is_truncated() -> None:
+    """Its checksum is correct, so repairing its header seems to succeed however often it is
+    tried."""
+    files = SimFiles()
+    log = open_log(files)
+    log.append(sealed(0, count=1))
+    second = sealed(1, count=1, epoch=3)
+    log.append(changed_header(second, leader_epoch=4) + second[HEADER_BYTES:])
+    log.close()
+    log = open_log(files, replace(SMALL, epochs_checksummed=True), known_durable=ALL)
+    assert everything(log) == [sealed(0, count=1)]
+    (cut,) = log.recovery.cuts
+    assert "differs from the checksummed epoch" in cut.reason
 
 
 def assert_only_damaged(log: Log, index: int, batches: list[bytes]) -> None:
