@@ -28,6 +28,9 @@ CONFIG = {
 TOOLS = ("pytest", "pytest-asyncio", "pytest-timeout", "pytest-rerunfailures")
 TRIES_AGAIN = 2
 """Some of the tests sometimes fail with Apache Kafka, too."""
+RETRY_DELAY_S = 12
+"""Longer than aiokafka's session timeout, because a static member does not leave its group when it
+is closed. Until its session expires, the next try would inherit its assignment."""
 TEST_S = 120
 
 OTHER_ID = "asks the broker whose id is 0, and here it is 1"
@@ -136,10 +139,13 @@ def passes(name: str, suite: Suite, bootstrap: str) -> bool:
     print(f"\n{name} {suite.tag}; left out:", *left_out, sep="\n  ", flush=True)
     command = (python, "-m", "pytest", "-q", "--tb=short", "--show-capture=no", "-W", "ignore")
     limits = ("--timeout", str(TEST_S), "--reruns", str(TRIES_AGAIN))
+    retries = ("--reruns-delay", str(RETRY_DELAY_S), "--rerun-show-tracebacks")
     without = (f"--deselect={test}" for test in suite.left_out)
     told = {key: value.format(bootstrap=bootstrap) for key, value in suite.environment.items()}
     run = subprocess.run(
-        (*command, *limits, *without, *suite.tests), cwd=sources, env={**os.environ, **told}
+        (*command, *limits, *retries, *without, *suite.tests),
+        cwd=sources,
+        env={**os.environ, **told},
     )
     return run.returncode == 0
 
