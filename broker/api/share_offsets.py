@@ -79,8 +79,19 @@ async def _offsets(
         for topic_id, index in sorted(known):
             if (topic := topics.by_id.get(TopicId(topic_id))) is not None:
                 wanted.setdefault(topic.name, []).append(index)
+
+    def deliveries_of(name: str, index: int) -> DeliveriesValue:
+        topic = topics.named(name)
+        value = None if topic is None else known.get((topic.topic_id, index))
+        return value or DeliveriesValue()
+
+    # Only a partition with a start offset has a lag. If the leaders were asked about the others
+    # too, every made-up group id in a request would cost a connection to each of them.
     ends = await services.groups.logs(
-        (name, index) for name, indexes in wanted.items() for index in indexes
+        (name, index)
+        for name, indexes in wanted.items()
+        for index in indexes
+        if deliveries_of(name, index).start_offset != NOT_BEGUN
     )
     answers = []
     for name, indexes in wanted.items():
@@ -90,9 +101,7 @@ async def _offsets(
         if image is not None:
             answer.topic_id = image.topic_id
         for index in indexes:
-            value = DeliveriesValue()
-            if image is not None:
-                value = known.get((image.topic_id, index), value)
+            value = deliveries_of(name, index)
             log = ends.get((name, index))
             lag = UNKNOWN_LAG
             if log is not None and value.start_offset != NOT_BEGUN:

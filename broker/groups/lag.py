@@ -1,4 +1,4 @@
-"""Consumer lag of the groups that this broker coordinates, for `/metrics`.
+"""The lag of the groups that this broker coordinates, for `/metrics` and share groups' offsets.
 
 The committed offsets come from `GroupPartition`. A partition's log offsets come from the local
 replica if there is one, and otherwise from the partition's leader.
@@ -24,10 +24,11 @@ from klamm.common.protocol.messages.list_offsets import (
     ListOffsetsTopic,
 )
 from klamm.common.telemetry import metrics
-from klamm.common.telemetry.logs import logger
+from klamm.common.telemetry.logs import RateLimitedLogger, logger
 from klamm.common.turns import Turns
 
 _log = logger(__name__)
+_failures = RateLimitedLogger(_log)
 
 INTERVAL_S = 5.0
 
@@ -140,7 +141,7 @@ async def _ask(
         finally:
             link.close()
     except OSError as error:
-        _log.warning("failed to compute lag", leader=leader, error=error)
+        _failures.warning("failed to compute lag", leader=leader, error=error)
         return {}
     return {place: Log(starts[place], ends[place]) for place in starts.keys() & ends.keys()}
 
