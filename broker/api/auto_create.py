@@ -21,10 +21,10 @@ from klamm.common.errors import ErrorCode, KlammError
 from klamm.common.ids import Offset
 from klamm.common.protocol.api import ApiKey
 from klamm.common.security.principals import ANONYMOUS
-from klamm.common.telemetry.logs import logger
+from klamm.common.telemetry.logs import RateLimitedLogger, logger
 from klamm.v1 import admin_pb2 as pb
 
-log = logger(__name__)
+_failures = RateLimitedLogger(logger(__name__))
 
 CREATIONS_MAX = 100
 """The maximum number of topics being created at a time. Clients retry for any others."""
@@ -111,10 +111,10 @@ async def _create(services: BrokerServices, name: str, context: RequestContext |
             end = Offset(response.committed_offset)
             await services.metadata.wait_for(end, CREATE_TIMEOUT_MS)
     except (KlammError, TimeoutError) as error:
-        log.warning("failed to create topic", topic=name, reason=error)
+        _failures.warning("failed to create topic", topic=name, reason=error)
         return
     code = ErrorCode(result.error_code)
     if code not in (ErrorCode.NONE, ErrorCode.TOPIC_ALREADY_EXISTS):
-        log.warning(
+        _failures.warning(
             "failed to create topic", topic=name, error=code.name, reason=result.error_message
         )
