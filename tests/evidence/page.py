@@ -1,6 +1,5 @@
 """Turns the recorded results into a page: a summary, a table, and the details."""
 
-from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 
@@ -32,15 +31,14 @@ def write(root: Path, rows: Sequence[Row], results: Mapping[str, Result]) -> Non
 
 def render(rows: Sequence[Row], results: Mapping[str, Result]) -> str:
     """Return the page as Markdown."""
-    recorded = [results[row.name] for row in rows if row.name in results]
-    machines = Counter(result.machine for result in recorded)
-    usual_machine = max(machines, key=machines.__getitem__, default=None)
-    sections = [HEAD, _summary(rows, results), EXPLANATION]
-    if usual_machine is not None:
-        sections.append(f"Unless a row says otherwise, it ran on {usual_machine}.\n")
-    sections += [_table(rows, results), "## Details\n"]
+    machines = sorted({results[row.name].machine for row in rows if row.name in results})
+    setups = {machine: number for number, machine in enumerate(machines, start=1)}
+    sections = [HEAD, _summary(rows, results), EXPLANATION, _table(rows, results), "## Details\n"]
+    if setups:
+        listed = "".join(f"{number}. {machine}\n" for machine, number in setups.items())
+        sections.append(f"Each row ran on one of these setups:\n\n{listed}")
     for row in rows:
-        lines = _details(row, results.get(row.name), usual_machine)
+        lines = _details(row, results.get(row.name), setups)
         sections.append(f"### {row.name}\n\n" + "".join(f"- {line}\n" for line in lines))
     return "\n".join(sections)
 
@@ -80,15 +78,16 @@ def _table(rows: Sequence[Row], results: Mapping[str, Result]) -> str:
     return "\n".join(lines) + "\n"
 
 
-def _details(row: Row, result: Result | None, usual_machine: str | None) -> Iterator[str]:
+def _details(row: Row, result: Result | None, setups: Mapping[str, int]) -> Iterator[str]:
     if result is None:
         yield f"Command: `{row.command}`"
         return
     yield f"Command: `{result.command}`"
     duration = f"{result.seconds // 60} min {result.seconds % 60} s"
-    yield f"{result.outcome.capitalize()} on {result.date}, at {result.commit}, after {duration}."
-    if result.machine != usual_machine:
-        yield f"Machine: {result.machine}."
+    yield (
+        f"{result.outcome.capitalize()} on {result.date}, at {result.commit}, after {duration}, "
+        f"on setup {setups[result.machine]}."
+    )
     if result.load is not None:
         yield f"Load average: {result.load.before:g} before, {result.load.mean:g} during the run."
     has_output = row.keeps_output and result.outcome in (Outcome.PASSED, Outcome.FAILED)
