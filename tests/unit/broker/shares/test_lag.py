@@ -26,7 +26,7 @@ class Cluster(NamedTuple):
 
     client: RawClient
     """Connected to the coordinator."""
-    leaders_connections: list[asyncio.StreamWriter]
+    leader_connections: list[asyncio.StreamWriter]
 
     async def set_start_offset(self, group_id: str, offset: int) -> None:
         row = altering.AlterShareGroupOffsetsRequestPartition(start_offset=offset)
@@ -74,14 +74,16 @@ async def test_the_leader_is_not_asked_on_behalf_of_made_up_groups(cluster: Clus
     await cluster.set_start_offset(GROUP_IDS[0], 7)
     rows = await cluster.describe()
     assert [row.start_offset for row in rows] == [7] + [-1] * (len(GROUP_IDS) - 1)
-    assert len(cluster.leaders_connections) == 1
+    assert len(cluster.leader_connections) == 1
 
 
-async def test_a_failing_leader_is_not_logged_for_every_group(
+async def test_a_failing_leader_is_logged_but_not_for_every_group(
     cluster: Cluster, caplog: pytest.LogCaptureFixture
 ) -> None:
     for group_id in GROUP_IDS:
         await cluster.set_start_offset(group_id, 7)
-    rows = await cluster.describe()
-    assert {(row.start_offset, row.lag) for row in rows} == {(7, -1)}
+    async with asyncio.timeout(DEADLINE_S):  # An earlier test may have used up the limit.
+        while "failed to compute lag" not in caplog.messages:
+            rows = await cluster.describe()
+            assert {(row.start_offset, row.lag) for row in rows} == {(7, -1)}
     assert caplog.messages.count("failed to compute lag") < len(GROUP_IDS) / 2
