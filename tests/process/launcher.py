@@ -129,14 +129,15 @@ class Nodes:
         self.start(1)
         until(lambda: self.leader() == 1, "the first leader")
 
-    def join(self, node: int, *settings: str) -> None:
+    def join(self, node: int, *settings: str, address: str | None = None) -> None:
         """Start a controller with a new disk and with auto-join, and wait until it is a voter.
 
-        It replaces a former disk with its id. Later starts are without auto-join.
+        It replaces a former disk with its id. Later starts are without auto-join. By default, it
+        gets an unused address.
         """
         self.addresses.pop(node, None)
         cluster = self._settings_of_cluster()
-        self.addresses[node] = free_address()
+        self.addresses[node] = address or free_address()
         self.configure(node, *cluster, *settings)
         self.format(node)
         self.start(node, "--override", AUTO_JOIN)

@@ -1,8 +1,9 @@
-"""Controllers that were removed, have lost their disk, or advertise a wrong address.
+"""Controllers that were removed, have lost their disk, or have a wrong or reused address.
 
 test_growth.py adds and removes voters under load.
 """
 
+import json
 import shutil
 import time
 
@@ -89,3 +90,21 @@ def test_a_leader_that_advertises_a_dead_address_is_reached_at_the_configured_on
     nodes.kill(2)
     nodes.start(2)
     nodes.start_broker(11)
+
+
+def test_a_broker_follows_a_new_controller_at_the_address_of_a_dead_voter(nodes: Nodes) -> None:
+    nodes.first()
+    for node in (2, 3):
+        nodes.join(node)
+    nodes.start_broker(11)
+    nodes.kill(2)
+    nodes.join(4, address=nodes.addresses.pop(2))
+    status = json.loads(nodes.run("status", "-o", "json", *nodes.where)[1])
+    states = {controller["id"]: controller["state"] for controller in status["controllers"]}
+    assert (states[2], states[4]) == ("unreachable", "standby")
+    nodes.ask("quorum", "transfer", "--to", "4")
+    nodes.ask("topics", "create", "while-both-vote")
+    until((nodes.data(11) / "while-both-vote-0").exists, "the broker to get the first topic")
+    nodes.ask("quorum", "remove", "--id", "2")
+    nodes.ask("topics", "create", "after-the-removal")
+    until((nodes.data(11) / "after-the-removal-0").exists, "the broker to get the second topic")
