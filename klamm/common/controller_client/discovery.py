@@ -3,8 +3,9 @@
 Every response is checked against the `ClusterGuard`, even if the request named the cluster, because
 either side may learn the cluster uid while a call is in flight.
 
-Controllers may be replaced while a client runs, so it refreshes its addresses every few seconds. A
-broker runs `keep_refreshing` itself; an application's client starts it after the first response.
+Controllers may be replaced while a client runs, so every few seconds it learns the new addresses
+and forgets the former ones. A broker runs `keep_refreshing` itself; an application's client starts
+it after the first response.
 """
 
 import asyncio
@@ -232,8 +233,11 @@ class Discovery:
         node = self._connections.pinned_or_any()
         self._connections.try_another()
         response = await self.identify(node, ASK_WAIT_MS)
-        for controller in () if response is None else response.controllers:
+        if response is None:
+            return
+        for controller in response.controllers:
             self._connections.add(controller.grpc, NodeId(controller.node_id))
+        self._forget_former_voters(response)
 
     async def _learn_reachable_voters(self) -> None:
         """Ask until a controller knows a leader. A removed one may know only the former voters."""
@@ -244,7 +248,13 @@ class Discovery:
             response = await self.identify(self._connections.node(address), ASK_WAIT_MS)
             if response is not None and response.header.leader_id != NO_NODE:
                 await asyncio.gather(*map(self._add_if_reachable, response.controllers))
+                self._forget_former_voters(response)
                 return
+
+    def _forget_former_voters(self, response: pb.FindControllerResponse) -> None:
+        voters = {NodeId(voter.node_id): voter.grpc for voter in response.controllers}
+        if response.header.leader_id in voters:  # Otherwise the responder is out of touch.
+            self._connections.forget_former_voters(voters)
 
     async def _add_if_reachable(self, voter: pb.Controller) -> None:
         """An address that works only inside a container network would delay queries and watches."""

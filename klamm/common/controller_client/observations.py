@@ -31,6 +31,10 @@ class Observations:
         self._responses.pop(address, None)
         self._failures[address] = problem
 
+    def has_failed(self, address: str) -> bool:
+        """Whether the latest thing seen at this address is a failure."""
+        return address in self._failures
+
     def forget(self, address: str) -> None:
         self._responses.pop(address, None)
         self._failures.pop(address, None)
