@@ -12,8 +12,8 @@ from typing import Protocol
 
 from klamm.common.config.broker import BrokerConfig
 from klamm.common.config.listeners import format_address
-from klamm.common.ids import NodeId
-from klamm.common.metadata.image import MetadataImage
+from klamm.common.ids import NodeId, Offset
+from klamm.common.metadata.image import BrokerImage, MetadataImage
 from klamm.common.net.kafka_link import KafkaLink
 from klamm.common.protocol.api import Request, Response
 from klamm.common.telemetry.logs import RetryLog, logger
@@ -106,7 +106,9 @@ class Peers:
         self._listener = config.inter_broker_listener_name
         self._timeout_ms = config.replica_socket_timeout_ms
         self._image = image
-        self._peers: dict[NodeId, Peer] = {}
+        self._peers: dict[tuple[NodeId, Offset], Peer] = {}
+        """By broker id and broker epoch. A connection to a lost machine can look open long after
+        another machine has taken over its broker id and its host name."""
         self._retries: dict[NodeId, RetryLog] = {}
 
     async def ask(self, broker_id: NodeId, version: int, request: Request[Response]) -> Response:
@@ -122,7 +124,7 @@ class Peers:
         if broker_id not in self._retries:
             self._retries[broker_id] = RetryLog(_log, "reach a broker", broker=broker_id)
         retries = self._retries[broker_id]
-        if endpoint is None:
+        if broker is None or endpoint is None:
             why = f"broker {broker_id} has no address for the listener {self._listener}"
             retries.failed(why, request=key.title)
             raise ConnectionError(why)
@@ -130,7 +132,7 @@ class Peers:
         now_s = asyncio.get_running_loop().time
         began_s = now_s()
         try:
-            response = await self._ask_at(broker_id, address, version, request)
+            response = await self._ask_at(broker, address, version, request)
         except OSError as error:
             where = format_address(*address)
             retries.failed(error, waited_s=now_s() - began_s, address=where, request=key.title)
@@ -140,19 +142,19 @@ class Peers:
 
     async def _ask_at(
         self,
-        broker_id: NodeId,
+        broker: BrokerImage,
         address: tuple[str, int],
         version: int,
         request: Request[Response],
     ) -> Response:
-        peer = self._peers.get(broker_id)
-        if peer is None or peer.address != address:
-            if peer is not None:
-                peer.close()
-            peer = self._peers[broker_id] = Peer(address, self._connect)
+        key = (broker.broker_id, broker.broker_epoch)
+        peer = self._peers.get(key)
+        if peer is None:
+            self._forget_former_brokers()
+            peer = self._peers[key] = Peer(address, self._connect)
         try:
             async with asyncio.timeout(None) as limit:
-                watch = asyncio.create_task(self._expire_when_fenced(broker_id, limit))
+                watch = asyncio.create_task(self._expire_when_fenced(broker.broker_id, limit))
                 try:
                     return await peer.ask(version, request, self._timeout_ms)
                 finally:
@@ -160,6 +162,18 @@ class Peers:
         except TimeoutError as error:
             api = request.api_key.name
             raise ConnectionError(f"no response to {api}: the broker is fenced") from error
+
+    def _forget_former_brokers(self) -> None:
+        """Close the connections to brokers that have registered again, or were unregistered."""
+        brokers = self._image().brokers
+        for broker_id, epoch in list(self._peers):
+            if broker_id not in brokers or brokers[broker_id].broker_epoch != epoch:
+                self._peers.pop((broker_id, epoch)).close()
+        self._retries = {
+            broker_id: retries
+            for broker_id, retries in self._retries.items()
+            if broker_id in brokers
+        }
 
     async def _expire_when_fenced(self, broker_id: NodeId, limit: asyncio.Timeout) -> None:
         """Time out a pending request as soon as the destination broker is fenced.
