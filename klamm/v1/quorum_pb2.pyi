@@ -360,7 +360,7 @@ class Caller(_message.Message):
     directory_id: _builtins.bytes
     """Directory id of the caller; 16 bytes, or empty."""
     receiver_id: _builtins.int
-    """node.id of the intended receiver."""
+    """node.id of the intended receiver; -1 if the caller knows only an address."""
     @_builtins.property
     def endpoint(self) -> _records_pb2.Endpoint:
         """The address of the caller, if it is a controller. The leader cannot learn the address of a new
@@ -727,7 +727,9 @@ class FetchResponse(_message.Message):
 
     @_builtins.property
     def leader_endpoint(self) -> _records_pb2.Endpoint:
-        """The leader's address, if the request was rejected and the responder knows the leader."""
+        """The leader's address, if the responder knows the leader, and the request was rejected or named
+        no receiver.
+        """
 
     def __init__(
         self,

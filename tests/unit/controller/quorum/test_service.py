@@ -261,3 +261,17 @@ async def test_describe_quorum(tmp_path: Path) -> None:
         own = await standby.node.describe(0)
         assert own.responder_role == "follower"
         assert {voter.log_end_offset for voter in own.current_voters} == {-1, end}
+
+
+async def test_a_bootstrap_server_that_leads_sends_its_address_without_an_error(
+    tmp_path: Path,
+) -> None:
+    """A controller that restarts during its first download knows the epoch, but no address."""
+    async with members(tmp_path, count=1) as group, calling(group.all[0]) as stub:
+        leader = await group.active()
+        request = observing()
+        request.observer = False
+        request.epoch = leader.node.epoch
+        response = await fetch(stub.Fetch(), request)
+        assert not response.error
+        assert response.leader_endpoint.port == leader.port
