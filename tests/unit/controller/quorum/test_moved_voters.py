@@ -1,4 +1,4 @@
-"""A controller with an empty disk finds a leader that is not at its configured address."""
+"""Controllers find a voter that is not at the address that they know."""
 
 import asyncio
 import socket
@@ -58,3 +58,21 @@ async def test_a_refused_pre_vote_leads_to_the_new_address_of_the_leader(tmp_pat
             await wait_until(lambda: not peers.unreachable())
         finally:
             await peers.close()
+
+
+@pytest.mark.slow
+async def test_a_voter_with_a_shorter_log_moves_while_its_vote_is_needed(tmp_path: Path) -> None:
+    """It cannot win, and has no leader to fetch from, so only its pre-votes tell where it is."""
+    async with members(tmp_path) as group:
+        leader = await group.active()
+        await wait_until(lambda: all(member.machine.end for member in group.all))
+        mover, other = (member for member in group.all if member is not leader)
+        with socket.socket() as reserved:
+            reserved.bind(("127.0.0.1", 0))
+            await mover.kill()
+            await group.write(leader, b"a record that the mover lacks")
+            await leader.kill()
+            mover.port = reserved.getsockname()[1]
+        mover.reports_endpoint = True
+        await mover.restart({**group.ports, mover.node_id: mover.port})
+        assert await group.active(but=leader.node_id) is other
