@@ -40,7 +40,7 @@ class VoterUpdater:
         self._voter_changes = voter_changes
         self._clock = clock
         self._updated_ms: dict[NodeId, int] = {}
-        """When each voter's endpoint was last updated."""
+        """When the voters whose endpoints were updated recently had their last update."""
 
     async def run(self) -> None:
         """Update endpoints until cancelled."""
@@ -63,10 +63,12 @@ class VoterUpdater:
 
     async def _update(self, voter: Voter, to: Endpoint) -> None:
         now_ms = self._clock.monotonic_ms()
-        if (
-            now_ms - self._updated_ms.get(voter.node_id, now_ms - UPDATE_INTERVAL_MS)
-            < UPDATE_INTERVAL_MS
-        ):
+        self._updated_ms = {
+            node_id: updated_ms
+            for node_id, updated_ms in self._updated_ms.items()
+            if now_ms - updated_ms < UPDATE_INTERVAL_MS
+        }
+        if voter.node_id in self._updated_ms:
             return
         self._updated_ms[voter.node_id] = now_ms
         endpoint = {"voter": voter.node_id, "host": to.host, "port": to.port}

@@ -167,9 +167,13 @@ class GrpcPeers:
         address = format_address(endpoint.host, endpoint.port)
         self._addresses.name(node_id, address)
         peer = self._peers.get(node_id)
-        if peer is not None and (not peer.is_connected or (node_id, peer.address) in self._wrong):
+        if peer is not None and (not peer.is_connected or self._may_be_wrong(peer)):
             self._addresses.choose(node_id, address)
         self._connect_all()
+
+    def _may_be_wrong(self, peer: "_Peer") -> bool:
+        """Whether another node has responded at the peer's address, and the peer has not since."""
+        return (peer.node_id, peer.address) in self._wrong and not peer.has_responded
 
     def _connect_all(self) -> None:
         wanted = self._addresses.in_use()
@@ -178,6 +182,8 @@ class GrpcPeers:
             if wanted.get(node_id) != peer.address:
                 del self._peers[node_id]
                 self._spawn(peer.close())
+                if node_id not in wanted:
+                    self._forget(node_id)
         for node_id, address in wanted.items():
             if node_id not in self._peers:
                 self._add_peer(node_id, address, self.connect(address))
@@ -185,6 +191,15 @@ class GrpcPeers:
             if not peer.has_fallbacks and self._addresses.fallbacks(peer.node_id, peer.address):
                 peer.has_fallbacks = True
                 peer.tasks += [self._spawn(work(peer)) for work in (self._fall_back, self._go_back)]
+
+    def _forget(self, node_id: NodeId) -> None:
+        """Forget a controller that was removed. Its id may be used again."""
+        self._wrong = {
+            (wrong_id, address) for wrong_id, address in self._wrong if wrong_id != node_id
+        }
+        self._warned_s.pop(node_id, None)
+        self._foreign_s.pop(node_id, None)
+        self._retries.pop(node_id, None)
 
     def _add_peer(self, node_id: NodeId, address: str, channel: grpc.aio.Channel) -> None:
         peer = _Peer(node_id, address, channel, self._post, self.add_endpoint)
@@ -513,6 +528,8 @@ class _Peer:
         """Whether the peer is currently answering pings."""
         self.has_failed = False
         """Whether the last request has failed."""
+        self.has_responded = False
+        """Whether the latest response on this connection came from the right node."""
         self._is_denied = False
         self.wrong_peer: asyncio.Future[Refusal] = asyncio.get_running_loop().create_future()
         """Completes when a response shows that the wrong node is at this address."""
@@ -600,6 +617,7 @@ class _Peer:
         self.has_failed = not isinstance(event, ResponseReceived)
         if isinstance(event, ResponseReceived):
             self.is_silent = False
+            self.has_responded = refusal not in _WRONG_PEER
         if _ends_fetch(event):
             self._asked_s = None
             is_accepted = refusal is Refusal.NONE
