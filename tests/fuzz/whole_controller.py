@@ -220,7 +220,7 @@ def _bug_of(task: asyncio.Task[Any]) -> BaseException | None:
 
 class _Unreachable(SimulatedTransport):
     def open_channel(self, address: str) -> grpc.aio.Channel:
-        return super().open_channel("node0")
+        return super().open_channel("host0")
 
 
 @contextmanager

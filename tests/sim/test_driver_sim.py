@@ -8,6 +8,7 @@ from collections.abc import Callable
 
 import pytest
 
+from tests.sim.driver import turnover
 from tests.sim.driver.clients import Clients
 from tests.sim.driver.failovers import FAILOVERS
 from tests.sim.driver.fault_schedule import PROFILES, WIPED
@@ -28,6 +29,7 @@ SEEDS = 3
 CHUNK = 3
 PROFILE_SEEDS = 1
 STATE_SEEDS = 2
+TURNOVER_SEEDS_MAX = 30
 FEW = [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in (1, 2))]
 
 
@@ -72,6 +74,15 @@ def test_replicas_agree_on_one_state() -> None:
     worlds = [run_seed(seed, STATES) for seed in range(STATE_SEEDS)]
     assert sum(len(world.history.acknowledged) for world in worlds) > STATE_SEEDS * 50
     assert any(world.history.loads for world in worlds)
+
+
+def test_brokers_follow_a_quorum_that_grows_and_reuses_ids_and_addresses() -> None:
+    worlds = (
+        Run(seed, 1, trouble_s=8.0, profile=STATES).go() for seed in range(TURNOVER_SEEDS_MAX)
+    )
+    assert any(
+        world.history.loads and set(world.turnover) == set(turnover.KINDS) for world in worlds
+    )
 
 
 def test_failovers_in_parts_outlast_elections() -> None:
@@ -169,7 +180,7 @@ def test_a_majority_continues_while_the_others_are_cut_off(seed: int, size: int)
         nodes = sorted(world.nodes, key=lambda node: not node.claims)
         minority = nodes[: (size - 1) // 2]
         majority = nodes[(size - 1) // 2 :]
-        links = [(one.id, other.id) for one in minority for other in majority]
+        links = [(one.host, other.host) for one in minority for other in majority]
         links += [(to, at) for at, to in links]
         for link in links:
             world.network.cut(*link)

@@ -133,11 +133,12 @@ async def with_grpc(story: Story, kind: str = "stream_stream") -> list[object]:
 def simulated(story: Story, kind: str = "stream_stream") -> list[object]:
     async def main(simulated_loop: loop.SimulatedLoop) -> list[object]:
         network = Network(simulated_loop, random.Random(0), lambda _: None)
-        server = network.servers[2] = Server(network, 2, "2.1")
+        server = Server("2.1")
+        network.listen(2, server)
         server.add_generic_rpc_handlers((grpc.method_handlers_generic_handler("Test", HANDLERS),))
 
         async def stop() -> None:
-            del network.servers[2]
+            network.stop_listening(2)
             simulated_loop.kill("2.1")
             network.died("2.1", silently=False)
 

@@ -11,7 +11,8 @@ transport      replaces grpc.aio
 network        delays, losses and cut links
 disks          each node's data directory, and the disks that the node had before
 voting         which disks may be lost without losing the quorum
-administrator  makes a node with a new disk a voter again
+administrator  makes a node with a new disk a voter
+turnover       adds, replaces and moves voters, so that ids and addresses are reused
 recorder       the state machine of each node, and the checks of what it is told
 model_check    compares each step with the model of Raft (tests/sim/model)
 clients        proposals and reads

@@ -1,4 +1,4 @@
-"""An administrator who makes each node with a new disk a voter again.
+"""An administrator who makes each node with a new disk a voter, whether or not it was one before.
 
 A node with a new disk follows the quorum as an observer. The administrator asks the leader to
 replace the voter: the leader waits until the new disk has caught up, removes the old voter, and
@@ -19,7 +19,7 @@ from klamm.common.errors import CommitUnknownError, DefiniteError
 from klamm.common.ids import NodeId, Offset
 from tests.sim.chance import exponential
 from tests.sim.driver import voting
-from tests.sim.driver.world import DriverWorld, Node, SimClock, endpoint
+from tests.sim.driver.world import DriverWorld, Node, SimClock
 
 AGAIN_S = 0.3
 """Maximum delay until the same request is sent again."""
@@ -100,11 +100,18 @@ class Administrator:
             node.start()
 
     def all_is_well(self) -> bool:
-        """Whether all nodes run, and agree that each of them is a voter with its current disk."""
+        """Whether all nodes run, and agree that they are the voters, with their current disks and
+        addresses."""
         nodes = self._world.nodes
-        known = [node.quorum.voters for node in nodes if node.quorum is not None]
-        every = all(_votes(voters, node) for voters in known for node in nodes)
-        return every and len(known) == len(nodes)
+        voters = tuple(_as_voter(node) for node in nodes)
+        return all(
+            node.quorum is not None and node.quorum.voters.voters == voters for node in nodes
+        )
+
+    def send(self, leader: Node, request: VoterRequest) -> None:
+        """Ask a leader for a change of the voters, without waiting for its response."""
+        patience_ms = self._rng.choice(PATIENCE_MS)
+        self._world.network.spawn(leader.incarnation, self._change, leader, request, patience_ms)
 
     async def replace(self, leader: Node, node: Node) -> None:
         """Ask a leader once to replace a voter's disk, and wait for its response."""
@@ -117,22 +124,13 @@ class Administrator:
         twice."""
         voter = Voter(node_id=NodeId(node.id))
         if self._rng.random() < 0.3:
-            voter = Voter(
-                node_id=NodeId(node.id),
-                directory_id=node.disk.directory_id,
-                endpoint=endpoint(node.id),
-            )
+            voter = _as_voter(node)
         world = self._world
         asked = ReplaceVoter(voter=voter)
         world.tell("replace", voter.node_id, leader.incarnation)
-
-        def ask() -> None:
-            patience_ms = self._rng.choice(PATIENCE_MS)
-            world.network.spawn(leader.incarnation, self._change, leader, asked, patience_ms)
-
-        ask()
+        self.send(leader, asked)
         if self._rng.random() < 0.5:
-            world.network.after(self._rng.uniform(0.0, AGAIN_S), ask)
+            world.network.after(self._rng.uniform(0.0, AGAIN_S), self.send, leader, asked)
 
     async def _change(self, leader: Node, asked: VoterRequest, patience_ms: int) -> None:
         world = self._world
@@ -141,9 +139,15 @@ class Administrator:
         except (DefiniteError, CommitUnknownError) as error:
             world.tell("not replaced", leader.incarnation, type(error).__name__)
             return
-        world.disks_replaced += 1
+        if isinstance(asked, ReplaceVoter):
+            world.disks_replaced += 1
         assert done.end_offset <= world.history.end, f"{done} is answered, and not committed"
         world.tell("replaced", leader.incarnation, done.end_offset)
+
+
+def _as_voter(node: Node) -> Voter:
+    directory_id = node.disk.directory_id
+    return Voter(node_id=NodeId(node.id), directory_id=directory_id, endpoint=node.endpoint)
 
 
 def _votes(voters: VoterSet, node: Node) -> bool:

@@ -42,14 +42,14 @@ class Disk:
         """The id of the data directory; None if it is not formatted yet."""
         return self._known
 
-    def open(self) -> DirectoryId:
+    def open(self, *, is_configured_voter: bool) -> DirectoryId:
         """Load the data directory's id, and format the directory if it is new, as a controller does
         before it reads its log (controller/app.py).
 
         Raises:
             OSError, StartError.
         """
-        if self.formats_itself and is_new(self.files, DIRECTORY):
+        if self.formats_itself and is_configured_voter and is_new(self.files, DIRECTORY):
             mark_new_disk(self.files, DIRECTORY)
         self.files.make_directory(DIRECTORY)
         found = directory._load(self.files, DIRECTORY, CLUSTER, self._node_id)

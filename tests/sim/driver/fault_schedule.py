@@ -86,8 +86,9 @@ class FaultSchedule:
         for node in world.nodes:
             node.files.scatters = profile in SCATTERING
             node.disk.formats_itself = self._nobody_formats
-        for name in without:
-            self._weights[KINDS.index(name)] = 0
+        for index, kind in enumerate(KINDS):
+            if kind in without:
+                self._weights[index] = 0
         network = world.network
         network.slow_chance = rng.choice((0.0, 0.0, 0.01, 0.05))
         network.loss = rng.choice((0.0, 0.0, 0.001, 0.01))
@@ -112,7 +113,9 @@ class FaultSchedule:
         while True:
             await asyncio.sleep(self._rng.uniform(*ISOLATE_EVERY_S))
             self._world.tell("trouble", "isolate leader")
-            links = [(one.id, two.id) for one in nodes for two in nodes if one.claims != two.claims]
+            links = [
+                (one.host, two.host) for one in nodes for two in nodes if one.claims != two.claims
+            ]
             self._cut(links, ISOLATED_S)
 
     def stop(self) -> None:
@@ -150,15 +153,15 @@ class FaultSchedule:
         if self._world.size == 1:
             return
         one, two = self._rng.sample(self._world.nodes, 2)
-        links = [(one.id, two.id), (two.id, one.id)]
+        links = [(one.host, two.host), (two.host, one.host)]
         self._cut(links[: self._rng.choice((1, 2))])
 
     def _cut_off(self) -> None:
         """Cut all links of a node, in one or both directions."""
         node = self._some()
-        others = [one_node.id for one_node in self._world.nodes if one_node is not node]
-        outward = [(node.id, other) for other in others]
-        inward = [(other, node.id) for other in others]
+        others = [one_node.host for one_node in self._world.nodes if one_node is not node]
+        outward = [(node.host, other) for other in others]
+        inward = [(other, node.host) for other in others]
         self._cut(self._rng.choice((outward, inward, outward + inward)))
 
     def _pause(self) -> None:
@@ -223,7 +226,9 @@ class FaultSchedule:
 
     def _lose_disk(self, node: Node) -> None:
         again = node.disk.directory_id is None or not node.is_voter
-        if not voting.may_lose(self._world, node) or (again and self._rng.random() < 0.7):
+        if node.is_retired or not voting.may_lose(self._world, node):
+            return
+        if again and self._rng.random() < 0.7:
             return
         if node.alive:
             self._rng.choice((node.kill, node.cut_power))()
@@ -257,7 +262,9 @@ class FaultSchedule:
         world = self._world
         others = [one_node for one_node in world.nodes if one_node is not node]
         late = self._rng.sample(others, (world.size - 1) // 2)
-        links = [(node.id, peer.id) for node in late for peer in world.nodes if node is not peer]
+        links = [
+            (node.host, peer.host) for node in late for peer in world.nodes if node is not peer
+        ]
         links += [(to, at) for at, to in links]
 
         def strike() -> None:
@@ -336,7 +343,7 @@ class FaultSchedule:
         self._later(self._duration(), lambda: self._start(node))
 
     def _start(self, node: Node) -> None:
-        if not node.alive:
+        if not node.alive and not node.is_retired:
             node.start()
 
     def _later(self, delay_s: float, what: Callable[[], object]) -> None:

@@ -67,20 +67,20 @@ class LastingFaults:
         # The first broker reaches all controllers, so that a check always applies to one.
         for subscriber in subscribers[1:]:
             for node in rng.sample(world.nodes, rng.randrange(world.size)):
-                self._cut(subscriber.id, node.id, both_ways=rng.random() < 0.5)
+                self._cut(subscriber.id, node.host, both_ways=rng.random() < 0.5)
 
     def _cut_link(self, node: Node) -> None:
-        self._cut(node.id, self._rng.choice(self._others(node)), both_ways=True)
+        self._cut(node.host, self._rng.choice(self._others(node)), both_ways=True)
 
     def _one_way_cut(self, node: Node) -> None:
         others = self._others(node)
         for other in self._rng.sample(others, self._rng.randint(1, len(others))):
-            self._cut(node.id, other, both_ways=False)
+            self._cut(node.host, other, both_ways=False)
 
     def _cut_off(self, node: Node) -> None:
         """From the other controllers only: brokers still reach it."""
         for other in self._others(node):
-            self._cut(node.id, other, both_ways=True)
+            self._cut(node.host, other, both_ways=True)
 
     def _full_disk(self, node: Node) -> None:
         used = sum(map(len, node.files.snapshot().values()))
@@ -97,7 +97,7 @@ class LastingFaults:
             node.cut_power()
 
     def _others(self, node: Node) -> list[int]:
-        return [other.id for other in self._world.nodes if other is not node]
+        return [other.host for other in self._world.nodes if other is not node]
 
     def _cut(self, one: int, other: int, *, both_ways: bool) -> None:
         links = [(one, other), (other, one)]
@@ -115,7 +115,7 @@ class SickLeader(LastingFaults):
             return  # Nobody could take over from a single voter.
         self._rng.choice((self._full_disk, self._hanging_fsync))(leader)
         for follower in followers[: len(followers) // 2]:
-            self._cut(leader.id, follower.id, both_ways=True)
+            self._cut(leader.host, follower.host, both_ways=True)
 
 
 async def progress_while_faults_last(world: DriverWorld, lasting: type[LastingFaults]) -> None:
@@ -157,9 +157,7 @@ def _all_have_begun(world: DriverWorld) -> bool:
 
 
 def _are_all_started(world: DriverWorld) -> bool:
-    for node in world.nodes:
-        if not node.alive:  # It was still stopping when the faults ended.
-            node.start()
+    world.start_all()
     return all(node.running and not node.is_stopping for node in world.nodes)
 
 
@@ -175,7 +173,7 @@ async def _check_progress(world: DriverWorld, subscribers: list[Subscriber]) -> 
 def _is_served(world: DriverWorld, subscriber: Subscriber, end_offset: int) -> bool:
     """Whether a broker has the log up to `end_offset`, or cannot reach the active controller."""
     incarnation = world.history.claims[max(world.history.claims)]
-    active = world.nodes[int(incarnation.partition(".")[0]) - 1]
+    active = world.nodes_by_id[int(incarnation.partition(".")[0])]
     return subscriber.applied >= end_offset or not subscriber.reaches(active)
 
 

@@ -27,7 +27,7 @@ async def late_pings_and_lost_leaders(world: DriverWorld) -> None:
     for _ in range(3):
         leader = await _settled_leader(world)
         claims = len(world.history.claims)
-        world.network.flooded.add(leader.id)
+        world.network.flooded.add(leader.host)
         await world.watch([], world.rng.uniform(1, 4))
         assert len(world.history.claims) == claims, "a leader that responds to fetches is replaced"
         if world.rng.random() < 0.5:  # Otherwise it is lost while it has no pings.
@@ -50,12 +50,12 @@ async def _lose(world: DriverWorld, leader: Node) -> None:
     others = [node for node in world.nodes if node is not leader]
     await asyncio.sleep(world.rng.random())
     can_send = world.rng.random() < 0.5
-    pings_remaining_ms = 0 if leader.id in world.network.flooded else liveness.PINGS_END_MS
+    pings_remaining_ms = 0 if leader.host in world.network.flooded else liveness.PINGS_END_MS
     pings_end_ms = {node.id: node.clock.wall_ms() + pings_remaining_ms for node in others}
     for other in others:
         if not can_send:
-            world.network.cut(leader.id, other.id)
-        world.network.cut(other.id, leader.id)
+            world.network.cut(leader.host, other.host)
+        world.network.cut(other.host, leader.host)
     await world.until(lambda: any(node.claims for node in others), REPLACED_S, "new leader")
     assert any(_explains_loss(node, pings_end_ms[node.id]) for node in others), (
         "no follower says that pings ended"

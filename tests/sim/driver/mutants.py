@@ -38,6 +38,7 @@ from tests.sim.driver import (
     registers,
     roll_calls,
     snapshot_mutants,
+    turnover_mutants,
 )
 from tests.sim.driver.states import STATES
 from tests.sim.loop import NODE
@@ -370,6 +371,7 @@ MUTANTS = (
     *lost_leaders.MUTANTS,
     *lost_sector_mutants.MUTANTS,
     *snapshot_mutants.MUTANTS,
+    *turnover_mutants.MUTANTS,
     *registers.MUTANTS,
     *roll_calls.MUTANTS,
 )

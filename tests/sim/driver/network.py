@@ -1,4 +1,8 @@
-"""The simulated network between the nodes: delays, losses, and links that are cut."""
+"""The simulated network between the nodes: delays, losses, and links that are cut.
+
+The network knows only hosts, which are numbered. A node starts out on the host with its own id as
+the number, but it may move, and another node may take its place (see `turnover`).
+"""
 
 import asyncio
 import contextvars
@@ -37,14 +41,14 @@ class Network:
         self.loop = loop
         self.found = found
         self.servers: dict[int, Server] = {}
-        """The server of each node that accepts calls."""
+        """The server on each host that accepts calls."""
         self.delay_s = (0.0001, 0.002)
         self.slow_chance = 0.0
         """Probability that a message is lost once, and sent again after RETRANSMIT_S."""
         self.loss = 0.0
         """Probability that a message breaks its conversation."""
         self.flooded: set[int] = set()
-        """The nodes that respond to everything except pings."""
+        """The hosts that respond to everything except pings."""
         self.messages = 0
         self.trace = blake2b()
         """A hash of everything that was sent."""
@@ -52,6 +56,28 @@ class Network:
         self._cuts: dict[tuple[int, int], int] = {}
         self._context = contextvars.copy_context()
         self._conversations: dict[Conversation, None] = {}
+        self._watchers: dict[int, list[asyncio.Future[None]]] = {}
+
+    def listen(self, host: int, server: "Server") -> None:
+        """Let a server accept the calls to this host."""
+        assert host not in self.servers, f"two servers on host {host}"
+        self.servers[host] = server
+        self._wake_watchers(host)
+
+    def stop_listening(self, host: int) -> None:
+        """Refuse further calls to this host."""
+        self.servers.pop(host, None)
+        self._wake_watchers(host)
+
+    def watch(self, host: int) -> "asyncio.Future[None]":
+        """Return a future that is done when a server starts or stops listening on this host."""
+        changed = self.loop.create_future()
+        self._watchers.setdefault(host, []).append(changed)
+        return changed
+
+    def _wake_watchers(self, host: int) -> None:
+        for changed in self._watchers.pop(host, ()):
+            _resolve(changed)
 
     def cut(self, sender: int, receiver: int) -> None:
         """Cut a link in one direction. It works again after as many calls of `heal`."""
@@ -145,9 +171,9 @@ class Network:
                 self.after(self.delay(), conversation.break_off, "reset")
 
 
-def _resolve(written: "asyncio.Future[None]") -> None:
-    if not written.done():
-        written.set_result(None)
+def _resolve(future: "asyncio.Future[None]") -> None:
+    if not future.done():
+        future.set_result(None)
 
 
 class Conversation:

@@ -50,7 +50,7 @@ from tests.sim.chance import exponential
 from tests.sim.driver.failovers import BROKERS, WAIT_MS
 from tests.sim.driver.network import Work
 from tests.sim.driver.transport import SimulatedTransport
-from tests.sim.driver.world import PORT, DriverWorld
+from tests.sim.driver.world import DriverWorld
 from tests.sim.linearizability import OPEN, Operation, agree_with_positions
 from tests.sim.planting import Mutant, Patch
 
@@ -65,7 +65,7 @@ DELAYS_S = 0.0, 0.0, 0.0, 0.002, 0.1, 0.5, 3.0
 LOCAL_SHARE = 0.3
 """The share of queries that accept stale metadata. The others use the default consistency."""
 OUTSIDE = 200
-"""The network address of the client whose links are never cut."""
+"""The host of the client whose links are never cut."""
 FINISH_S = 10.0
 """Enough for a query, the longest delay and a change, even if both calls time out."""
 
@@ -141,8 +141,8 @@ class Administrators:
 
     async def change_for_ever(self) -> None:
         world = self._world
-        addresses = [f"node{node.id}:{PORT}" for node in world.nodes]
-        for location in (OUTSIDE, *(node.id for node in world.nodes)):
+        addresses = [node.address for node in world.nodes]
+        for location in (OUTSIDE, *(node.host for node in world.nodes)):
             process = f"client{location}"
             transport = SimulatedTransport(world.network, location, process)
             self._clients[process] = ControllerClient(addresses, transport=transport)

@@ -8,8 +8,7 @@ import argparse
 import logging
 import sys
 
-from tests.sim.driver.fault_schedule import KINDS
-from tests.sim.driver.scenario import PROFILES, TROUBLE_S, Run, shrink
+from tests.sim.driver.scenario import KINDS, PROFILES, TROUBLE_S, Run, shrink
 from tests.sim.driver.world import DriverWorld
 
 
@@ -53,6 +52,7 @@ def describe(world: DriverWorld) -> str:
         f"{len(history.refused)} refused, {history.unknown} proposals unknown, "
         f"{history.reads} reads, {world.disk_failures} disks failed, "
         f"{world.disks_lost} lost, {world.disks_replaced} replaced, "
+        f"{world.turnover.total()} voters added, replaced or moved, "
         f"history {history.trace.hexdigest()}"
     )
 

@@ -6,12 +6,12 @@ from functools import partial
 
 from controller.raft.state import RaftConfig
 from tests.sim import shrinking
-from tests.sim.driver import directed, fault_schedule, voting
+from tests.sim.driver import directed, fault_schedule, turnover, voting
 from tests.sim.driver.administrator import Administrator
 from tests.sim.driver.blackout import all_lose_power
 from tests.sim.driver.clients import Clients
 from tests.sim.driver.failovers import FAILOVERS, small_parts
-from tests.sim.driver.fault_schedule import KINDS, WIPED, FaultSchedule
+from tests.sim.driver.fault_schedule import WIPED, FaultSchedule
 from tests.sim.driver.lasting import (
     LASTING,
     LastingFaults,
@@ -22,14 +22,18 @@ from tests.sim.driver.lasting import (
 from tests.sim.driver.lost_leaders import LOST_LEADERS, late_pings_and_lost_leaders
 from tests.sim.driver.registers import REGISTERS
 from tests.sim.driver.roll_calls import ROLL_CALLS, removals_after_failures
-from tests.sim.driver.settling import PEACE_S, settle
+from tests.sim.driver.settling import settle
 from tests.sim.driver.snapshots import Snapshots, small
 from tests.sim.driver.states import STATES, trouble_and_states
+from tests.sim.driver.turnover import Turnover
 from tests.sim.driver.world import DriverWorld, run
 from tests.sim.shrinking import Failure, place_of
 
 SIZES = (3, 3, 3, 5, 3, 3, 5, 1)
 """Number of voters, chosen by the seed."""
+
+KINDS = (*fault_schedule.KINDS, *turnover.KINDS)
+"""Everything that a run can be told to do without."""
 
 TROUBLE_S = 17.0
 STOPS_FOR_GOOD = 0.4
@@ -43,6 +47,8 @@ async def trouble_and_peace(
     clients = Clients(world)
     faults = FaultSchedule(world, without, profile)
     administrator = Administrator(world)
+    # The profiles that concentrate on disks need all their time for losing and damaging them.
+    changes = Turnover(world, administrator, turnover.KINDS if profile else without)
     for node in world.nodes:
         node.start()
     healing = world.loop.create_task(administrator.go_on())
@@ -52,6 +58,7 @@ async def trouble_and_peace(
             clients.propose_for_ever(0.08),
             clients.read_for_ever(0.15),
             faults.go_on(),
+            changes.go_on(),
             Snapshots(world).go_on(),
         )
     ]
@@ -62,8 +69,8 @@ async def trouble_and_peace(
         await stop_for_good(world, faults)
         return
     faults.stop()
+    await changes.finish()
     await settle(world, clients)
-    await world.until(administrator.all_is_well, PEACE_S, "quorum of all nodes in peace")
     healing.cancel()
     for node in world.nodes:
         node.cut_power()

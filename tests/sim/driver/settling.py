@@ -15,9 +15,8 @@ async def settle(world: DriverWorld, clients: Clients) -> None:
     known = len(history.acknowledged)
 
     def acknowledged() -> bool:
+        world.start_all()
         for node in world.nodes:
-            if not node.alive:  # It was still stopping when the faults ended.
-                node.start()
             if node.claims and len(history.acknowledged) == known:
                 clients.propose(node)
         return len(history.acknowledged) > known
@@ -25,9 +24,7 @@ async def settle(world: DriverWorld, clients: Clients) -> None:
     await world.until(acknowledged, PEACE_S, "proposal acknowledged in peace")
 
     def up_to_date() -> bool:
-        for node in world.nodes:
-            if not node.alive:
-                node.start()
+        world.start_all()
         return all(node.running and node.recorder.end == history.end for node in world.nodes)
 
     await world.until(up_to_date, PEACE_S, "node up to date in peace")

@@ -39,7 +39,9 @@ from tests.sim.driver import failovers, registers
 from tests.sim.driver.administrator import Administrator
 from tests.sim.driver.fault_schedule import FaultSchedule
 from tests.sim.driver.recorder import History, Recorder
+from tests.sim.driver.subscribers import Subscriber
 from tests.sim.driver.transport import Server
+from tests.sim.driver.turnover import Turnover
 from tests.sim.driver.world import DriverWorld, Node
 from tests.sim.loop import NODE
 
@@ -56,6 +58,10 @@ COMMIT_WAIT_MS = 1_500
 PEACE_S = 20.0
 COMPLETE_S = 4.0
 """Time for the rest of a failover; shorter than the session timeout, which begins another."""
+OLD_BROKER_ID = 111
+NEW_BROKER_ID = 112
+FOLLOW_S = 3.0
+"""Time for a broker to catch up with a leader, without faults."""
 LOG_END = Offset(1 << 62)
 CONFIG = ControllerConfig.for_tests(
     metadata_max_idle_interval_ms="0", metadata_log_max_snapshot_interval_ms="1500"
@@ -157,7 +163,7 @@ class States:
     def _opened(self, node: Node, quorum: Quorum, clock: Clock) -> None:
         replica = self.replica(node)
         replica.open(quorum, clock, self._world)
-        _add_services(self._world.network.servers[node.id], quorum, replica.active, clock)
+        _add_services(self._world.network.servers[node.host], quorum, replica.active, clock)
         replica.claimed = partial(self._come, node)
         for work in (replica.active.run, replica.snapshots.run):
             self._world.network.spawn(node.incarnation, work)
@@ -235,8 +241,11 @@ async def ended(work: asyncio.Task[None]) -> None:
 async def trouble_and_states(
     world: DriverWorld, trouble_s: float, without: Sequence[str], profile: str
 ) -> None:
-    """Like `scenario.trouble_and_peace`, but with metadata images that must agree. The profiles
-    of `failovers` and `registers` have brokers, and the checks of these modules."""
+    """Like `scenario.trouble_and_peace`, but with metadata images that must agree. In the end, a
+    broker that has followed the log all along, and one that has just started, must both catch up.
+
+    The profiles of `failovers` and `registers` add stub brokers, and the checks of these modules.
+    """
     states = States(world)
     brokers = failovers.Brokers(world, states)
     topic_administrators = registers.Administrators(world)
@@ -244,8 +253,11 @@ async def trouble_and_states(
     world.history.are_unique = not with_brokers
     administrator = Administrator(world, lambda node: states.replica(node).active.log)
     faults = FaultSchedule(world, without)
-    for node in world.nodes:
-        node.start()
+    changes = Turnover(world, administrator, without)
+    old_broker = Subscriber(world, OLD_BROKER_ID)
+    new_broker = Subscriber(world, NEW_BROKER_ID)
+    world.start_all()
+    old_broker.restart()
     work = [
         world.loop.create_task(coroutine)
         for coroutine in (
@@ -253,6 +265,7 @@ async def trouble_and_states(
             brokers.come_and_go() if with_brokers else states.decide_for_ever(0.06),
             states.trim_for_ever(),
             faults.go_on(),
+            changes.go_on(),
         )
     ]
     if profile == registers.REGISTERS:
@@ -264,17 +277,24 @@ async def trouble_and_states(
     for task in troubling:
         await ended(task)
     faults.stop()
+    await changes.finish()
+    new_broker.restart()
+
+    async def check_subscribers() -> None:
+        for subscriber in (old_broker, new_broker):
+            await subscriber.catch_up(FOLLOW_S)
+            subscriber.check(states.truth)
 
     def all_are_up_to_date() -> bool:
-        for node in world.nodes:
-            if not node.alive:  # It was still stopping when the faults ended.
-                node.start()
+        world.start_all()
         at_end = all(
             node.running and node.recorder.end == world.history.end for node in world.nodes
         )
         return at_end and administrator.all_is_well()
 
     await world.until(all_are_up_to_date, PEACE_S, "quorum of all nodes in peace")
+    await check_subscribers()
+    await changes.let_each_lead(check_subscribers)
     if profile == registers.REGISTERS:
         await topic_administrators.finish()
         world.conditional_outcomes = topic_administrators.check()

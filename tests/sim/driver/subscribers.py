@@ -16,7 +16,7 @@ from klamm.common.metadata.image import MetadataImage
 from klamm.common.metadata.loader import MetadataLoader
 from tests.sim.driver.disks import CLUSTER
 from tests.sim.driver.transport import SimulatedTransport
-from tests.sim.driver.world import PORT, DriverWorld, Node
+from tests.sim.driver.world import DriverWorld, Node
 
 if TYPE_CHECKING:
     from tests.sim.driver.states import Truth
@@ -28,6 +28,8 @@ class Subscriber:
     def __init__(self, world: DriverWorld, node_id: int) -> None:
         self.id = node_id
         self._world = world
+        self._bootstrap = [node.address for node in world.nodes]
+        """Nobody updates this list when controllers move or are replaced."""
         self._starts = 0
         self._incarnation = ""
         self._loader = MetadataLoader()
@@ -50,9 +52,16 @@ class Subscriber:
         world.tell("start", self._incarnation)
         world.network.spawn(self._incarnation, self._run)
 
+    async def catch_up(self, limit_s: float) -> None:
+        """Wait until it has applied all that is committed now. Raises an AssertionError after
+        `limit_s`."""
+        end = self._world.history.end
+        what = f"change applied by broker {self.id}"
+        await self._world.until(lambda: self.applied >= end, limit_s, what)
+
     def reaches(self, controller: Node) -> bool:
         network = self._world.network
-        links = ((self.id, controller.id), (controller.id, self.id))
+        links = ((self.id, controller.host), (controller.host, self.id))
         return not any(network.is_cut(*link) for link in links)
 
     def publish(self, delta: MetadataDelta, image: MetadataImage) -> None:
@@ -68,9 +77,8 @@ class Subscriber:
 
     async def _run(self) -> None:
         world = self._world
-        addresses = [f"node{node.id}:{PORT}" for node in world.nodes]
         transport = SimulatedTransport(world.network, self.id, self._incarnation, CLUSTER)
-        controllers = Controllers(addresses, transport)
+        controllers = Controllers(self._bootstrap, transport)
         follower = MetadataFollower(
             controllers,
             self._loader,

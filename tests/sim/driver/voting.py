@@ -32,7 +32,9 @@ def _holders(world: "DriverWorld", voters: VoterSet, data: bytes) -> int:
 
 def may_lose(world: "DriverWorld", victim: "Node") -> bool:
     """Whether the quorum can go on without this node's disk. That requires that the log contains
-    the directory ids of all voters."""
+    the directory ids of all voters, and that no other voter set is about to take effect."""
+    if world.is_in_turnover:
+        return False
     return all(_continues(world, voters, victim) for voters in sets(world))
 
 
@@ -50,7 +52,11 @@ def _continues(world: "DriverWorld", voters: VoterSet, victim: "Node") -> bool:
 
 def _left(world: "DriverWorld", voters: VoterSet) -> list["Node"]:
     found = [(_node(world, voter), voter.directory_id) for voter in voters.voters]
-    return [node for node, directory_id in found if node.disk.directory_id == directory_id]
+    return [
+        node
+        for node, directory_id in found
+        if node.disk.directory_id == directory_id and not node.is_retired
+    ]
 
 
 def all_know(nodes: Sequence["Node"]) -> bool:
@@ -63,4 +69,4 @@ def all_know(nodes: Sequence["Node"]) -> bool:
 
 
 def _node(world: "DriverWorld", voter: Voter) -> "Node":
-    return world.nodes[voter.node_id - 1]
+    return world.nodes_by_id[voter.node_id]

@@ -15,8 +15,10 @@ from controller.quorum.disk.quorum_state import QUORUM_STATE
 from controller.quorum.disk.startup_recovery import METADATA_LOG, NEW_DISK
 from controller.quorum.quorum import Quorum
 from controller.quorum.quorum_config import QuorumConfig
+from controller.quorum.wire.addresses import FIRST_BOOTSTRAP
 from controller.raft.state import RaftConfig
 from controller.raft.voters import ReplicaKey, Voter, VoterSet
+from klamm.common.config.listeners import format_address
 from klamm.common.errors import CorruptLogError, StartError, StorageError
 from klamm.common.ids import DirectoryId, NodeId
 from klamm.common.log.record_batch import BatchHeader, iter_batches
@@ -36,6 +38,7 @@ PORT = 9093
 SEGMENT_BYTES = 16 * 1024
 ELECTION_TIMEOUT_MS = 300
 FETCH_TIMEOUT_MS = 600
+NO_VOTERS = VoterSet(())
 
 
 class WorldLoop(SimulatedLoop):
@@ -65,15 +68,17 @@ class SimClock:
         return 1_700_000_000_000 + self._node.wall_ahead_ms + self.monotonic_ms()
 
 
-def endpoint(node_id: int) -> Endpoint:
-    return Endpoint(name="CONTROLLER", host=f"node{node_id}", port=PORT)
-
-
 class Node:
-    """A machine. Its disk remains when its process ends."""
+    """A controller. Its disk and its configuration remain when its process ends."""
 
-    def __init__(self, world: "DriverWorld", node_id: int) -> None:
+    def __init__(self, world: "DriverWorld", node_id: int, host: int) -> None:
         self.id = node_id
+        self.host = host
+        """The number of the host that it runs on."""
+        self.configured = NO_VOTERS
+        """Its controller.quorum.voters."""
+        self.bootstrap: tuple[str, ...] = ()
+        """Its controller.quorum.bootstrap.servers."""
         self.disk = Disk(node_id, world.rng)
         self.quorum: Quorum | None = None
         self.recorder: Recorder
@@ -93,6 +98,19 @@ class Node:
         self._count = 0
         self.is_stopping = False
         self._life: asyncio.Task[None]
+
+    @property
+    def endpoint(self) -> Endpoint:
+        return Endpoint(name="CONTROLLER", host=f"host{self.host}", port=PORT)
+
+    @property
+    def address(self) -> str:
+        return format_address(self.endpoint.host, PORT)
+
+    @property
+    def is_retired(self) -> bool:
+        """Whether it was stopped for good."""
+        return self not in self._world.nodes
 
     @property
     def files(self) -> SimFiles:
@@ -128,6 +146,7 @@ class Node:
     def start(self) -> None:
         world = self._world
         assert not self.alive
+        assert not self.is_retired
         self.alive = True
         self._count += 1
         self.is_stopping = False
@@ -145,14 +164,14 @@ class Node:
             assert self.rotten or self.emptied or quorum.recovering in ("", NEW_DISK), (
                 f"a crash alone has cost {incarnation} its vote: {quorum.recovering}"
             )
-            server = Server(world.network, self.id, incarnation)
+            server = Server(incarnation)
             quorum.register(cast("grpc.aio.Server", server))
-            world.network.servers[self.id] = server
+            world.network.listen(self.host, server)
             world.opened(self, quorum, self.clock)
             try:
                 await quorum.run(self.recorder)
             except asyncio.CancelledError:
-                world.network.servers.pop(self.id, None)
+                world.network.stop_listening(self.host)
                 await quorum.close()
                 self._end("stopped", silently=False)
                 self.files.kill()
@@ -170,11 +189,11 @@ class Node:
     def _open(self, incarnation: str) -> Quorum:
         world = self._world
         return Quorum.open(
-            self._config(self.disk.open()),
+            self._config(self.disk.open(is_configured_voter=self.id in self.configured.ids)),
             files=self.files,
             clock=self.clock,
             rng=random.Random(f"{world.seed} {incarnation}"),
-            transport=SimulatedTransport(world.network, self.id, incarnation),
+            transport=SimulatedTransport(world.network, self.host, incarnation),
         )
 
     def _config(self, directory_id: DirectoryId) -> QuorumConfig:
@@ -182,8 +201,11 @@ class Node:
             raft=RaftConfig(
                 me=NodeId(self.id),
                 directory_id=directory_id,
-                voters=self._world.configured,
-                endpoint=endpoint(self.id),
+                voters=self.configured,
+                endpoint=self.endpoint,
+                bootstrap=tuple(
+                    NodeId(FIRST_BOOTSTRAP - index) for index in range(len(self.bootstrap))
+                ),
                 election_timeout_ms=ELECTION_TIMEOUT_MS,
                 fetch_timeout_ms=self._world.fetch_timeout_ms,
                 fetch_wait_max_ms=self._world.fetch_wait_max_ms,
@@ -193,6 +215,7 @@ class Node:
             metadata_log_dir=DIRECTORY,
             segment_bytes=SEGMENT_BYTES,
             request_timeout_ms=500,
+            bootstrap=self.bootstrap,
         )
 
     @property
@@ -207,7 +230,7 @@ class Node:
     @property
     def is_voter(self) -> bool:
         """Whether it is a voter according to its own log."""
-        known = self.knows() or (self._world.configured,)
+        known = self.knows() or (self.configured,)
         directory_id = self.disk.directory_id
         return known[-1].admits(ReplicaKey(node_id=NodeId(self.id), directory_id=directory_id))
 
@@ -226,6 +249,11 @@ class Node:
         self._world.disks_lost += 1
         self.disk.lose()
         self.rotten = self.healed = self.emptied = False
+        if self._world.has_past:
+            # An empty disk knows no voters, and the configured ones may all be gone.
+            self.bootstrap = tuple(node.address for node in self._world.nodes)
+            if len(self.configured.voters) == 1:  # It would begin a second cluster.
+                self.configured = NO_VOTERS
 
     def rot(self) -> bool:
         """Damage a byte or a sector of the log, below the end that is known to be durable. Damage
@@ -282,7 +310,7 @@ class Node:
         world.tell(how, self.incarnation)
         self.quorum = None
         self.alive = False
-        world.network.servers.pop(self.id, None)
+        world.network.stop_listening(self.host)
         world.loop.resume(self.incarnation)
         world.loop.kill(self.incarnation)
         world.network.died(self.incarnation, silently=silently)
@@ -294,15 +322,24 @@ class DriverWorld:
     def __init__(self, seed: int, loop: WorldLoop, size: int) -> None:
         self.seed = seed
         self.loop = loop
-        self.size = size
         self.rng = random.Random(f"world {seed}")
         self.history = History(self._on_majority)
         self.network = Network(loop, random.Random(f"network {seed}"), self.found)
         self.network.trace = self.history.trace
-        self.nodes = [Node(self, number) for number in range(1, size + 1)]
+        self.nodes = [Node(self, number, host=number) for number in range(1, size + 1)]
+        """The nodes that are not retired."""
+        self.nodes_by_id = {node.id: node for node in self.nodes}
+        """All nodes, including the retired ones."""
         self.configured = VoterSet(
-            tuple(Voter(node_id=NodeId(node.id), endpoint=endpoint(node.id)) for node in self.nodes)
+            tuple(Voter(node_id=NodeId(node.id), endpoint=node.endpoint) for node in self.nodes)
         )
+        """The first voters."""
+        for node in self.nodes:
+            node.configured = self.configured
+        self.turnover = Counter[str]()
+        """How many changes of each kind have begun; see `turnover`."""
+        self.is_in_turnover = False
+        """Whether one of them is in progress."""
         self.fetch_timeout_ms = FETCH_TIMEOUT_MS
         self.fetch_wait_max_ms = RaftConfig.fetch_wait_max_ms
         self.model_check = ModelCheck()
@@ -316,6 +353,35 @@ class DriverWorld:
         self.opened: Callable[[Node, Quorum, SimClock], None] = lambda *_: None
         """Called when a process has opened its disk, before it runs."""
         loop.set_exception_handler(self._unhandled)
+
+    @property
+    def size(self) -> int:
+        return len(self.nodes)
+
+    @property
+    def has_past(self) -> bool:
+        """Whether the nodes or their addresses may differ from the first voters."""
+        return bool(self.turnover)
+
+    def start_all(self) -> None:
+        """Start the nodes that are down. One may still have been stopping when the faults ended."""
+        for node in self.nodes:
+            if not node.alive:
+                node.start()
+
+    def add_node(self, host: int) -> Node:
+        """Create a node with a new id and an empty disk, but do not start it."""
+        node = Node(self, max(self.nodes_by_id) + 1, host)
+        self.nodes.append(node)
+        self.nodes_by_id[node.id] = node
+        return node
+
+    def retire(self, node: Node) -> None:
+        """Stop a node for good, which frees its host."""
+        if node.alive:
+            node.kill()
+        self.tell("retire", node.id)
+        self.nodes.remove(node)
 
     def tell(self, *words: object) -> None:
         self.history.tell(f"{self.loop.time():.6f}", *words)

@@ -153,6 +153,8 @@ def _asked(event: ev.RequestReceived, _: RaftState) -> Cause:
 def _answered(event: ev.ResponseReceived, _: RaftState) -> Cause:
     request = event.request
     told = event.response
+    if told.refusal in ms.WRONG_PEER:  # The node that was asked has not responded.
+        return NO_CAUSE
     good = event.response.refusal == 0
     asked = request.epoch
     epoch = told.epoch
