@@ -177,7 +177,7 @@ def check_commit(
         is_old=is_old,
     )
     partition.check_topics(entry, offsets, services.image)
-    services.groups.memory.take(entry.added_bytes(offsets))
+    services.groups.take_memory(request.group_id, entry.added_bytes(offsets))
     return partition
 
 

@@ -1,24 +1,35 @@
 """Limits the memory that a coordinator spends on groups, offsets or transactional ids.
 
-Each request that adds state increases an estimate of the memory in use. When the estimate reaches
-the limit, the coordinator recounts, because state may have been deleted since. If there is still no
-room, the request fails with COORDINATOR_NOT_AVAILABLE, which clients retry.
+Most of this state is left over from clients that have gone, and stays for a week. Leftovers must
+not stop the clients that are still running, so there are two thresholds:
 
-Only requests that add state are rejected, so existing members stay in their groups and keep
-committing offsets. Large requests may fill only half of the memory, so that a few huge requests
-cannot crowd out thousands of ordinary ones.
+    the configured limit    no new groups or transactional ids
+    three times as much     nothing is added to existing ones either
+
+Leftovers stop growing at the first. If a broker then takes over the partitions of another that was
+just as full, its existing groups and producers still have the size of the limit to work with. The
+second threshold is the hard bound against clients that keep adding members, offsets or partitions.
+
+A request that finds no room fails with COORDINATOR_NOT_AVAILABLE, which clients retry. Requests
+that add nothing are never rejected, so members can always leave, and transactions can always end.
 """
 
-from collections.abc import Callable
+import asyncio
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from enum import Enum
+from itertools import islice
+from typing import Literal
 
-from klamm.common.clock import Clock
+from klamm.common.config.dynamic_keys import DynamicConfig
 from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.telemetry import metrics
 from klamm.common.telemetry.logs import RateLimitedLogger, logger
-
-BYTES_MAX = 256 * 1024 * 1024
+from klamm.common.turns import Turns
 
 LARGE_BYTES = 16 * 1024
-"""A request that adds more than this may use only half of the memory."""
+"""A request that adds more than this must leave half of the limit free, so that a few huge requests
+cannot crowd out thousands of ordinary ones."""
 
 ENTRY_BYTES = 1_000
 """The estimated size of a group, member or transactional id, excluding what its client sent."""
@@ -26,31 +37,48 @@ ENTRY_BYTES = 1_000
 PARTITION_BYTES = 250
 """The estimated size of one of their partitions, such as one with a committed offset."""
 
-COUNT_AGAIN_MS = 5_000
-"""The minimum time between two recounts, which take time proportional to the state."""
+COUNT_PAUSE_S = 5.0
+"""The time between two counts while requests add state. A count looks at all of the state."""
+IDLE_COUNT_PAUSE_S = 60.0
+COUNTED_AT_ONCE = 50
+"""How many groups or transactional ids are counted without a chance for other work to run."""
+
+
+class Owner(Enum):
+    """The group or transactional id that a request adds state to. Each value is the multiple of the
+    limit up to which such requests are accepted."""
+
+    NEW = 1
+    EXISTING = 3
 
 
 class CoordinatorMemory:
-    """An estimate of the memory that the state of one coordinator takes."""
+    """An estimate of the memory that the state of one coordinator takes.
+
+    Requests increase the estimate. Deleted state and loaded state are noticed at the next count.
+    """
 
     def __init__(
-        self, what: str, count: Callable[[], int], clock: Clock, bytes_max: int = BYTES_MAX
+        self,
+        coordinator: Literal["group", "transaction"],
+        sizes: Callable[[], Iterator[int]],
+        config: DynamicConfig,
     ) -> None:
         """
         Args:
-            what: The state, for log messages.
-            count: Returns how many bytes it takes now.
+            coordinator: The coordinator's name in metrics and messages.
+            sizes: Yields the size in bytes of each group or transactional id. The state may change
+                between two of them.
+            config: Has the limit.
         """
-        self._what = what
-        self._count = count
-        self._clock = clock
-        self._bytes_max = bytes_max
-        self._used_bytes = bytes_max  # Unknown, so the first request triggers a count.
-        """Removed state and loaded state are accounted for only at the next count."""
-        self._counted_ms: int | None = None
+        self._coordinator = coordinator
+        self._sizes = sizes
+        self._config = config
+        self._used_bytes = 0
+        self._is_in_demand = asyncio.Event()
         self._refusals = RateLimitedLogger(logger(__name__))
 
-    def take(self, size_bytes: int) -> None:
+    def take(self, size_bytes: int, owner: Owner) -> None:
         """Account for new state of this size.
 
         Raises:
@@ -58,14 +86,38 @@ class CoordinatorMemory:
         """
         if not size_bytes:
             return
-        limit_bytes = self._bytes_max // (2 if size_bytes > LARGE_BYTES else 1)
-        if self._used_bytes + size_bytes > limit_bytes:
-            now_ms = self._clock.monotonic_ms()
-            if self._counted_ms is None or now_ms - self._counted_ms >= COUNT_AGAIN_MS:
-                self._used_bytes = self._count()
-                self._counted_ms = now_ms
-            if self._used_bytes + size_bytes > limit_bytes:
-                why = f"{self._what} use {self._used_bytes} bytes, and the limit is {limit_bytes}"
-                self._refusals.warning("a coordinator has reached its memory limit", reason=why)
-                raise ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, why)
+        self._is_in_demand.set()
+        limit_bytes = self._config.coordinator_memory_bytes
+        spare_bytes = limit_bytes // 2 if size_bytes > LARGE_BYTES else 0
+        if self._used_bytes + size_bytes + spare_bytes > owner.value * limit_bytes:
+            why = (
+                f"the {self._coordinator} coordinator uses {self._used_bytes} bytes and has no "
+                f"room for {size_bytes} more, with klamm.coordinator.memory.bytes={limit_bytes}"
+            )
+            self._refusals.warning("a coordinator has reached its memory limit", reason=why)
+            raise ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, why)
         self._used_bytes += size_bytes
+
+    async def run(self) -> None:
+        """Keep the estimate and its gauges up to date, until cancelled."""
+        while True:
+            self._is_in_demand.clear()
+            await self.count()
+            await asyncio.sleep(COUNT_PAUSE_S)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(IDLE_COUNT_PAUSE_S - COUNT_PAUSE_S):
+                    await self._is_in_demand.wait()
+
+    async def count(self) -> None:
+        """Replace the estimate with the size of the current state."""
+        turns = Turns()
+        before_bytes = self._used_bytes
+        counted_bytes = 0
+        sizes = self._sizes()
+        while portion := list(islice(sizes, COUNTED_AT_ONCE)):
+            counted_bytes += sum(portion)
+            await turns.wait()
+        # The count may have missed what requests have added in the meantime.
+        self._used_bytes += counted_bytes - before_bytes
+        metrics.BROKER_COORDINATOR_MEMORY.labels(self._coordinator).set(counted_bytes)
+        metrics.BROKER_COORDINATOR_MEMORY_LIMIT.set(self._config.coordinator_memory_bytes)

@@ -7,14 +7,14 @@ partition before the request is answered, and a refusal is confirmed before it i
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import AsyncIterator, Iterable, Iterator
 from contextlib import suppress
 from typing import Protocol
 
 from broker.advanced_clock import AdvancedClock
 from broker.coordination.coordinated_partition import Entry
 from broker.coordination.led_partitions import LedPartitions
-from broker.coordination.memory import ENTRY_BYTES, PARTITION_BYTES, CoordinatorMemory
+from broker.coordination.memory import ENTRY_BYTES, PARTITION_BYTES, CoordinatorMemory, Owner
 from broker.coordination.record_writer import portions
 from broker.coordination.refusals import FINAL_FOR_TRANSACTIONS
 from broker.replica.manager import ReplicaManager, TopicsDelta
@@ -75,14 +75,13 @@ class TransactionCoordinator:
             replicas,
             lambda partition: TransactionPartition(partition, replicas.purgatory, clock, markers),
         )
+        self.memory = CoordinatorMemory("transaction", self._sizes, config.dynamic)
 
-        self.memory = CoordinatorMemory("transactional ids", self._size_bytes, clock)
-
-    def _size_bytes(self) -> int:
-        return sum(
-            ENTRY_BYTES + len(entry.transactional_id) + PARTITION_BYTES * len(known.partitions)
-            for _, entry, known in self._all()
-        )
+    def _sizes(self) -> Iterator[int]:
+        for partition in self.partitions:
+            for entry in list(partition.transactions.values()):
+                count = 0 if entry.known is None else len(entry.known.partitions)
+                yield ENTRY_BYTES + len(entry.transactional_id) + PARTITION_BYTES * count
 
     def publish(self, delta: TopicsDelta, image: MetadataImage) -> None:
         """Start coordinating the partitions that this broker now leads, and stop coordinating those
@@ -107,7 +106,7 @@ class TransactionCoordinator:
             )
         partition = self.partitions.of(transactional_id)
         if transactional_id not in partition.transactions:
-            self.memory.take(ENTRY_BYTES + len(transactional_id))
+            self.memory.take(ENTRY_BYTES + len(transactional_id), Owner.NEW)
         entry, new_id = await self._prepare_new_epoch(partition, transactional_id)
         while entry.known is not None and entry.known.status is Status.ONGOING:
             if asked is not None:
@@ -133,7 +132,7 @@ class TransactionCoordinator:
         partition = self.partitions.of(transactional_id)
         entry = await partition.wait_until_changeable(transactional_id)
         has = frozenset() if entry.known is None else entry.known.partitions
-        self.memory.take(PARTITION_BYTES * len(partitions - has))
+        self.memory.take(PARTITION_BYTES * len(partitions - has), Owner.EXISTING)
         now_ms = self._clock.wall_ms()
         async with partition.confirming_refusals():
             added = state.added(entry.known, producer, partitions, version, now_ms)
@@ -195,6 +194,7 @@ class TransactionCoordinator:
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._abort_timed_out(), name="transaction timeouts")
             tasks.create_task(self._expire_ids(), name="transactional id expiration")
+            tasks.create_task(self.memory.run(), name="memory of transactional ids")
 
     async def _abort_timed_out(self) -> None:
         interval_ms = self._config.transaction_abort_timed_out_transaction_cleanup_interval_ms

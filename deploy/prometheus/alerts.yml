@@ -137,6 +137,17 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has damaged records in {{ $value }} partitions, and no copy to repair them."
 
+      - alert: CoordinatorMemoryHigh
+        expr: |
+          broker_coordinator_memory_bytes
+          / ignoring (coordinator) group_left broker_coordinator_memory_limit_bytes > 0.8
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            The {{ $labels.coordinator }} coordinator of {{ $labels.instance }} uses
+            {{ $value | humanizePercentage }} of its memory limit.
+
       - alert: UpkeepFailing
         expr: broker_failed_upkeep_partitions > 0
         for: 1m

@@ -31,6 +31,8 @@ tests:
       - {series: 'broker_metadata_last_applied_lag_seconds{job="klamm", instance="b1"}', values: 0.5x60}
       - {series: 'broker_disk_full{job="klamm", instance="b1"}', values: 0x60}
       - {series: 'broker_log_damage_total{job="klamm", instance="b1"}', values: 0x60}
+      - {series: 'broker_coordinator_memory_bytes{job="klamm", instance="b1", coordinator="group"}', values: 800x60}
+      - {series: 'broker_coordinator_memory_limit_bytes{job="klamm", instance="b1"}', values: 1000x60}
       - {series: 'broker_unusable_partitions{job="klamm", instance="b1"}', values: 0x60}
       - {series: 'broker_damaged_partitions{job="klamm", instance="b1"}', values: 0x60}
       - {series: 'broker_failed_upkeep_partitions{job="klamm", instance="b1"}', values: 0x60}
@@ -421,3 +423,18 @@ tests:
         eval_time: 10m
         exp_samples:
           - {labels: '{consumergroup="g"}', value: 1}
+
+  - name: transactional ids pile up on one broker, until its limit is raised
+    interval: 1m
+    input_series:
+      - {series: 'broker_coordinator_memory_bytes{job="klamm", instance="b1", coordinator="group"}', values: 10x30}
+      - {series: 'broker_coordinator_memory_bytes{job="klamm", instance="b1", coordinator="transaction"}', values: 900x30}
+      - {series: 'broker_coordinator_memory_limit_bytes{job="klamm", instance="b1"}', values: 1000x20 2000x9}
+    promql_expr_test:
+      - expr: count by (coordinator) (ALERTS{alertname="CoordinatorMemoryHigh", alertstate="firing"})
+        eval_time: 15m
+        exp_samples:
+          - {labels: '{coordinator="transaction"}', value: 1}
+      - expr: count by (coordinator) (ALERTS{alertname="CoordinatorMemoryHigh", alertstate="firing"})
+        eval_time: 25m
+        exp_samples: []

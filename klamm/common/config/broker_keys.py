@@ -183,6 +183,14 @@ BROKER_KEYS: KeyTable = table(
         "The Unix socket of the process that injects faults into requests, for tests. `klamm up` "
         "and the pytest fixture `kafka` set it.",
     ),
+    _broker.long(
+        "klamm.coordinator.memory.bytes",
+        256 * MIB,
+        "The estimated memory at which a broker accepts no new groups and, separately, no new "
+        "transactional ids. Existing ones may use up to three times as much, so that they keep "
+        "working even after a failover.",
+        low=MIB,
+    ),
     # Consumer groups.
     _broker.integer(
         "offsets.topic.num.partitions",

@@ -2,8 +2,8 @@
 
     topic's own keys  ▶  set for this broker  ▶  set for all brokers  ▶  the broker's file
 
-The names come from Kafka's `DynamicBrokerConfig`. Keys that Klamm reads only at startup, such as
-`listeners`, cannot be changed. As in Kafka, unknown keys are accepted.
+Apart from Klamm's own, the names come from Kafka's `DynamicBrokerConfig`. Keys that Klamm reads
+only at startup, such as `listeners`, cannot be changed. As in Kafka, unknown keys are accepted.
 
 `min.insync.replicas` is set cluster-wide when the cluster is created, and cannot be set per broker,
 because eligible leader replicas require the same value everywhere (KIP-966).
@@ -60,7 +60,7 @@ remote.log.index.file.cache.total.size.bytes remote.log.manager.copier.thread.po
 remote.log.manager.copy.max.bytes.per.second remote.log.manager.expiration.thread.pool.size
 remote.log.manager.fetch.max.bytes.per.second remote.log.manager.follower.thread.pool.size
 remote.log.reader.threads share.coordinator.cached.buffer.max.bytes
-transaction.partition.verification.enable
+transaction.partition.verification.enable klamm.coordinator.memory.bytes
 """
 
 _PER_BROKER = """
@@ -213,10 +213,11 @@ _PARSERS: Mapping[str, Callable[[str], Mapping[str, int]]] = {OVERRIDES: connect
 @dataclass(slots=True)
 class DynamicConfig:
     """The current values of the keys that can be changed at runtime, except for topic defaults.
-    Fields are named after the keys, with `_` for `.`."""
+    Fields are named after the keys, with `_` for `.` and without `klamm.`."""
 
     settings: Settings
     """The settings from the broker's file."""
+    coordinator_memory_bytes: int = field(init=False)
     errors_deadletterqueue_auto_create_topics_enable: bool = field(init=False)
     errors_deadletterqueue_topic_name_prefix: str = field(init=False)
     log_cleaner_backoff_ms: int = field(init=False)

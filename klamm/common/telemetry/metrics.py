@@ -442,6 +442,20 @@ BROKER_UNUSABLE_PARTITIONS = _gauge(
     "OfflineReplicaCount",
     "Replicas that this broker does not serve, because it cannot open, create or write their logs.",
 )
+BROKER_COORDINATOR_MEMORY = _gauge(
+    _B,
+    "broker_coordinator_memory_bytes",
+    "",
+    "The estimated memory of the `group` coordinator and of the `transaction` coordinator. It is "
+    "updated at least once a minute.",
+    "coordinator",
+)
+BROKER_COORDINATOR_MEMORY_LIMIT = _gauge(
+    _B,
+    "broker_coordinator_memory_limit_bytes",
+    "",
+    "The value of `klamm.coordinator.memory.bytes`, which applies to each coordinator.",
+)
 BROKER_FAILED_UPKEEP = _gauge(
     _B,
     "broker_failed_upkeep_partitions",

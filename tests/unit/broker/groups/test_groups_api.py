@@ -6,11 +6,10 @@ from typing import Any
 
 import pytest
 
-from broker.coordination import coordinated_partition, memory
+from broker.coordination import coordinated_partition
 from broker.coordination.led_partitions import partition_of
 from broker.groups.coordinator import OFFSETS_TOPIC
 from broker.groups.group_records import Committed, SeenTopic
-from klamm.common.clock import SystemClock
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import NodeId
 from klamm.common.metadata.records import RemoveTopicRecord
@@ -290,28 +289,6 @@ async def test_the_topic_for_offsets_has_kafkas_configuration(one: OneBroker) ->
         if topic.name == OFFSETS_TOPIC
     )
     assert created.configs["cleanup.policy"] == "compact"
-
-
-async def test_members_stay_and_commit_if_no_memory_is_left_for_others(
-    one: OneBroker, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(memory, "COUNT_AGAIN_MS", 0)
-    has = await member(one)
-    assert await commit(one, generation_id_or_member_epoch=1, member_id=has) is ErrorCode.NONE
-    used_bytes = one.groups._size_bytes()
-    one.groups.memory = memory.CoordinatorMemory(
-        "groups", one.groups._size_bytes, SystemClock(), used_bytes + 500
-    )
-    refused = ErrorCode.COORDINATOR_NOT_AVAILABLE
-    assert (await join(one, group_id="other")).error_code == refused
-    more: dict[str, Any] = {"partition_index": 0, "committed_metadata": "x" * 400}
-    of_member: dict[str, Any] = {"generation_id_or_member_epoch": 1, "member_id": has}
-    assert await commit(one, **more, **of_member) is refused
-    assert await heartbeat(one, has) is ErrorCode.NONE
-    assert await commit(one, **of_member) is ErrorCode.NONE
-    leaving = LeaveGroupRequest(group_id="g", members=[MemberIdentity(member_id=has)])
-    await ask(one, ApiKey.LEAVE_GROUP, leaving)
-    assert (await join(one, group_id="other")).error_code == ErrorCode.NONE
 
 
 async def test_a_long_client_id_is_not_repeated_in_member_ids(one: OneBroker) -> None:

@@ -1,0 +1,158 @@
+"""Leftovers do not stop running work, and whatever a coordinator has admitted can be finished."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from itertools import count
+from typing import Any
+
+import pytest
+
+from broker.coordination import memory
+from klamm.common.errors import ErrorCode
+from klamm.common.metadata.records import ConfigRecord, ResourceType
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.consumer_group_heartbeat import ConsumerGroupHeartbeatRequest
+from klamm.common.protocol.messages.delete_groups import DeleteGroupsRequest
+from klamm.common.protocol.messages.init_producer_id import InitProducerIdRequest
+from klamm.common.protocol.messages.join_group import JoinGroupRequestProtocol
+from klamm.common.protocol.messages.offset_commit import (
+    OffsetCommitRequest,
+    OffsetCommitRequestPartition,
+    OffsetCommitRequestTopic,
+)
+from klamm.common.telemetry import metrics
+from klamm.v1 import admin_pb2 as pb
+from tests.deadline import DEADLINE_S, wait_until
+from tests.unit.broker.api.asking import ask
+from tests.unit.broker.api.one_broker import OneBroker
+from tests.unit.broker.groups import coordinator as groups
+from tests.unit.broker.transactions import steps
+
+pytestmark = pytest.mark.slow
+
+MIB = 1024 * 1024
+PADDING = "x" * 10_000
+"""About a hundred ids of this length fill a mebibyte."""
+NO_ROOM = ErrorCode.COORDINATOR_NOT_AVAILABLE
+
+
+def set_limit(one: OneBroker, limit_bytes: int) -> None:
+    key = "klamm.coordinator.memory.bytes"
+    one.metadata.write(ConfigRecord(ResourceType.BROKER, "", key, str(limit_bytes)))
+
+
+async def fill(add_leftover: Callable[[str], Awaitable[ErrorCode]]) -> list[str]:
+    """Add leftovers until one is rejected, and return the names of the others."""
+    names: list[str] = []
+    for number in count():
+        name = f"{number}-{PADDING}"
+        code = await add_leftover(name)
+        if code is NO_ROOM:
+            break
+        assert code is ErrorCode.NONE
+        assert number < 1_000, "there is no limit"
+        names.append(name)
+    return names
+
+
+async def init_producer(one: OneBroker, transactional_id: str) -> ErrorCode:
+    request = InitProducerIdRequest(transactional_id=transactional_id, transaction_timeout_ms=1_000)
+    return ErrorCode((await ask(one, ApiKey.INIT_PRODUCER_ID, request)).error_code)
+
+
+async def commit_offset(one: OneBroker, group_id: str) -> ErrorCode:
+    partition = OffsetCommitRequestPartition(partition_index=0, committed_offset=1)
+    topic = OffsetCommitRequestTopic(name="t", partitions=[partition])
+    request = OffsetCommitRequest(group_id=group_id, topics=[topic])
+    response = await ask(one, ApiKey.OFFSET_COMMIT, request, 9)
+    return ErrorCode(response.topics[0].partitions[0].error_code)
+
+
+async def create_topic(one: OneBroker, name: str, partition_count: int) -> None:
+    topic = pb.NewTopic(name=name, num_partitions=partition_count, replication_factor=1)
+    await one.controllers.create_topics(pb.CreateTopicsRequest(topics=[topic]))
+
+
+@pytest.mark.parametrize("shares", [1, 2], ids=["at the limit", "with another broker's share"])
+async def test_an_established_producer_finishes_its_transactions(
+    one: OneBroker, shares: int
+) -> None:
+    await create_topic(one, "wide", 70)
+    await steps.begin(one)
+    set_limit(one, shares * MIB)
+    leftovers = await fill(lambda name: init_producer(one, name))
+    assert 90 * shares < len(leftovers) < 100 * shares
+    set_limit(one, MIB)
+    await steps.next_coordinator(one)
+    await one.transactions.coordinator.memory.count()
+
+    assert await init_producer(one, f"new-{PADDING}") is NO_ROOM
+    producer = await steps.begin(one)
+    assert await steps.add(one, producer, *range(70), topic="wide") is ErrorCode.NONE
+    assert await steps.add(one, producer, 0) is ErrorCode.NONE
+    assert await steps.send(one, producer, b"a") is ErrorCode.NONE
+    assert await steps.ended(one, producer) is ErrorCode.NONE
+    assert await steps.read_up_to(one, 1) == [b"a"]
+
+    set_limit(one, 4 * MIB)
+    assert await init_producer(one, f"new-{PADDING}") is ErrorCode.NONE
+
+
+@pytest.mark.parametrize("shares", [1, 2], ids=["at the limit", "with another broker's share"])
+async def test_an_established_group_accepts_its_returning_member(
+    one: OneBroker, shares: int
+) -> None:
+    assert await commit_offset(one, "g") is ErrorCode.NONE
+    set_limit(one, shares * MIB)
+    leftovers = await fill(lambda name: commit_offset(one, name))
+    assert 85 * shares < len(leftovers) < 100 * shares
+    set_limit(one, MIB)
+    await steps.reload_groups(one)
+    await one.groups.memory.count()
+
+    assert (await groups.join(one, group_id=f"new-{PADDING}")).error_code == NO_ROOM
+    assert await groups.commit(one, partition_index=1) is ErrorCode.NONE
+    large = [JoinGroupRequestProtocol(name="range", metadata=bytes(2 * memory.LARGE_BYTES))]
+    assert (await groups.join(one, protocols=large)).error_code == ErrorCode.NONE
+
+
+async def test_one_group_cannot_grow_without_bound_and_its_members_can_still_leave(
+    one: OneBroker,
+) -> None:
+    async def heartbeat(member_id: str, member_epoch: int = 0) -> ErrorCode:
+        fields: dict[str, Any] = {"group_id": "g", "member_id": member_id}
+        if member_epoch == 0:
+            fields |= {"rebalance_timeout_ms": 1_000, "topic_partitions": []}
+            fields |= {"subscribed_topic_names": ["absent"]}
+        request = ConsumerGroupHeartbeatRequest(member_epoch=member_epoch, **fields)
+        return ErrorCode((await ask(one, ApiKey.CONSUMER_GROUP_HEARTBEAT, request)).error_code)
+
+    set_limit(one, MIB)
+    large_id = 2 * PADDING
+    assert await heartbeat(large_id) is ErrorCode.NONE
+    members = await fill(heartbeat)
+    assert 250 < len(members) < 300
+    assert await heartbeat(large_id, member_epoch=-1) is ErrorCode.NONE
+
+
+async def test_deleted_groups_make_room_and_the_gauge_follows(
+    one: OneBroker, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def used_bytes() -> float | None:
+        labels = {"coordinator": "group"}
+        return metrics.BROKER.get_sample_value("broker_coordinator_memory_bytes", labels)
+
+    monkeypatch.setattr(memory, "COUNT_PAUSE_S", 0.001)
+    set_limit(one, MIB)
+    counting = asyncio.create_task(one.groups.run())
+    try:
+        leftovers = await fill(lambda name: commit_offset(one, name))
+        await wait_until(lambda: 0.9 * MIB < (used_bytes() or 0) <= MIB)
+        await ask(one, ApiKey.DELETE_GROUPS, DeleteGroupsRequest(groups_names=leftovers))
+        async with asyncio.timeout(DEADLINE_S):
+            while await commit_offset(one, f"new-{PADDING}") is NO_ROOM:
+                await asyncio.sleep(0)
+        assert (used_bytes() or 0) < 0.1 * MIB
+    finally:
+        counting.cancel()
+        await asyncio.wait([counting])
