@@ -105,17 +105,20 @@ class CoordinatedPartition(ABC, Generic[Change]):
 
     # Decisions.
 
-    def write(self, entry: Entry, changes: Sequence[Change]) -> None:
+    def write(self, entry: Entry, changes: Sequence[Change], spare_bytes: int = 0) -> None:
         """Write the records of a decision about `entry`, and replay them.
+
+        Args:
+            spare_bytes: How far their keys and values must stay below `max.message.bytes`.
 
         Raises:
             ApiError: With a coordinator's error code. Nothing was written, and nothing has changed.
         """
         if changes:
-            entry.end = self._log.append(self._encode_batch(changes))
+            entry.end = self._log.append(self._encode_batch(changes, spare_bytes))
             self.replay(changes)
 
-    def _encode_batch(self, changes: Sequence[Change]) -> list[NewRecord]:
+    def _encode_batch(self, changes: Sequence[Change], spare_bytes: int) -> list[NewRecord]:
         """Encode changes, but give up as soon as they cannot fit in a batch. Each key may repeat a
         32 KB id, so encoding all of them could take gigabytes.
 
@@ -123,7 +126,7 @@ class CoordinatedPartition(ABC, Generic[Change]):
             ApiError: INVALID_COMMIT_OFFSET_SIZE, as for any batch that is too large.
         """
         bytes_max = self.partition.config.max_message_bytes
-        size_bytes = 0
+        size_bytes = spare_bytes
         records = []
         for change in changes:
             record = self.encode(change)

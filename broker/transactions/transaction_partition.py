@@ -21,7 +21,7 @@ from broker.replica.producer_state import Marker, ProducerEpoch
 from broker.replica.purgatory import Purgatory
 from broker.transactions import state, transaction_records
 from broker.transactions.markers import MarkerSender
-from broker.transactions.state import PREPARED, Transaction
+from broker.transactions.state import PREPARED, Status, Transaction
 from klamm.common.clock import Clock
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.log.records import NewRecord, Record
@@ -39,6 +39,11 @@ CONCURRENT_TRANSACTIONS, and its client retries."""
 
 WRITE_AGAIN_S = 1.0
 """Seconds between attempts to write that a transaction is complete."""
+
+ENDING_BYTES = 128
+"""The room that an open transaction leaves in its batch, so that it can always be ended. The record
+that ends it has up to three more fields, and the headers of the batch and the record take the
+rest."""
 
 Change = tuple[str, Transaction | None]
 
@@ -121,7 +126,8 @@ class TransactionPartition(CoordinatedPartition[Change]):
         Raises:
             ApiError: As `write` and `wait_until_committed`.
         """
-        self.write(entry, decision.records)
+        is_open = any(known and known.status is Status.ONGOING for _, known in decision.records)
+        self.write(entry, decision.records, ENDING_BYTES if is_open else 0)
         end = entry.end
         entry = self.entry(entry.transactional_id)
         entry.end = end
@@ -153,7 +159,7 @@ class TransactionPartition(CoordinatedPartition[Change]):
         marker = Marker(
             producer_id=ending.producer_id,
             epoch=ending.epoch,
-            is_commit=ending.status is state.Status.PREPARE_COMMIT,
+            is_commit=ending.status is Status.PREPARE_COMMIT,
             coordinator_epoch=self.leader_epoch,
             transaction_version=ending.version,
         )

@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from broker.coordination import memory
+from broker.transactions.coordinator import TRANSACTIONS_TOPIC
 from klamm.common.errors import ErrorCode
 from klamm.common.metadata.records import ConfigRecord, ResourceType
 from klamm.common.protocol.api import ApiKey
@@ -156,3 +157,22 @@ async def test_deleted_groups_make_room_and_the_gauge_follows(
     finally:
         counting.cancel()
         await asyncio.wait([counting])
+
+
+@pytest.mark.parametrize("by_successor", [False, True], ids=["committed", "aborted by a successor"])
+async def test_a_transaction_that_fills_its_record_can_be_ended(
+    one: OneBroker, by_successor: bool
+) -> None:
+    """The record that ends a transaction has a few more fields than the last that extended it."""
+    await create_topic(one, "wide", 70)
+    one.metadata.write(
+        ConfigRecord(ResourceType.TOPIC, TRANSACTIONS_TOPIC, "max.message.bytes", "320")
+    )
+    producer = await steps.begin(one)
+    codes = [await steps.add(one, producer, partition, topic="wide") for partition in range(70)]
+    assert (codes[0], codes[-1]) == (ErrorCode.NONE, ErrorCode.INVALID_COMMIT_OFFSET_SIZE)
+    if by_successor:
+        await steps.begin(one)
+    else:
+        assert (await steps.end(one, producer, version=5)).error_code == ErrorCode.NONE
+        await steps.in_state(one, "CompleteCommit")
