@@ -60,6 +60,10 @@ applies even without pings, since the controller may see them end later than the
 BROKER_SILENCE_MS = 850
 """A broker whose pings have ended is lost this long after its last heartbeat."""
 
+FIRST_CONTACT_MS = 500
+"""How long a new active controller waits to hear from a broker, before it lets another process with
+the same log directory take over the broker's id."""
+
 FOLLOWER_FETCH_WAIT_MS = 200
 """The longest that the quorum's leader holds a fetch that finds no records, unless it uses Kafka's
 timing."""
@@ -121,6 +125,9 @@ assert FOLLOWER_FETCH_WAIT_MS + _RETRANSMIT_MS < LEADER_SILENCE_MS, (
 )
 assert HEARTBEAT_INTERVAL_MS < LEASE_MS, "a lease would end before it is renewed"
 assert LEASE_MS + LEASE_COPY_MS <= BROKER_SILENCE_MS, "a lease would delay the fencing"
+assert FIRST_CONTACT_MS <= LEASE_MS + LEASE_COPY_MS, (
+    "a partition leader that restarts with the controllers would wait longer than for its lease"
+)
 assert _ELECTION_MS < SESSION_GRACE_MS, "clients would get errors during an election"
 assert max(BROKER_SILENCE_MS, PINGS_END_MS + PINGS_REOPEN_MS) + _ELECTION_MS <= REPLACED_MS, (
     "a broker would be replaced too late"

@@ -7,6 +7,7 @@ test_power_cuts.py        real power cuts
 test_lost_data.py         disks that lose data
 test_replaced_data.py     data that do not match the metadata
 test_unknown_brokers.py   controllers that do not know a broker's directory
+test_cloned_broker.py     a copy of a running broker's directory is started
 test_failed_disks.py      a real file system fails under a broker
 test_full_brokers.py      a broker's disk is full
 test_full_shared_disk.py  a disk that brokers share with controllers is full

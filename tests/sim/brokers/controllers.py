@@ -124,16 +124,16 @@ class SimulatedControllers:
         assert found is not None, name
         self._write(RemoveTopicRecord(topic_id=found.topic_id))
 
-    def register(self, asked: Registration, *, session_alive: bool) -> Offset:
+    def register(self, asked: Registration, previous: brokers.ProcessState) -> Offset:
         """Register a broker. It is fenced at first.
 
         Raises:
             ApiError, LeaseHeldError.
         """
-        decision = brokers.register(self._view, asked, self.end, session_alive=session_alive)
+        decision = brokers.register(self._view, asked, self.end, previous)
         self._write(*decision.records)
         if decision.results is None:
-            raise LeaseHeldError  # Only a part was decided; the broker retries in the same way.
+            raise LeaseHeldError  # It is not decided yet; the broker retries in the same way.
         return decision.results
 
     def check_epoch(self, broker: NodeId, broker_epoch: Offset) -> BrokerImage:

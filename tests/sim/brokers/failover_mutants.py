@@ -19,6 +19,7 @@ ALARMS = "false alarms"
 MACHINES = "lost machines"
 LEASES = "leases"
 FALTERS = "falters"
+CLONES = "clones"
 
 _on_elected = FailureDetector.on_elected
 _on_heartbeat = FailureDetector.on_heartbeat
@@ -200,5 +201,25 @@ MUTANTS = (
         "an operator's election takes a partition from a leader that has a lease",
         _patch(FailureDetector, "end_leases", lambda self, leaders, now_ms: 0),
         LEASES,
+    ),
+    Mutant(
+        "same directory proves death",
+        "a copy of a broker's directory takes the registration from the running original",
+        _patch(failure_detector, "_is_responding", lambda process, now_ms: False),
+        CLONES,
+    ),
+    Mutant(
+        "only open pings stop a clone",
+        "a copy of a broker's directory registers while the original reopens its ping connection",
+        _patch(
+            failure_detector, "_is_responding", lambda process, _: process.pings is Pings.CONNECTED
+        ),
+        CLONES,
+    ),
+    Mutant(
+        "clone reaches a new controller first",
+        "a restarted controller registers a copy before the original has had time to reconnect",
+        _patch(failure_detector, "FIRST_CONTACT_MS", 0),
+        CLONES,
     ),
 )

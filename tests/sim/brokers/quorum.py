@@ -81,9 +81,8 @@ class SimController:
         """
         controllers = self._world.controllers
         before = controllers.image.brokers.get(asked.broker_id)
-        now_ms = self.clock.monotonic_ms()
-        is_alive = before is not None and now_ms < self.detector.lost_at_ms(before)
-        return controllers.register(asked, session_alive=is_alive)
+        previous = self.detector.process_state(before, self.clock.monotonic_ms())
+        return controllers.register(asked, previous)
 
     async def heartbeat(
         self, asking: BrokerImage, request: pb.SessionRequest

@@ -12,6 +12,7 @@ import sys
 from klamm.common.errors import KlammError
 from tests.sim.brokers import (
     aftermaths,
+    clones,
     copies,
     directed_replication,
     directed_transactions,
@@ -76,6 +77,7 @@ PROFILES: dict[str, tuple[type[Scenario], type[FaultProfile]]] = {
     "lost machines": (outages.LostMachines, FaultProfile),
     "lasting cuts": (outages.LastingCuts, FaultProfile),
     "falters": (outages.Falters, FaultProfile),
+    "clones": (clones.Clones, FaultProfile),
     "throttles": (throttles.ThrottledMoves, FaultProfile),
     "leases": (outages.Leases, FaultProfile),
     "resignations": (resignations.Resignations, FaultProfile),

@@ -16,6 +16,7 @@ from klamm.common.errors import ApiError, ErrorCode, KlammError, StartError
 from klamm.common.ids import DirectoryId, NodeId, Offset
 from klamm.common.metadata.codec import features_from_proto
 from klamm.common.metadata.features import supported
+from klamm.common.rpc import liveness
 from tests.clock import FakeClock
 from tests.deadline import DEADLINE_MS, DEADLINE_S, wait_until
 from tests.unit.klamm.common.controller_client.fakes import (
@@ -312,8 +313,8 @@ async def test_a_second_process_with_the_same_id_ends_after_some_time() -> None:
         refusal: KlammError = ApiError(ErrorCode.DUPLICATE_BROKER_REGISTRATION, "it is alive")
         world.controllers[1].failures = [refusal] * 1_000
         with pytest.raises(StartError, match="another process is running as broker 7"):
-            await world.with_time_passing(world.session.register(), 50)
-        assert world.clock.now_ms - FakeClock().now_ms >= 450
+            await world.with_time_passing(world.session.register(), 100)
+        assert world.clock.now_ms - FakeClock().now_ms >= liveness.REPLACED_MS
 
 
 async def test_a_broker_waits_for_the_end_of_its_former_session() -> None:
@@ -321,6 +322,17 @@ async def test_a_broker_waits_for_the_end_of_its_former_session() -> None:
         refusal: KlammError = ApiError(ErrorCode.DUPLICATE_BROKER_REGISTRATION, "it is alive")
         world.controllers[1].failures = [refusal]
         await world.session.register()
+        assert world.registrations() == 2
+
+
+async def test_the_wait_for_a_controller_does_not_count_against_a_duplicate() -> None:
+    async with started(replace(TIMES, session_timeout_ms=400)) as world:
+        refusal: KlammError = ApiError(ErrorCode.DUPLICATE_BROKER_REGISTRATION, "it is alive")
+        world.controllers[1].failures = [refusal]
+        registration = asyncio.create_task(world.session.register())
+        await asyncio.sleep(0)
+        world.clock.now_ms += 2 * liveness.REPLACED_MS
+        await registration
         assert world.registrations() == 2
 
 

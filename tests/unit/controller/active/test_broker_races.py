@@ -1,7 +1,9 @@
 """Requests of brokers that race with a leader change, a restart, or an uncommitted decision."""
 
 import asyncio
+from dataclasses import replace
 from unittest.mock import AsyncMock
+from uuid import UUID
 
 import pytest
 
@@ -9,8 +11,8 @@ from controller.active import port_probes
 from controller.plan import brokers, failover
 from controller.plan.topics import NewTopic
 from klamm.common.errors import ErrorCode, NotControllerError, OverloadedError
-from klamm.common.ids import NodeId, Offset
-from klamm.common.rpc.liveness import LEASE_COPY_MS, LEASE_MS
+from klamm.common.ids import DirectoryId, NodeId, Offset
+from klamm.common.rpc.liveness import BROKER_SILENCE_MS, FIRST_CONTACT_MS, LEASE_COPY_MS, LEASE_MS
 from tests.deadline import DEADLINE_MS, wait_until
 from tests.unit.controller.active.world import CAUSE, ActiveWorld, refused, run_ready_tasks
 
@@ -78,6 +80,39 @@ async def test_a_closed_port_does_not_end_the_session_of_a_connected_broker(
         await wait_until(lambda: connect.await_count == 2)
         error = await refused(world.register(BROKER, life=2))
     assert error is ErrorCode.DUPLICATE_BROKER_REGISTRATION
+
+
+@pytest.mark.parametrize("is_original_running", [True, False])
+async def test_a_new_controller_waits_for_the_original_before_it_judges_a_copy(
+    world: ActiveWorld, is_original_running: bool
+) -> None:
+    original = brokers.Registration(
+        broker_id=BROKER,
+        incarnation_id=UUID(int=1),
+        endpoints=(),
+        log_dirs=(DirectoryId(UUID(int=9)),),
+    )
+    epoch = await world.committed(world.active.register_broker("abc", original, DEADLINE_MS))
+    await world.beat(BROKER, epoch, CAUGHT_UP)
+    world.clock.now_ms += 2 * BROKER_SILENCE_MS
+    world.lead()
+    world.clock.now_ms += FIRST_CONTACT_MS - 1
+    copy = replace(original, incarnation_id=UUID(int=2))
+    registration = asyncio.create_task(world.active.register_broker("abc", copy, DEADLINE_MS))
+    await run_ready_tasks()
+    if is_original_running:
+        await world.beat(BROKER, epoch, CAUGHT_UP)
+    world.clock.now_ms += 1
+
+    def is_answered() -> bool:
+        world.quorum.commit()
+        return registration.done()
+
+    await wait_until(is_answered)
+    if is_original_running:
+        assert await refused(registration) is ErrorCode.DUPLICATE_BROKER_REGISTRATION
+    else:
+        assert await registration > epoch
 
 
 async def test_a_registration_that_takes_several_decisions_returns_the_new_epoch(

@@ -6,6 +6,7 @@ from uuid import UUID
 import pytest
 
 from controller.active.failure_detector import FailureDetector
+from controller.plan.brokers import ProcessState
 from klamm.common.ids import NodeId, Offset
 from klamm.common.metadata.image import BrokerImage
 
@@ -128,6 +129,41 @@ def test_brokers_that_never_reach_a_new_controller_are_reported_as_unresponsive(
     detector.on_pings_began(TWO, BROKERS, 100)
     assert detector.unresponsive(BROKERS, 1_000) == ()
     assert detector.unresponsive(BROKERS, 3_001) == (THREE.broker_id,)
+
+
+@pytest.mark.parametrize(
+    ("events", "now_ms", "expected"),
+    [
+        pytest.param((), TIMEOUT_MS - 1, "RESPONDING", id="busy"),
+        pytest.param((), TIMEOUT_MS, "LOST", id="hangs"),
+        pytest.param(DEAD, 2, "LOST", id="killed"),
+        pytest.param(("2000: 1 pings end",), 2_249, "RESPONDING", id="may be reconnecting"),
+        pytest.param(("500: 1 pings end",), 850, "LOST", id="its machine is lost"),
+        pytest.param(CUT, 851, "UNCONFIRMED", id="lost with most others"),
+        pytest.param((*CUT, *beats(200, 5_000)), 5_100, "RESPONDING", id="only heartbeats"),
+        pytest.param(("5000: 1 sees an election",), 5_000, "RESPONDING", id="pinged as a standby"),
+        pytest.param((*CUT, "5000: 1 sees an election"), 5_499, "AWAITED", id="just elected"),
+        pytest.param((*CUT, "5000: 1 sees an election"), 5_500, "UNCONFIRMED", id="no contact"),
+        pytest.param((*DEAD, "5000: 1 sees an election"), 5_000, "LOST", id="killed earlier"),
+    ],
+)
+def test_the_state_of_a_process_whose_id_is_wanted(
+    events: tuple[str, ...], now_ms: int, expected: str
+) -> None:
+    assert after(*events).process_state(ONE, now_ms) is ProcessState[expected]
+
+
+def test_a_new_controller_does_not_wait_for_a_fenced_broker() -> None:
+    detector = FailureDetector(TIMEOUT_MS)
+    detector.on_elected(0)
+    assert detector.process_state(replace(ONE, fenced=True), 0) is ProcessState.UNCONFIRMED
+
+
+def test_without_fast_failover_a_heartbeat_does_not_delay_a_restart() -> None:
+    detector = FailureDetector(TIMEOUT_MS, fast_failover=False)
+    detector.on_elected(0)
+    detector.on_heartbeat(ONE, 0)
+    assert detector.process_state(ONE, 1) is ProcessState.UNCONFIRMED
 
 
 @pytest.mark.parametrize("case", CASES)

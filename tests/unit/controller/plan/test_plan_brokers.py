@@ -6,7 +6,7 @@ from uuid import UUID
 import pytest
 
 from controller.plan import brokers, failover, losses
-from controller.plan.brokers import NO_BROKER_EPOCH, Registration
+from controller.plan.brokers import NO_BROKER_EPOCH, ProcessState, Registration
 from controller.plan.decision import Decision
 from controller.plan.topics import usable_brokers
 from controller.plan.view import View
@@ -30,6 +30,9 @@ from tests.unit.controller.plan.views import (
 )
 
 TWO = NodeId(2)
+LOST = ProcessState.LOST
+UNCONFIRMED = ProcessState.UNCONFIRMED
+RESPONDING = ProcessState.RESPONDING
 
 
 def asked(incarnation: int = 2, directory: int = 92, broker: int = 2) -> Registration:
@@ -42,19 +45,21 @@ def asked(incarnation: int = 2, directory: int = 92, broker: int = 2) -> Registr
     )
 
 
-def register(view: View, registration: Registration, *, alive: bool) -> Decision[Offset | None]:
-    return brokers.register(view, registration, view.image.provenance.offset, session_alive=alive)
+def register(
+    view: View, registration: Registration, previous: ProcessState
+) -> Decision[Offset | None]:
+    return brokers.register(view, registration, view.image.provenance.offset, previous)
 
 
-def refused(view: View, registration: Registration, *, alive: bool) -> ErrorCode:
+def refused(view: View, registration: Registration, previous: ProcessState) -> ErrorCode:
     with pytest.raises(ApiError) as raised:
-        register(view, registration, alive=alive)
+        register(view, registration, previous)
     return raised.value.code
 
 
 def test_a_first_registration_is_fenced_and_its_epoch_is_its_offset() -> None:
     view = cluster((1, 3))
-    decision = register(view, asked(), alive=False)
+    decision = register(view, asked(), LOST)
     after = replayed(view, decision.records)
     assert after.image.brokers[TWO].fenced
     assert after.image.brokers[TWO].broker_epoch == decision.results == Offset(5)
@@ -62,19 +67,40 @@ def test_a_first_registration_is_fenced_and_its_epoch_is_its_offset() -> None:
 
 def test_a_retry_of_the_same_incarnation_changes_nothing() -> None:
     view = cluster()
-    again = register(view, asked(incarnation=1), alive=True)
+    again = register(view, asked(incarnation=1), UNCONFIRMED)
     assert not again.records
     assert again.results == view.image.brokers[TWO].broker_epoch
 
 
 def test_a_second_process_with_another_disk_is_a_duplicate_while_the_first_lives() -> None:
     view = cluster()
-    assert refused(view, asked(directory=55), alive=True) is ErrorCode.DUPLICATE_BROKER_REGISTRATION
-    assert register(view, asked(directory=55), alive=False).records
+    assert (
+        refused(view, asked(directory=55), UNCONFIRMED) is ErrorCode.DUPLICATE_BROKER_REGISTRATION
+    )
+    assert register(view, asked(directory=55), LOST).records
 
 
-def test_the_same_disk_proves_that_the_former_process_is_gone() -> None:
-    assert register(cluster(), asked(), alive=True).records
+def test_the_same_disk_need_not_wait_for_the_session_of_a_silent_process() -> None:
+    assert register(cluster(), asked(), UNCONFIRMED).records
+
+
+@pytest.mark.parametrize("is_fenced", [False, True])
+def test_a_copied_disk_is_a_duplicate_while_the_original_responds(is_fenced: bool) -> None:
+    view = cluster()
+    if is_fenced:
+        view = replayed(view, brokers.fence(view, [TWO]).records)
+    with pytest.raises(ApiError, match="copied data directory") as raised:
+        register(view, asked(), RESPONDING)
+    assert raised.value.code is ErrorCode.DUPLICATE_BROKER_REGISTRATION
+
+
+def test_a_duplicate_with_another_disk_is_not_called_a_copy() -> None:
+    with pytest.raises(ApiError, match=r"alive[^;]*; stop it, or give this broker a unique"):
+        register(cluster(), asked(directory=55), RESPONDING)
+
+
+def test_nothing_is_decided_while_the_former_process_is_awaited() -> None:
+    assert register(cluster(), asked(), ProcessState.AWAITED) == Decision((), None)
 
 
 @pytest.mark.parametrize("change", [{"fenced": True}, {"in_controlled_shutdown": True}])
@@ -82,12 +108,12 @@ def test_a_fenced_or_stopping_broker_can_be_replaced_at_once(change: dict[str, b
     view = cluster()
     epoch = view.image.brokers[TWO].broker_epoch
     record = BrokerRegistrationChangeRecord(broker_id=TWO, broker_epoch=epoch, **change)
-    assert register(replayed(view, [record]), asked(directory=55), alive=True).records
+    assert register(replayed(view, [record]), asked(directory=55), RESPONDING).records
 
 
 def test_a_new_incarnation_is_removed_from_the_isrs() -> None:
     view = with_topic(cluster(), ((2, 1, 3), (2, 1, 3), 2))
-    decision = register(view, asked(), alive=False)
+    decision = register(view, asked(), LOST)
     after = replayed(view, decision.records)
     assert standing(after) == (nodes(1, 3), 1)
     assert after.image.brokers[TWO].broker_epoch == decision.results
@@ -95,9 +121,9 @@ def test_a_new_incarnation_is_removed_from_the_isrs() -> None:
 
 
 def test_a_directory_of_another_broker_is_refused() -> None:
-    assert refused(cluster(), asked(directory=91), alive=False) is ErrorCode.INVALID_REGISTRATION
+    assert refused(cluster(), asked(directory=91), LOST) is ErrorCode.INVALID_REGISTRATION
     twice = replace(asked(), log_dirs=asked().log_dirs * 2)
-    assert refused(cluster(), twice, alive=False) is ErrorCode.INVALID_REGISTRATION
+    assert refused(cluster(), twice, LOST) is ErrorCode.INVALID_REGISTRATION
 
 
 @pytest.mark.parametrize(
@@ -179,7 +205,7 @@ def test_an_unregistered_broker_can_register_again_and_lead_partitions_that_only
         brokers.unregister(view, NodeId(1))
     assert raised.value.code is ErrorCode.BROKER_ID_NOT_REGISTERED
     with_its_disk = replace(asked(broker=1, directory=91), previous_broker_epoch=Offset(1))
-    view = replayed(view, register(view, with_its_disk, alive=True).records)
+    view = replayed(view, register(view, with_its_disk, UNCONFIRMED).records)
     back = view.image.brokers[NodeId(1)]
     view = replayed(view, brokers.unfence(view, back).records)
     assert standing(view) == ((1,), 1)
@@ -189,7 +215,7 @@ def test_a_broker_that_was_unregistered_is_not_eligible_when_it_registers_again(
     """Its last epoch was forgotten, so it might have come with an old copy of its disk."""
     view = with_topic(cluster(), ((1, 2), (1,), 1))
     view = replayed(view, brokers.unregister(view, NodeId(1)).records)
-    view = replayed(view, register(view, asked(broker=1, directory=91), alive=False).records)
+    view = replayed(view, register(view, asked(broker=1, directory=91), LOST).records)
     assert partition(view, 0).elr == ()
 
 
@@ -232,7 +258,7 @@ def test_a_stopping_broker_is_not_unfenced_again() -> None:
     view = replayed(view, brokers.fence(view, (one,)).records)
     assert not brokers.unfence(view, view.image.brokers[one]).records
     assert standing(view) == ((), NO_NODE)
-    again = register(view, asked(broker=1, directory=91), alive=True)
+    again = register(view, asked(broker=1, directory=91), UNCONFIRMED)
     view = replayed(view, again.records)
     view = replayed(view, brokers.unfence(view, view.image.brokers[one]).records)
     assert standing(view) == (nodes(1), 1), "the broker's next process must lead"
@@ -256,7 +282,7 @@ def test_a_broker_with_an_old_copy_of_its_disk_is_not_eligible(
     if previous is not None:
         epoch = Offset(view.image.brokers[TWO].broker_epoch + previous)
     for _ in range(2):  # The second time, it is eligible and not in sync.
-        decision = register(view, replace(asked(), previous_broker_epoch=epoch), alive=False)
+        decision = register(view, replace(asked(), previous_broker_epoch=epoch), LOST)
         after = replayed(view, decision.records)
         assert (partition(after).isr, partition(after).elr) == (nodes(1), eligible)
         view = replayed(view, brokers.fence(view, (TWO,)).records)
@@ -272,10 +298,10 @@ def test_a_disk_is_not_mistaken_for_an_old_copy_after_a_failed_start(
     config = ConfigRecord(ResourceType.TOPIC, "orders", "min.insync.replicas", "2")
     view = replayed(view, [config])
     failed = replace(asked(), previous_broker_epoch=view.image.brokers[TWO].broker_epoch)
-    view = replayed(view, register(view, failed, alive=False).records)
+    view = replayed(view, register(view, failed, LOST).records)
     previous_ids = (failed.incarnation_id if is_own else UUID(int=998),)
     following = replace(failed, incarnation_id=UUID(int=999), previous_incarnation_ids=previous_ids)
-    view = replayed(view, register(view, following, alive=False).records)
+    view = replayed(view, register(view, following, LOST).records)
     assert partition(view).elr == eligible
 
 
@@ -286,7 +312,7 @@ def test_a_broker_that_registers_during_its_failover_stays_eligible(
     monkeypatch.setattr(failover, "CHANGES_MAX", 1)
     view = with_topic(cluster(), *[((2, 3), (2, 3), 2)] * 2)
     view = replayed(view, brokers.fence(view, nodes(2, 3)).records)
-    view = replayed(view, register(view, asked(), alive=False).records)
+    view = replayed(view, register(view, asked(), LOST).records)
     assert partition(view, 1).elr == partition(view, 0).elr == (2, 3)
 
 
@@ -298,7 +324,7 @@ def returned(view: View, registration: Registration) -> View:
     if TWO in view.image.brokers:
         view = replayed(view, brokers.fence(view, [TWO]).records)
     while True:
-        decision = register(view, registration, alive=False)
+        decision = register(view, registration, LOST)
         view = replayed(view, decision.records)
         if decision.results is not None:
             return view

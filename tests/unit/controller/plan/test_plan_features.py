@@ -188,14 +188,14 @@ def asks(said: Supported, broker: int = 9) -> Registration:
 def test_a_broker_must_support_the_finalized_levels(said: Supported) -> None:
     """Kafka's testRegistrationWithUnsupportedFeature."""
     with pytest.raises(ApiError, match="is finalized, but broker 9") as raised:
-        brokers.register(AT_23, asks(said), Offset(50), session_alive=False)
+        brokers.register(AT_23, asks(said), Offset(50), brokers.ProcessState.LOST)
     assert raised.value.code is ErrorCode.UNSUPPORTED_VERSION
 
 
 @pytest.mark.parametrize(("said", "level"), [(BOTH, 22), (BOTH, 23)])
 def test_what_a_broker_supports_is_in_its_registration(said: Supported, level: int) -> None:
     view = view_at((METADATA_VERSION, level))
-    (record,) = brokers.register(view, asks(said), Offset(50), session_alive=False).records
+    (record,) = brokers.register(view, asks(said), Offset(50), brokers.ProcessState.LOST).records
     image = replayed(view, [record]).image
     assert image.brokers[NodeId(9)].features == said
 

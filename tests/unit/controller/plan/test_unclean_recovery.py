@@ -70,7 +70,7 @@ class Cluster:
             features=features.supported(),
             previous_broker_epoch=Offset(previous_epoch) or self.epoch_of(broker),
         )
-        self.write(brokers.register(self.view, asked, end, session_alive=False).records)
+        self.write(brokers.register(self.view, asked, end, brokers.ProcessState.LOST).records)
         self.write(failover.next_part(self.view, failover.Progress()).records)
 
     def epoch_of(self, broker: int) -> Offset:
