@@ -29,6 +29,8 @@ class Publications:
     """The publications of one broker that are not complete yet."""
 
     def __init__(self) -> None:
+        self.step_count = 0
+        """The number of steps that `run` has taken. Heartbeats report it as a sign of progress."""
         self._queue: deque[Iterator[None]] = deque()
         self._has_work = asyncio.Event()
         self._is_complete = asyncio.Event()
@@ -58,6 +60,7 @@ class Publications:
             while self._queue:
                 await turns.wait()
                 for _ in self._queue[0]:
+                    self.step_count += 1
                     await turns.wait()
                 self._queue.popleft()
             self._has_work.clear()

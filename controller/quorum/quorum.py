@@ -80,6 +80,17 @@ READ_RETRY_S = (0.002, 0.05)
 _log = logs.logger("controller.quorum")
 
 
+class _ReportingService(QuorumService):
+    """Adds the brokers whose metadata is stuck to each description of the quorum."""
+
+    stuck_brokers: Callable[[], Sequence[NodeId]] = tuple
+
+    def describe(self) -> pb.DescribeQuorumResponse:
+        response = super().describe()
+        response.responder_stuck_broker_ids.extend(self.stuck_brokers())
+        return response
+
+
 class Quorum:
     """A member of the quorum, with its disk and connections. All methods run on one event loop."""
 
@@ -100,7 +111,7 @@ class Quorum:
         self._driver = driver
         self._clock = clock
         self._rng = rng
-        self._service = QuorumService(config.cluster_id, driver, store, observers, clock)
+        self._service = _ReportingService(config.cluster_id, driver, store, observers, clock)
         self._service.add_endpoint = peers.add_endpoint
         self._service.links = peers.links
         self._service.on_fetch = peers.on_fetch
@@ -609,6 +620,11 @@ class Quorum:
         controller answers DescribeCluster.
         """
         self._service.unresponsive_brokers = brokers
+
+    def report_stuck_brokers(self, brokers: Callable[[], Sequence[NodeId]]) -> None:
+        """Include the ids that this function returns in every description of the quorum, as the
+        brokers whose metadata is stuck. Only the leader knows them."""
+        self._service.stuck_brokers = brokers
 
     async def describe(self, timeout_ms: int) -> pb.DescribeQuorumResponse:
         """Describe the quorum as the leader sees it.

@@ -105,6 +105,7 @@ class ControllerService(ControllerServiceServicer):
             want_shut_down=request.want_shut_down,
             timeout_ms=COMMIT_TIMEOUT_MS,
             wants_lease=request.wants_lease,
+            metadata_step_count=request.metadata_step_count,
         )
         return pb.SessionResponse(
             is_caught_up=result.is_caught_up,

@@ -82,6 +82,8 @@ class Writes:
     """The names of the active brokers whose replicas of those partitions are not in sync."""
     unresponsive: tuple[str, ...] = ()
     """The names of the brokers that have stopped responding, but are not fenced yet."""
+    stuck: tuple[str, ...] = ()
+    """The names of the brokers that lead partitions, but whose metadata is stuck."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -122,14 +124,19 @@ def assess(
     """
     metadata = _metadata(quorum)
     unresponsive: tuple[str, ...] = ()
+    stuck: tuple[str, ...] = ()
     if cluster is not None and metadata.handles_failures:
         writes = _writes(cluster)
         unresponsive = _broker_names(unresponsive_brokers(quorum, cluster))
+        leaders = {row.broker_id for row in cluster.brokers if row.leader_count}
+        stuck = _broker_names(stuck_brokers(quorum, cluster) & leaders)
         # The ISRs still include those brokers, so they can prove an outage, but not its absence.
-        if not unresponsive or writes.answer is not Answer.YES:
-            writes = replace(writes, unresponsive=unresponsive)
+        if not (unresponsive or stuck) or writes.answer is not Answer.YES:
+            writes = replace(writes, unresponsive=unresponsive, stuck=stuck)
             return Health(metadata, writes, _tolerance(quorum, cluster, writes, topics))
-    writes = Writes(answer=Answer.UNKNOWN, severity=Severity.UNKNOWN, unresponsive=unresponsive)
+    writes = Writes(
+        answer=Answer.UNKNOWN, severity=Severity.UNKNOWN, unresponsive=unresponsive, stuck=stuck
+    )
     if metadata.answer is Answer.NO:
         tolerance = Tolerance(severity=Severity.WARNING, controllers=0, brokers=0)
     else:
@@ -145,13 +152,18 @@ def has_fragile_topics(cluster: "DescribeClusterResponse") -> bool:
 
 def unresponsive_brokers(quorum: QuorumStatus, cluster: "DescribeClusterResponse") -> set[int]:
     """Return the ids of the brokers that have stopped responding, but are not fenced yet."""
-    from klamm.v1.metadata_pb2 import BROKER_STATE_FENCED
-
     description = quorum.leader_description
     reported = () if description is None else description.responder_unresponsive_broker_ids
     # A broker may have been fenced since the quorum was described.
-    unfenced = {row.broker_id for row in cluster.brokers if row.state != BROKER_STATE_FENCED}
-    return unfenced.intersection(reported)
+    return _unfenced_brokers(cluster).intersection(reported)
+
+
+def stuck_brokers(quorum: QuorumStatus, cluster: "DescribeClusterResponse") -> set[int]:
+    """Return the ids of the unfenced brokers that respond, but have stopped following the metadata
+    log."""
+    description = quorum.leader_description
+    reported = () if description is None else description.responder_stuck_broker_ids
+    return _unfenced_brokers(cluster).intersection(reported) - unresponsive_brokers(quorum, cluster)
 
 
 def broker_state(broker: "Broker") -> str:
@@ -245,6 +257,12 @@ def _active_brokers(cluster: "DescribeClusterResponse") -> set[int]:
     from klamm.v1.metadata_pb2 import BROKER_STATE_ACTIVE
 
     return {row.broker_id for row in cluster.brokers if row.state == BROKER_STATE_ACTIVE}
+
+
+def _unfenced_brokers(cluster: "DescribeClusterResponse") -> set[int]:
+    from klamm.v1.metadata_pb2 import BROKER_STATE_FENCED
+
+    return {row.broker_id for row in cluster.brokers if row.state != BROKER_STATE_FENCED}
 
 
 def _broker_names(broker_ids: set[int]) -> tuple[str, ...]:

@@ -90,9 +90,11 @@ def _metadata(metadata: Metadata, quorum: QuorumStatus) -> Iterator[str]:
 
 def _writes(writes: Writes, metadata: Metadata) -> Iterator[str]:
     partitions = writes.partitions
-    if partitions is None and writes.unresponsive:
-        yield _unresponsive(writes.unresponsive)
-        yield "Writes may stall until then."
+    if partitions is None and (writes.unresponsive or writes.stuck):
+        if writes.unresponsive:
+            yield _unresponsive(writes.unresponsive)
+            yield "Writes may stall until then."
+        yield from _stuck(writes.stuck)
         return
     if partitions is None and metadata.handles_failures:
         yield "The active controller has not described the partitions."
@@ -120,6 +122,7 @@ def _writes(writes: Writes, metadata: Metadata) -> Iterator[str]:
         yield f"Writes with acks=all work on {_share(partitions.total, partitions.total)}."
     if writes.unresponsive:
         yield _unresponsive(writes.unresponsive)
+    yield from _stuck(writes.stuck)
     yield from _bring_back(writes.bring_back)
     if partitions is not None and partitions.offline:
         yield "See `klamm topics describe --unavailable-partitions`."
@@ -132,6 +135,18 @@ def _unresponsive(names: Sequence[str]) -> str:
     if len(names) == 1:
         return f"{subject} has stopped responding, and will be fenced unless it returns."
     return f"{subject} have stopped responding, and will be fenced unless they return."
+
+
+def _stuck(names: Sequence[str]) -> Iterator[str]:
+    if not names:
+        return
+    subject = f"The metadata of {listed(names, at_most=NAMES_MAX)} is stuck"
+    if len(names) == 1:
+        yield f"{subject}, so writes to the partitions that it leads may fail."
+        yield "Look for the reason in its log."
+    else:
+        yield f"{subject}, so writes to the partitions that they lead may fail."
+        yield "Look for the reason in their logs."
 
 
 def _spare_nodes(tolerance: Tolerance) -> str:

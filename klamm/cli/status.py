@@ -10,7 +10,13 @@ import typer
 
 from klamm.admin_client import health_wording
 from klamm.admin_client.controllers import ControllerApi, all_pages
-from klamm.admin_client.health import Severity, assess, has_fragile_topics, unresponsive_brokers
+from klamm.admin_client.health import (
+    Severity,
+    assess,
+    has_fragile_topics,
+    stuck_brokers,
+    unresponsive_brokers,
+)
 from klamm.cli import diagnosis, output
 from klamm.cli.brokers import broker_json
 from klamm.cli.connection import Connection, pass_connection
@@ -129,6 +135,7 @@ async def _with_leader(
             topics = list(first_page.topics)
     behind = {row.node_id: row.records_behind for row in _replicas(quorum) if row.is_reader}
     unresponsive = unresponsive_brokers(quorum, cluster)
+    stuck = stuck_brokers(quorum, cluster)
     return {
         "verdict": health_wording.to_json(assess(quorum, cluster, topics), quorum),
         "cluster_id": cluster.header.cluster_id,
@@ -141,6 +148,7 @@ async def _with_leader(
                 **broker_json(broker),
                 "records_behind": behind.get(broker.broker_id),
                 "unresponsive": broker.broker_id in unresponsive,
+                "stuck": broker.broker_id in stuck,
             }
             for broker in cluster.brokers
         ],
@@ -168,7 +176,7 @@ def _without_description(
     for node in () if directory is None else cluster_file.read(directory).brokers:
         brokers.setdefault(node.node_id, {"id": node.node_id, "rack": node.rack, "listeners": {}})
     unknown = dict.fromkeys(
-        ("leaders", "replicas", "broker_epoch", "records_behind", "unresponsive")
+        ("leaders", "replicas", "broker_epoch", "records_behind", "unresponsive", "stuck")
     )
     return {
         "verdict": health_wording.to_json(assess(quorum, None), quorum),
@@ -275,7 +283,7 @@ def _is_behind(node: dict[str, Any]) -> bool:
     is_running = node.get("process", Process.RUNNING) is Process.RUNNING
     is_silent = node.get("offline") or node.get("unresponsive")
     takes_part = is_running and not is_silent and node["state"] != "fenced"
-    return takes_part and bool(node["records_behind"])
+    return takes_part and bool(node["records_behind"] or node.get("stuck"))
 
 
 def _status_row(
@@ -286,6 +294,8 @@ def _status_row(
         label = node["process"]
     elif node.get("unresponsive"):
         label = "unresponsive"
+    elif node.get("stuck"):
+        label += ", metadata stuck"
     elif _is_behind(node):
         label += f", metadata {node['records_behind']} records behind"
     if not local:

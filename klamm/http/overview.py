@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from klamm.admin_client import health_wording
-from klamm.admin_client.health import assess, broker_state, unresponsive_brokers
+from klamm.admin_client.health import assess, broker_state, stuck_brokers, unresponsive_brokers
 from klamm.common.quorum import wording
 from klamm.common.quorum.status import ControllerState, ControllerStatus, QuorumState, QuorumStatus
 from klamm.v1 import metadata_pb2 as pb
@@ -88,7 +88,8 @@ def _brokers(
 ) -> list[Json]:
     if is_current:
         unresponsive = unresponsive_brokers(quorum, cluster)
-        return [_broker(broker, unresponsive) for broker in cluster.brokers]
+        stuck = stuck_brokers(quorum, cluster)
+        return [_broker(broker, unresponsive, stuck) for broker in cluster.brokers]
     ids = {broker.broker_id for broker in cluster.brokers}
     ids |= {int(name.removeprefix("broker-")) for name in processes if name.startswith("broker-")}
     return [
@@ -97,10 +98,15 @@ def _brokers(
     ]
 
 
-def _broker(broker: pb.Broker, unresponsive: set[int]) -> Json:
+def _broker(broker: pb.Broker, unresponsive: set[int], stuck: set[int]) -> Json:
+    state = broker_state(broker)
+    if broker.broker_id in unresponsive:
+        state = "unresponsive"
+    elif broker.broker_id in stuck:
+        state = "metadata stuck"
     return {
         "id": broker.broker_id,
-        "state": "unresponsive" if broker.broker_id in unresponsive else broker_state(broker),
+        "state": state,
         "leads": broker.leader_count,
         "replicas": broker.replica_count,
     }

@@ -15,7 +15,7 @@ _sym_db = _symbol_database.Default()
 from klamm.v1 import records_pb2 as klamm_dot_v1_dot_records__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x19klamm/v1/controller.proto\x12\x08klamm.v1\x1a\x16klamm/v1/records.proto\"\x0f\n\rLocateRequest\"6\n\x0eLocateResponse\x12\x0c\n\x04port\x18\x01 \x01(\r\x12\x16\n\x0eincarnation_id\x18\x02 \x01(\x0c\"6\n\x0bHoldRequest\x12\x11\n\tbroker_id\x18\x01 \x01(\x05\x12\x14\n\x0c\x62roker_epoch\x18\x02 \x01(\x03\"\x0e\n\x0cHoldResponse\"\xd8\x02\n\x15RegisterBrokerRequest\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x11\n\tbroker_id\x18\x02 \x01(\x05\x12\x16\n\x0eincarnation_id\x18\x03 \x01(\x0c\x12%\n\tendpoints\x18\x04 \x03(\x0b\x32\x12.klamm.v1.Endpoint\x12\x11\n\x04rack\x18\x05 \x01(\tH\x00\x88\x01\x01\x12\x10\n\x08log_dirs\x18\x06 \x03(\x0c\x12\x1d\n\x15previous_broker_epoch\x18\x07 \x01(\x12\x12,\n\x08\x66\x65\x61tures\x18\x08 \x03(\x0b\x32\x1a.klamm.v1.SupportedFeature\x12%\n\x06stored\x18\t \x03(\x0b\x32\x15.klamm.v1.StoredTopic\x12\x15\n\rvalidate_only\x18\n \x01(\x08\x12 \n\x18previous_incarnation_ids\x18\x0b \x03(\x0c\x42\x07\n\x05_rack\"3\n\x0bStoredTopic\x12\x10\n\x08topic_id\x18\x01 \x01(\x0c\x12\x12\n\npartitions\x18\x02 \x03(\x05\"o\n\x16RegisterBrokerResponse\x12\x14\n\x0c\x62roker_epoch\x18\x01 \x01(\x03\x12\x18\n\x10\x63ontroller_epoch\x18\x02 \x01(\x05\x12%\n\x06strays\x18\x03 \x03(\x0b\x32\x15.klamm.v1.StoredTopic\"\x92\x01\n\x0eSessionRequest\x12\x11\n\tbroker_id\x18\x01 \x01(\x05\x12\x14\n\x0c\x62roker_epoch\x18\x02 \x01(\x03\x12\x16\n\x0e\x61pplied_offset\x18\x03 \x01(\x03\x12\x12\n\nwant_fence\x18\x04 \x01(\x08\x12\x16\n\x0ewant_shut_down\x18\x05 \x01(\x08\x12\x13\n\x0bwants_lease\x18\x06 \x01(\x08\"\x9a\x01\n\x0fSessionResponse\x12\x14\n\x0cis_caught_up\x18\x01 \x01(\x08\x12\x11\n\tis_fenced\x18\x02 \x01(\x08\x12\x18\n\x10should_shut_down\x18\x03 \x01(\x08\x12\x18\n\x10\x63ontroller_epoch\x18\x04 \x01(\x05\x12\x19\n\x0clease_offset\x18\x05 \x01(\x03H\x00\x88\x01\x01\x42\x0f\n\r_lease_offset\"t\n\x15\x41lterPartitionRequest\x12\x11\n\tbroker_id\x18\x01 \x01(\x05\x12\x14\n\x0c\x62roker_epoch\x18\x02 \x01(\x03\x12\x32\n\npartitions\x18\x03 \x03(\x0b\x32\x1e.klamm.v1.AlterPartitionChange\"4\n\tIsrMember\x12\x11\n\tbroker_id\x18\x01 \x01(\x05\x12\x14\n\x0c\x62roker_epoch\x18\x02 \x01(\x12\"\x90\x01\n\x14\x41lterPartitionChange\x12\x10\n\x08topic_id\x18\x01 \x01(\x0c\x12\x11\n\tpartition\x18\x02 \x01(\r\x12\x14\n\x0cleader_epoch\x18\x03 \x01(\x05\x12\x17\n\x0fpartition_epoch\x18\x04 \x01(\x05\x12$\n\x07new_isr\x18\x05 \x03(\x0b\x32\x13.klamm.v1.IsrMember\"c\n\x16\x41lterPartitionResponse\x12/\n\x07results\x18\x01 \x03(\x0b\x32\x1e.klamm.v1.AlterPartitionResult\x12\x18\n\x10\x63ommitted_offset\x18\x02 \x01(\x03\"\xb5\x01\n\x14\x41lterPartitionResult\x12\x10\n\x08topic_id\x18\x01 \x01(\x0c\x12\x11\n\tpartition\x18\x02 \x01(\r\x12\x12\n\nerror_code\x18\x03 \x01(\x05\x12\x15\n\rerror_message\x18\x04 \x01(\t\x12\x11\n\tleader_id\x18\x05 \x01(\x11\x12\x14\n\x0cleader_epoch\x18\x06 \x01(\x05\x12\x0b\n\x03isr\x18\x07 \x03(\x05\x12\x17\n\x0fpartition_epoch\x18\x08 \x01(\x05\"\x99\x01\n\x19ReportLostReplicasRequest\x12\x11\n\tbroker_id\x18\x01 \x01(\x05\x12\x14\n\x0c\x62roker_epoch\x18\x02 \x01(\x03\x12\'\n\x08replicas\x18\x03 \x03(\x0b\x32\x15.klamm.v1.LostReplica\x12*\n\x08log_ends\x18\x04 \x03(\x0b\x32\x18.klamm.v1.ReportedLogEnd\"j\n\x0eReportedLogEnd\x12\x10\n\x08topic_id\x18\x01 \x01(\x0c\x12\x11\n\tpartition\x18\x02 \x01(\r\x12\x14\n\x0cleader_epoch\x18\x03 \x01(\x05\x12\x1d\n\x03\x65nd\x18\x04 \x01(\x0b\x32\x10.klamm.v1.LogEnd\"\xce\x01\n\x0bLostReplica\x12\x10\n\x08topic_id\x18\x01 \x01(\x0c\x12\x11\n\tpartition\x18\x02 \x01(\r\x12\x19\n\x0cleader_epoch\x18\x03 \x01(\x05H\x00\x88\x01\x01\x12\x0f\n\x07perhaps\x18\x04 \x01(\x08\x12\x30\n\rpower_failure\x18\x05 \x01(\x0b\x32\x14.klamm.v1.BrokerListH\x01\x88\x01\x01\x12\x19\n\x11last_leader_epoch\x18\x06 \x01(\x11\x42\x0f\n\r_leader_epochB\x10\n\x0e_power_failure\"6\n\x1aReportLostReplicasResponse\x12\x18\n\x10\x63ommitted_offset\x18\x01 \x01(\x03\"E\n\x1a\x41llocateProducerIdsRequest\x12\x11\n\tbroker_id\x18\x01 \x01(\x05\x12\x14\n\x0c\x62roker_epoch\x18\x02 \x01(\x03\"G\n\x1b\x41llocateProducerIdsResponse\x12\x19\n\x11\x66irst_producer_id\x18\x01 \x01(\x03\x12\r\n\x05\x63ount\x18\x02 \x01(\x05\x32\xc6\x03\n\x11\x43ontrollerService\x12S\n\x0eRegisterBroker\x12\x1f.klamm.v1.RegisterBrokerRequest\x1a .klamm.v1.RegisterBrokerResponse\x12\x42\n\x07Session\x12\x18.klamm.v1.SessionRequest\x1a\x19.klamm.v1.SessionResponse(\x01\x30\x01\x12S\n\x0e\x41lterPartition\x12\x1f.klamm.v1.AlterPartitionRequest\x1a .klamm.v1.AlterPartitionResponse\x12_\n\x12ReportLostReplicas\x12#.klamm.v1.ReportLostReplicasRequest\x1a$.klamm.v1.ReportLostReplicasResponse\x12\x62\n\x13\x41llocateProducerIds\x12$.klamm.v1.AllocateProducerIdsRequest\x1a%.klamm.v1.AllocateProducerIdsResponse2\x87\x01\n\x0fLivenessService\x12;\n\x06Locate\x12\x17.klamm.v1.LocateRequest\x1a\x18.klamm.v1.LocateResponse\x12\x37\n\x04Hold\x12\x15.klamm.v1.HoldRequest\x1a\x16.klamm.v1.HoldResponse0\x01\x42/\n\x08klamm.v1B\x0f\x43ontrollerProtoP\x01Z\x10klamm/v1;klammv1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x19klamm/v1/controller.proto\x12\x08klamm.v1\x1a\x16klamm/v1/records.proto\"\x0f\n\rLocateRequest\"6\n\x0eLocateResponse\x12\x0c\n\x04port\x18\x01 \x01(\r\x12\x16\n\x0eincarnation_id\x18\x02 \x01(\x0c\"6\n\x0bHoldRequest\x12\x11\n\tbroker_id\x18\x01 \x01(\x05\x12\x14\n\x0c\x62roker_epoch\x18\x02 \x01(\x03\"\x0e\n\x0cHoldResponse\"\xd8\x02\n\x15RegisterBrokerRequest\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x11\n\tbroker_id\x18\x02 \x01(\x05\x12\x16\n\x0eincarnation_id\x18\x03 \x01(\x0c\x12%\n\tendpoints\x18\x04 \x03(\x0b\x32\x12.klamm.v1.Endpoint\x12\x11\n\x04rack\x18\x05 \x01(\tH\x00\x88\x01\x01\x12\x10\n\x08log_dirs\x18\x06 \x03(\x0c\x12\x1d\n\x15previous_broker_epoch\x18\x07 \x01(\x12\x12,\n\x08\x66\x65\x61tures\x18\x08 \x03(\x0b\x32\x1a.klamm.v1.SupportedFeature\x12%\n\x06stored\x18\t \x03(\x0b\x32\x15.klamm.v1.StoredTopic\x12\x15\n\rvalidate_only\x18\n \x01(\x08\x12 \n\x18previous_incarnation_ids\x18\x0b \x03(\x0c\x42\x07\n\x05_rack\"3\n\x0bStoredTopic\x12\x10\n\x08topic_id\x18\x01 \x01(\x0c\x12\x12\n\npartitions\x18\x02 \x03(\x05\"o\n\x16RegisterBrokerResponse\x12\x14\n\x0c\x62roker_epoch\x18\x01 \x01(\x03\x12\x18\n\x10\x63ontroller_epoch\x18\x02 \x01(\x05\x12%\n\x06strays\x18\x03 \x03(\x0b\x32\x15.klamm.v1.StoredTopic\"\xaf\x01\n\x0eSessionRequest\x12\x11\n\tbroker_id\x18\x01 \x01(\x05\x12\x14\n\x0c\x62roker_epoch\x18\x02 \x01(\x03\x12\x16\n\x0e\x61pplied_offset\x18\x03 \x01(\x03\x12\x12\n\nwant_fence\x18\x04 \x01(\x08\x12\x16\n\x0ewant_shut_down\x18\x05 \x01(\x08\x12\x13\n\x0bwants_lease\x18\x06 \x01(\x08\x12\x1b\n\x13metadata_step_count\x18\x07 \x01(\x04\"\x9a\x01\n\x0fSessionResponse\x12\x14\n\x0cis_caught_up\x18\x01 \x01(\x08\x12\x11\n\tis_fenced\x18\x02 \x01(\x08\x12\x18\n\x10should_shut_down\x18\x03 \x01(\x08\x12\x18\n\x10\x63ontroller_epoch\x18\x04 \x01(\x05\x12\x19\n\x0clease_offset\x18\x05 \x01(\x03H\x00\x88\x01\x01\x42\x0f\n\r_lease_offset\"t\n\x15\x41lterPartitionRequest\x12\x11\n\tbroker_id\x18\x01 \x01(\x05\x12\x14\n\x0c\x62roker_epoch\x18\x02 \x01(\x03\x12\x32\n\npartitions\x18\x03 \x03(\x0b\x32\x1e.klamm.v1.AlterPartitionChange\"4\n\tIsrMember\x12\x11\n\tbroker_id\x18\x01 \x01(\x05\x12\x14\n\x0c\x62roker_epoch\x18\x02 \x01(\x12\"\x90\x01\n\x14\x41lterPartitionChange\x12\x10\n\x08topic_id\x18\x01 \x01(\x0c\x12\x11\n\tpartition\x18\x02 \x01(\r\x12\x14\n\x0cleader_epoch\x18\x03 \x01(\x05\x12\x17\n\x0fpartition_epoch\x18\x04 \x01(\x05\x12$\n\x07new_isr\x18\x05 \x03(\x0b\x32\x13.klamm.v1.IsrMember\"c\n\x16\x41lterPartitionResponse\x12/\n\x07results\x18\x01 \x03(\x0b\x32\x1e.klamm.v1.AlterPartitionResult\x12\x18\n\x10\x63ommitted_offset\x18\x02 \x01(\x03\"\xb5\x01\n\x14\x41lterPartitionResult\x12\x10\n\x08topic_id\x18\x01 \x01(\x0c\x12\x11\n\tpartition\x18\x02 \x01(\r\x12\x12\n\nerror_code\x18\x03 \x01(\x05\x12\x15\n\rerror_message\x18\x04 \x01(\t\x12\x11\n\tleader_id\x18\x05 \x01(\x11\x12\x14\n\x0cleader_epoch\x18\x06 \x01(\x05\x12\x0b\n\x03isr\x18\x07 \x03(\x05\x12\x17\n\x0fpartition_epoch\x18\x08 \x01(\x05\"\x99\x01\n\x19ReportLostReplicasRequest\x12\x11\n\tbroker_id\x18\x01 \x01(\x05\x12\x14\n\x0c\x62roker_epoch\x18\x02 \x01(\x03\x12\'\n\x08replicas\x18\x03 \x03(\x0b\x32\x15.klamm.v1.LostReplica\x12*\n\x08log_ends\x18\x04 \x03(\x0b\x32\x18.klamm.v1.ReportedLogEnd\"j\n\x0eReportedLogEnd\x12\x10\n\x08topic_id\x18\x01 \x01(\x0c\x12\x11\n\tpartition\x18\x02 \x01(\r\x12\x14\n\x0cleader_epoch\x18\x03 \x01(\x05\x12\x1d\n\x03\x65nd\x18\x04 \x01(\x0b\x32\x10.klamm.v1.LogEnd\"\xce\x01\n\x0bLostReplica\x12\x10\n\x08topic_id\x18\x01 \x01(\x0c\x12\x11\n\tpartition\x18\x02 \x01(\r\x12\x19\n\x0cleader_epoch\x18\x03 \x01(\x05H\x00\x88\x01\x01\x12\x0f\n\x07perhaps\x18\x04 \x01(\x08\x12\x30\n\rpower_failure\x18\x05 \x01(\x0b\x32\x14.klamm.v1.BrokerListH\x01\x88\x01\x01\x12\x19\n\x11last_leader_epoch\x18\x06 \x01(\x11\x42\x0f\n\r_leader_epochB\x10\n\x0e_power_failure\"6\n\x1aReportLostReplicasResponse\x12\x18\n\x10\x63ommitted_offset\x18\x01 \x01(\x03\"E\n\x1a\x41llocateProducerIdsRequest\x12\x11\n\tbroker_id\x18\x01 \x01(\x05\x12\x14\n\x0c\x62roker_epoch\x18\x02 \x01(\x03\"G\n\x1b\x41llocateProducerIdsResponse\x12\x19\n\x11\x66irst_producer_id\x18\x01 \x01(\x03\x12\r\n\x05\x63ount\x18\x02 \x01(\x05\x32\xc6\x03\n\x11\x43ontrollerService\x12S\n\x0eRegisterBroker\x12\x1f.klamm.v1.RegisterBrokerRequest\x1a .klamm.v1.RegisterBrokerResponse\x12\x42\n\x07Session\x12\x18.klamm.v1.SessionRequest\x1a\x19.klamm.v1.SessionResponse(\x01\x30\x01\x12S\n\x0e\x41lterPartition\x12\x1f.klamm.v1.AlterPartitionRequest\x1a .klamm.v1.AlterPartitionResponse\x12_\n\x12ReportLostReplicas\x12#.klamm.v1.ReportLostReplicasRequest\x1a$.klamm.v1.ReportLostReplicasResponse\x12\x62\n\x13\x41llocateProducerIds\x12$.klamm.v1.AllocateProducerIdsRequest\x1a%.klamm.v1.AllocateProducerIdsResponse2\x87\x01\n\x0fLivenessService\x12;\n\x06Locate\x12\x17.klamm.v1.LocateRequest\x1a\x18.klamm.v1.LocateResponse\x12\x37\n\x04Hold\x12\x15.klamm.v1.HoldRequest\x1a\x16.klamm.v1.HoldResponse0\x01\x42/\n\x08klamm.v1B\x0f\x43ontrollerProtoP\x01Z\x10klamm/v1;klammv1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -38,33 +38,33 @@ if _descriptor._USE_C_DESCRIPTORS == False:
   _globals['_REGISTERBROKERRESPONSE']._serialized_start=608
   _globals['_REGISTERBROKERRESPONSE']._serialized_end=719
   _globals['_SESSIONREQUEST']._serialized_start=722
-  _globals['_SESSIONREQUEST']._serialized_end=868
-  _globals['_SESSIONRESPONSE']._serialized_start=871
-  _globals['_SESSIONRESPONSE']._serialized_end=1025
-  _globals['_ALTERPARTITIONREQUEST']._serialized_start=1027
-  _globals['_ALTERPARTITIONREQUEST']._serialized_end=1143
-  _globals['_ISRMEMBER']._serialized_start=1145
-  _globals['_ISRMEMBER']._serialized_end=1197
-  _globals['_ALTERPARTITIONCHANGE']._serialized_start=1200
-  _globals['_ALTERPARTITIONCHANGE']._serialized_end=1344
-  _globals['_ALTERPARTITIONRESPONSE']._serialized_start=1346
-  _globals['_ALTERPARTITIONRESPONSE']._serialized_end=1445
-  _globals['_ALTERPARTITIONRESULT']._serialized_start=1448
-  _globals['_ALTERPARTITIONRESULT']._serialized_end=1629
-  _globals['_REPORTLOSTREPLICASREQUEST']._serialized_start=1632
-  _globals['_REPORTLOSTREPLICASREQUEST']._serialized_end=1785
-  _globals['_REPORTEDLOGEND']._serialized_start=1787
-  _globals['_REPORTEDLOGEND']._serialized_end=1893
-  _globals['_LOSTREPLICA']._serialized_start=1896
-  _globals['_LOSTREPLICA']._serialized_end=2102
-  _globals['_REPORTLOSTREPLICASRESPONSE']._serialized_start=2104
-  _globals['_REPORTLOSTREPLICASRESPONSE']._serialized_end=2158
-  _globals['_ALLOCATEPRODUCERIDSREQUEST']._serialized_start=2160
-  _globals['_ALLOCATEPRODUCERIDSREQUEST']._serialized_end=2229
-  _globals['_ALLOCATEPRODUCERIDSRESPONSE']._serialized_start=2231
-  _globals['_ALLOCATEPRODUCERIDSRESPONSE']._serialized_end=2302
-  _globals['_CONTROLLERSERVICE']._serialized_start=2305
-  _globals['_CONTROLLERSERVICE']._serialized_end=2759
-  _globals['_LIVENESSSERVICE']._serialized_start=2762
-  _globals['_LIVENESSSERVICE']._serialized_end=2897
+  _globals['_SESSIONREQUEST']._serialized_end=897
+  _globals['_SESSIONRESPONSE']._serialized_start=900
+  _globals['_SESSIONRESPONSE']._serialized_end=1054
+  _globals['_ALTERPARTITIONREQUEST']._serialized_start=1056
+  _globals['_ALTERPARTITIONREQUEST']._serialized_end=1172
+  _globals['_ISRMEMBER']._serialized_start=1174
+  _globals['_ISRMEMBER']._serialized_end=1226
+  _globals['_ALTERPARTITIONCHANGE']._serialized_start=1229
+  _globals['_ALTERPARTITIONCHANGE']._serialized_end=1373
+  _globals['_ALTERPARTITIONRESPONSE']._serialized_start=1375
+  _globals['_ALTERPARTITIONRESPONSE']._serialized_end=1474
+  _globals['_ALTERPARTITIONRESULT']._serialized_start=1477
+  _globals['_ALTERPARTITIONRESULT']._serialized_end=1658
+  _globals['_REPORTLOSTREPLICASREQUEST']._serialized_start=1661
+  _globals['_REPORTLOSTREPLICASREQUEST']._serialized_end=1814
+  _globals['_REPORTEDLOGEND']._serialized_start=1816
+  _globals['_REPORTEDLOGEND']._serialized_end=1922
+  _globals['_LOSTREPLICA']._serialized_start=1925
+  _globals['_LOSTREPLICA']._serialized_end=2131
+  _globals['_REPORTLOSTREPLICASRESPONSE']._serialized_start=2133
+  _globals['_REPORTLOSTREPLICASRESPONSE']._serialized_end=2187
+  _globals['_ALLOCATEPRODUCERIDSREQUEST']._serialized_start=2189
+  _globals['_ALLOCATEPRODUCERIDSREQUEST']._serialized_end=2258
+  _globals['_ALLOCATEPRODUCERIDSRESPONSE']._serialized_start=2260
+  _globals['_ALLOCATEPRODUCERIDSRESPONSE']._serialized_end=2331
+  _globals['_CONTROLLERSERVICE']._serialized_start=2334
+  _globals['_CONTROLLERSERVICE']._serialized_end=2788
+  _globals['_LIVENESSSERVICE']._serialized_start=2791
+  _globals['_LIVENESSSERVICE']._serialized_end=2926
 # @@protoc_insertion_point(module_scope)

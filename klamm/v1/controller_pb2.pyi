@@ -261,6 +261,7 @@ class SessionRequest(_message.Message):
     WANT_FENCE_FIELD_NUMBER: _builtins.int
     WANT_SHUT_DOWN_FIELD_NUMBER: _builtins.int
     WANTS_LEASE_FIELD_NUMBER: _builtins.int
+    METADATA_STEP_COUNT_FIELD_NUMBER: _builtins.int
     broker_id: _builtins.int
     """node.id of the broker."""
     broker_epoch: _builtins.int
@@ -275,6 +276,10 @@ class SessionRequest(_message.Message):
     """The broker asks for a lease, which lets it acknowledge acks=1 writes without waiting for its
     followers.
     """
+    metadata_step_count: _builtins.int
+    """A counter that grows while the broker works on a metadata change that is too large to apply at
+    once. It shows that the broker is making progress although `applied_offset` stays the same.
+    """
     def __init__(
         self,
         *,
@@ -284,10 +289,11 @@ class SessionRequest(_message.Message):
         want_fence: _builtins.bool = ...,
         want_shut_down: _builtins.bool = ...,
         wants_lease: _builtins.bool = ...,
+        metadata_step_count: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied_offset", b"applied_offset", "broker_epoch", b"broker_epoch", "broker_id", b"broker_id", "want_fence", b"want_fence", "want_shut_down", b"want_shut_down", "wants_lease", b"wants_lease"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied_offset", b"applied_offset", "broker_epoch", b"broker_epoch", "broker_id", b"broker_id", "metadata_step_count", b"metadata_step_count", "want_fence", b"want_fence", "want_shut_down", b"want_shut_down", "wants_lease", b"wants_lease"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

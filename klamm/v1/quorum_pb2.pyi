@@ -1279,6 +1279,7 @@ class DescribeQuorumResponse(_message.Message):
     RESPONDER_RESIGNED_BROKER_IDS_FIELD_NUMBER: _builtins.int
     RESPONDER_FAILING_TASKS_FIELD_NUMBER: _builtins.int
     RESPONDER_UNRESPONSIVE_BROKER_IDS_FIELD_NUMBER: _builtins.int
+    RESPONDER_STUCK_BROKER_IDS_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.str
     """Cluster id."""
     leader_id: _builtins.int
@@ -1353,6 +1354,12 @@ class DescribeQuorumResponse(_message.Message):
         Sorted. Empty if the responder is not the active controller.
         """
 
+    @_builtins.property
+    def responder_stuck_broker_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """The unfenced brokers whose heartbeats have shown no progress in the metadata log for three
+        seconds, although they are behind. Sorted. Empty if the responder is not the active controller.
+        """
+
     def __init__(
         self,
         *,
@@ -1376,10 +1383,11 @@ class DescribeQuorumResponse(_message.Message):
         responder_resigned_broker_ids: _abc.Iterable[_builtins.int] | None = ...,
         responder_failing_tasks: _abc.Iterable[_builtins.str] | None = ...,
         responder_unresponsive_broker_ids: _abc.Iterable[_builtins.int] | None = ...,
+        responder_stuck_broker_ids: _abc.Iterable[_builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["responder_log", b"responder_log", "responder_no_vote", b"responder_no_vote"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "current_voters", b"current_voters", "high_watermark", b"high_watermark", "leader_epoch", b"leader_epoch", "leader_id", b"leader_id", "observers", b"observers", "responder_events", b"responder_events", "responder_failing_tasks", b"responder_failing_tasks", "responder_features", b"responder_features", "responder_hears", b"responder_hears", "responder_id", b"responder_id", "responder_log", b"responder_log", "responder_log_end_offset", b"responder_log_end_offset", "responder_no_vote", b"responder_no_vote", "responder_recovering", b"responder_recovering", "responder_resigned_broker_ids", b"responder_resigned_broker_ids", "responder_role", b"responder_role", "responder_unresponsive_broker_ids", b"responder_unresponsive_broker_ids", "responder_voted_id", b"responder_voted_id", "voters", b"voters"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "current_voters", b"current_voters", "high_watermark", b"high_watermark", "leader_epoch", b"leader_epoch", "leader_id", b"leader_id", "observers", b"observers", "responder_events", b"responder_events", "responder_failing_tasks", b"responder_failing_tasks", "responder_features", b"responder_features", "responder_hears", b"responder_hears", "responder_id", b"responder_id", "responder_log", b"responder_log", "responder_log_end_offset", b"responder_log_end_offset", "responder_no_vote", b"responder_no_vote", "responder_recovering", b"responder_recovering", "responder_resigned_broker_ids", b"responder_resigned_broker_ids", "responder_role", b"responder_role", "responder_stuck_broker_ids", b"responder_stuck_broker_ids", "responder_unresponsive_broker_ids", b"responder_unresponsive_broker_ids", "responder_voted_id", b"responder_voted_id", "voters", b"voters"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -16,7 +16,7 @@ function buttons(name, process, canCut) {
   return box;
 }
 
-const TONES = {active: "good", standby: "", unknown: "quiet", unconfirmed: "warn", leaderless: "warn", "no vote": "warn", observer: "warn", unresponsive: "warn", controlled_shutdown: "warn"};
+const TONES = {active: "good", standby: "", unknown: "quiet", unconfirmed: "warn", leaderless: "warn", "no vote": "warn", observer: "warn", unresponsive: "warn", "metadata stuck": "warn", controlled_shutdown: "warn"};
 
 function state(process, word) {
   const shown = process === "down" || process === "paused" ? process : word;

@@ -2,6 +2,7 @@
 
 import json
 import re
+import shutil
 from pathlib import Path
 from typing import Any
 
@@ -64,6 +65,33 @@ def test_brokers_that_freeze_together_are_named_before_they_are_fenced() -> None
             assert writes()["answer"] == "unknown"
             assert re.search(r"broker-\d +unresponsive", klamm(*command)[1])
         until(lambda: writes()["answer"] == "yes", "the brokers to return")
+
+
+def test_a_leader_whose_metadata_is_stuck_is_named_but_not_fenced(tmp_path: Path) -> None:
+    """The controller's disk is rolled back, so the running broker rejects its log."""
+    directory = tmp_path / "cluster"
+    data = directory / "controller-1" / "data"
+    with Cluster(controllers=1, brokers=1, topics="old:1:1", directory=directory) as cluster:
+        command = "status", "--controller", cluster.controller_addresses[0]
+
+        def described() -> Any:
+            return json.loads(klamm(*command, "-o", "json")[1])
+
+        with cluster.paused("controller-1"):
+            shutil.copytree(data, tmp_path / "copy")
+        cluster.create_topic("forgotten")
+        cluster.kill("controller-1")
+        shutil.rmtree(data)
+        (tmp_path / "copy").rename(data)
+        cluster.start_node("controller-1")
+
+        until(lambda: described()["verdict"]["writes"]["stuck"] == ["broker-1"], "a stuck broker")
+        assert described()["brokers"][0]["stuck"]
+        text = klamm(*command)[1]
+        assert "Unknown. The metadata of broker-1 is stuck" in text
+        assert re.search(r"broker-1 +active, metadata stuck", text)
+        cluster.restart("broker-1")
+        until(lambda: described()["verdict"]["writes"]["answer"] == "yes", "the broker to recover")
 
 
 def check_with_majority(cluster: Running, dead_controllers: int, dead_brokers: int) -> None:

@@ -20,6 +20,7 @@ groups         a scenario: consumer groups of both protocols
 shares         a scenario: a share group
 outages        scenarios: lost and faltering machines, false alarms, cuts that last, and leases
 clones         a scenario: a copy of a running broker's directory tries to register
+stuck_metadata a scenario: only a broker that has stopped following the log is reported as stuck
 resignations   a scenario: leaders that no follower reaches
 sick_disks     a scenario: disks that are slow, hang or fail, while writes have to go on
 power_failures a scenario: machines lose power with records that are not flushed

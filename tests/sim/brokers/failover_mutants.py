@@ -6,8 +6,9 @@ from typing import Any
 from broker.control.lease import LeaderLease
 from broker.replica import leader
 from broker.replica.partition import Partition
-from controller.active import failure_detector
+from controller.active import failure_detector, metadata_progress
 from controller.active.failure_detector import FailureDetector, Pings
+from controller.active.metadata_progress import MetadataProgress
 from klamm.common.clock import RunningClock
 from klamm.common.ids import Offset
 from klamm.common.metadata.image import BrokerImage
@@ -20,6 +21,7 @@ MACHINES = "lost machines"
 LEASES = "leases"
 FALTERS = "falters"
 CLONES = "clones"
+STUCK = "stuck metadata"
 
 _on_elected = FailureDetector.on_elected
 _on_heartbeat = FailureDetector.on_heartbeat
@@ -28,6 +30,7 @@ _on_pings_ended = FailureDetector.on_pings_ended
 _lost_at_ms = FailureDetector.lost_at_ms
 _append_as_leader = Partition.append_as_leader
 _on_response = LeaderLease.on_response
+_on_progress = MetadataProgress.on_heartbeat
 
 
 def _patch(owner: object, name: str, value: object) -> Callable[[], list[Patch]]:
@@ -83,6 +86,11 @@ def _whatever_is_applied(self: LeaderLease, sent_ms: int, **response: Any) -> No
     if response["lease_offset"] is not None:
         response["lease_offset"] = Offset(0)
     _on_response(self, sent_ms, **response)
+
+
+def _with_fixed(**fixed: Any) -> Callable[..., None]:
+    """Return a `MetadataProgress.on_heartbeat` that replaces these arguments."""
+    return lambda self, broker, **report: _on_progress(self, broker, **(report | fixed))
 
 
 MUTANTS = (
@@ -221,5 +229,29 @@ MUTANTS = (
         "a restarted controller registers a copy before the original has had time to reconnect",
         _patch(failure_detector, "FIRST_CONTACT_MS", 0),
         CLONES,
+    ),
+    Mutant(
+        "stuck metadata goes unnoticed",
+        "a broker that sends heartbeats counts as healthy, however far its metadata is behind",
+        _patch(metadata_progress, "STUCK_MS", 60_000),
+        STUCK,
+    ),
+    Mutant(
+        "idle broker counts as stuck",
+        "a broker is reported for making no progress, although there is nothing to apply",
+        _patch(MetadataProgress, "on_heartbeat", _with_fixed(committed_offset=-1)),
+        STUCK,
+    ),
+    Mutant(
+        "slow broker counts as stuck",
+        "a broker is reported for staying behind, although it keeps applying records",
+        _patch(MetadataProgress, "on_heartbeat", _with_fixed(applied_offset=-1)),
+        STUCK,
+    ),
+    Mutant(
+        "blocked broker counts as stuck",
+        "the time in which a broker was too busy to send heartbeats counts as a stall",
+        _patch(metadata_progress, "HEARTBEAT_GAP_MS_MAX", 60_000),
+        STUCK,
     ),
 )

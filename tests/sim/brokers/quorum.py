@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 
 from controller.active.failure_detector import FailureDetector
 from controller.active.heartbeats import Transition, transition
+from controller.active.metadata_progress import MetadataProgress
 from controller.plan.brokers import Registration
 from klamm.common.clock import RunningClock
 from klamm.common.errors import ApiError, KlammError, NotControllerError
@@ -53,6 +54,7 @@ class SimController:
         self.is_up = True
         self.clock = RunningClock(self._world.clock)
         self.detector = FailureDetector(SESSION_TIMEOUT_MS)
+        self.progress = MetadataProgress()
         for work in self.clock.run(), self._fence_lost():
             self._world.loop.spawn(self.process, self._world.watched(work))
 
@@ -93,6 +95,13 @@ class SimController:
         try:
             broker = self._known(asking)
             self.detector.on_heartbeat(broker, self.clock.monotonic_ms())
+            self.progress.on_heartbeat(
+                broker,
+                applied_offset=Offset(request.applied_offset),
+                step_count=request.metadata_step_count,
+                committed_offset=self._world.controllers.end,
+                now_ms=self.clock.monotonic_ms(),
+            )
             may_stop = self._world.quorum.commits(self) and self._change_state(broker, request)
             is_confirmed = request.wants_lease and self.confirms_leadership()
             if is_confirmed:
@@ -252,6 +261,7 @@ class Quorum:
             self.active = self._world.rng.choice([c for c in able if c is not self.active] or able)
             self.active.leads = True
             self.active.detector.on_elected(self.active.clock.monotonic_ms())
+            self.active.progress.clear()
 
     async def run(self) -> None:
         rng = self._world.rng

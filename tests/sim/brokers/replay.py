@@ -30,6 +30,7 @@ from tests.sim.brokers import (
     shares,
     sick_disks,
     stories,
+    stuck_metadata,
     throttles,
 )
 from tests.sim.brokers.world import BrokersWorld, FaultProfile, Scenario
@@ -78,6 +79,7 @@ PROFILES: dict[str, tuple[type[Scenario], type[FaultProfile]]] = {
     "lasting cuts": (outages.LastingCuts, FaultProfile),
     "falters": (outages.Falters, FaultProfile),
     "clones": (clones.Clones, FaultProfile),
+    "stuck metadata": (stuck_metadata.StuckMetadata, FaultProfile),
     "throttles": (throttles.ThrottledMoves, FaultProfile),
     "leases": (outages.Leases, FaultProfile),
     "resignations": (resignations.Resignations, FaultProfile),

@@ -38,6 +38,7 @@ class RegisteredBroker:
     ) -> None:
         self.clock = FakeClock()
         self.on_lease = Mock()
+        self.metadata_step_count = 0
         self.quorum = quorum
         self.controllers = controllers
         self.standings: list[bool] = []
@@ -50,6 +51,7 @@ class RegisteredBroker:
             times,
             self.clock,
             on_lease=self.on_lease,
+            metadata_step_count=lambda: self.metadata_step_count,
             on_fenced_changed=self.standings.append,
         )
         self.task: asyncio.Task[None] | None = None
@@ -116,6 +118,13 @@ async def test_a_broker_is_unfenced_when_it_has_applied_its_registration() -> No
         async with asyncio.timeout(DEADLINE_S):
             await world.session.wait_unfenced()
         assert world.standings == [False]
+
+
+async def test_heartbeats_show_the_progress_of_a_large_metadata_change() -> None:
+    async with started() as world:
+        await world.serve()
+        world.metadata_step_count = 300
+        await wait_until(lambda: world.controllers[1].heartbeats[-1].metadata_step_count == 300)
 
 
 async def test_the_registration_has_the_supported_features() -> None:

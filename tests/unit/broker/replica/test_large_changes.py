@@ -47,6 +47,7 @@ async def test_a_large_change_yields_and_is_not_overtaken(monkeypatch: pytest.Mo
     await node.end([running])
     assert happened[-3:] == ["large is applied", "small", "small is applied"]
     assert happened.index("other work") < STEPS_AT_ONCE + 2
+    assert publications.step_count == STEPS_AT_ONCE + 1
 
 
 async def test_a_client_waits_until_a_large_change_is_applied() -> None:

@@ -138,6 +138,37 @@ def test_unresponsive_brokers(
     assert verdict[2].startswith(tolerance)
 
 
+@pytest.mark.parametrize(
+    ("description", "stuck_ids", "writes"),
+    [
+        pytest.param(
+            cluster(),
+            [5, 6],
+            "unknown: Unknown. The metadata of broker-5 is stuck, so writes to the partitions that "
+            "it leads may fail. Look for the reason in its log.",
+            id="a leader",
+        ),
+        pytest.param(
+            cluster(offline_partition_count=6),
+            [4, 5],
+            "The metadata of broker-4 and broker-5 is stuck, so writes to the partitions that they",
+            id="during an outage",
+        ),
+        pytest.param(cluster(), [6], "ok: Yes.", id="it leads nothing"),
+        pytest.param(cluster(5), [5], "ok: Yes.", id="it was fenced in the meantime"),
+    ],
+)
+def test_brokers_whose_metadata_is_stuck(
+    description: pb.DescribeClusterResponse, stuck_ids: list[int], writes: str
+) -> None:
+    for broker in description.brokers[:2]:
+        broker.leader_count = 3
+    view = leader(1)
+    assert view.description is not None
+    view.description.responder_stuck_broker_ids.extend(stuck_ids)
+    assert writes in answers(description, view)[1]
+
+
 def test_a_failed_standby_is_a_warning() -> None:
     *_, tolerance = answers(HEALTHY, leader(1, hears=(2,)))
     assert tolerance.startswith("warning: It can lose only 1 broker.")

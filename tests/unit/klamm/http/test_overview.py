@@ -56,6 +56,18 @@ def test_an_unresponsive_broker_is_not_shown_as_active() -> None:
     assert shown["verdict"]["writes"]["unresponsive"] == ("broker-7",)
 
 
+def test_a_leader_whose_metadata_is_stuck_is_named() -> None:
+    broker = pb.Broker(broker_id=7, state=pb.BROKER_STATE_ACTIVE, leader_count=1)
+    report = overview.Report(pb.DescribeClusterResponse(brokers=[broker]), topics=[])
+    view = leader(1)
+    assert view.description is not None
+    view.description.responder_stuck_broker_ids.append(7)
+    shown = overview.describe(report, combine(Survey((view,))), {}, None)
+    assert shown["brokers"][0]["state"] == "metadata stuck"
+    assert shown["verdict"]["writes"]["answer"] == "unknown"
+    assert shown["verdict"]["writes"]["stuck"] == ("broker-7",)
+
+
 def test_a_lost_majority_gets_one_note_and_unknown_brokers_get_a_reason() -> None:
     shown = overview.describe(REPORT, combine(Survey((leaderless(1, 2, 3),))), {}, "timed out")
     (note,) = shown["notes"]
