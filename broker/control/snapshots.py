@@ -9,6 +9,7 @@ restarts from the beginning.
 """
 
 import asyncio
+from collections.abc import Callable
 
 from klamm.common.clock import Clock, SystemClock
 from klamm.common.controller_client.node_channel import Node
@@ -46,8 +47,10 @@ async def download(
     epoch: Epoch,
     snapshot_id: OffsetAndEpoch,
     clock: Clock | None = None,
+    *,
+    on_chunk: Callable[[], None],
 ) -> SnapshotReader:
-    """Returns a reader that has read the whole snapshot.
+    """Returns a reader that has read the whole snapshot. Calls `on_chunk` after each chunk.
 
     Raises:
         ConnectionLostError: The controller does not answer, or has deleted the snapshot.
@@ -81,6 +84,7 @@ async def download(
             position += len(answer.chunk)
             rest += answer.chunk
             await _read(reader, rest, snapshot_id)
+            on_chunk()
             if position >= answer.size_bytes:
                 break
     finally:

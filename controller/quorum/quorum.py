@@ -80,17 +80,6 @@ READ_RETRY_S = (0.002, 0.05)
 _log = logs.logger("controller.quorum")
 
 
-class _ReportingService(QuorumService):
-    """Adds the brokers whose metadata is stuck to each description of the quorum."""
-
-    stuck_brokers: Callable[[], Sequence[NodeId]] = tuple
-
-    def describe(self) -> pb.DescribeQuorumResponse:
-        response = super().describe()
-        response.responder_stuck_broker_ids.extend(self.stuck_brokers())
-        return response
-
-
 class Quorum:
     """A member of the quorum, with its disk and connections. All methods run on one event loop."""
 
@@ -111,7 +100,7 @@ class Quorum:
         self._driver = driver
         self._clock = clock
         self._rng = rng
-        self._service = _ReportingService(config.cluster_id, driver, store, observers, clock)
+        self._service = QuorumService(config.cluster_id, driver, store, observers, clock)
         self._service.add_endpoint = peers.add_endpoint
         self._service.links = peers.links
         self._service.on_fetch = peers.on_fetch

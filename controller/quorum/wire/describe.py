@@ -32,6 +32,7 @@ def describe(
     resigned_brokers: Sequence[NodeId],
     failing_tasks: Sequence[str],
     unresponsive_brokers: Sequence[NodeId],
+    stuck_brokers: Sequence[NodeId],
     links: Links,
 ) -> pb.DescribeQuorumResponse:
     """Describe the quorum as this controller sees it.
@@ -93,6 +94,7 @@ def describe(
         responder_resigned_broker_ids=resigned_brokers,
         responder_failing_tasks=failing_tasks,
         responder_unresponsive_broker_ids=unresponsive_brokers,
+        responder_stuck_broker_ids=stuck_brokers,
     )
     if isinstance(role, Leader):
         for row in (*response.current_voters, *response.observers):
