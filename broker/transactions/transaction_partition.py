@@ -6,6 +6,10 @@
 
 While these steps are in progress, other requests for the same transactional id wait briefly before
 failing with CONCURRENT_TRANSACTIONS. This often saves the client a retry.
+
+If the markers take longer than that, for example because a partition is offline, later requests
+fail immediately. A partition leader sends its requests to a coordinator one at a time, so holding
+each retry would delay the transactions of all other producers.
 """
 
 import asyncio
@@ -34,8 +38,8 @@ WRITE_TIMEOUT_MS = 5_000
 """After this long, a request is answered without knowing whether its record was committed."""
 
 CHANGEABLE_TIMEOUT_S = 1.0
-"""How long a request waits for the previous request, and for markers. After that, it gets
-CONCURRENT_TRANSACTIONS, and its client retries."""
+"""How long a request waits for the previous request, and how long after the end of a transaction it
+waits for the markers. After that, it gets CONCURRENT_TRANSACTIONS, and its client retries."""
 
 WRITE_AGAIN_S = 1.0
 """Seconds between attempts to write that a transaction is complete."""
@@ -57,6 +61,8 @@ class TransactionEntry(Entry):
     """None if the id is new."""
     completion: "asyncio.Task[None] | None" = None
     """Runs while a transaction is being completed."""
+    completion_due_s: float = 0.0
+    """Until when requests wait for `completion`, by the event loop's clock."""
 
     def change(self, to: Transaction) -> CoordinatorResult[ProducerEpoch]:
         """Return the decision that leads to this state. Its response holds the id and epoch that
@@ -110,7 +116,8 @@ class TransactionPartition(CoordinatedPartition[Change]):
             async with asyncio.timeout(CHANGEABLE_TIMEOUT_S):
                 entry = await self.wait_for_committed_entry(transactional_id)
                 if entry.completion is not None:
-                    await asyncio.wait([entry.completion])
+                    left_s = entry.completion_due_s - asyncio.get_running_loop().time()
+                    await asyncio.wait([entry.completion], timeout=max(0.0, left_s))
                     entry = await self.wait_for_committed_entry(transactional_id)
                 if not entry.is_ending:
                     return entry
@@ -152,6 +159,7 @@ class TransactionPartition(CoordinatedPartition[Change]):
     def _complete_if_ending(self, entry: TransactionEntry) -> None:
         if entry.known is not None and entry.is_ending:
             entry.completion = self.run(self._complete(entry, entry.known))
+            entry.completion_due_s = asyncio.get_running_loop().time() + CHANGEABLE_TIMEOUT_S
 
     async def _complete(self, entry: TransactionEntry, ending: Transaction) -> None:
         """Send markers to all partitions, then write that the transaction is complete. Repeated

@@ -12,19 +12,26 @@ from broker.coordination.coordinated_partition import Entry
 from broker.groups.coordinator import OFFSETS_TOPIC
 from broker.replica.partition import Partition
 from broker.replica.producer_state import EPOCH_MAX, ProducerEpoch
+from broker.transactions import transaction_partition
 from broker.transactions.coordinator import TRANSACTIONS_TOPIC
 from broker.transactions.state import Transaction
 from klamm.common import turns
 from klamm.common.errors import ApiError, ErrorCode
-from klamm.common.ids import TopicPartition
-from klamm.common.metadata.records import ConfigRecord, RemoveTopicRecord, ResourceType
+from klamm.common.ids import NO_NODE, TopicPartition
+from klamm.common.metadata.records import (
+    ConfigRecord,
+    PartitionChange,
+    PartitionChangeRecord,
+    RemoveTopicRecord,
+    ResourceType,
+)
 from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.delete_groups import DeleteGroupsRequest
 from klamm.common.protocol.messages.describe_producers import DescribeProducersRequest, TopicRequest
 from klamm.common.protocol.messages.find_coordinator import FindCoordinatorRequest
 from klamm.common.protocol.messages.init_producer_id import InitProducerIdRequest
 from klamm.common.protocol.messages.list_transactions import ListTransactionsRequest
-from tests.deadline import wait_until
+from tests.deadline import DEADLINE_S, wait_until
 from tests.unit.broker.api.asking import ask, versions
 from tests.unit.broker.api.one_broker import OneBroker
 from tests.unit.broker.transactions.steps import (
@@ -467,3 +474,21 @@ async def test_offsets_can_be_added_before_there_is_any_group(tmp_path: Path) ->
         await ask(new, ApiKey.FIND_COORDINATOR, FindCoordinatorRequest(key=ID, key_type=1), 1)
         await loaded(new)
         await add_offsets(new, await begin(new))
+
+
+async def test_requests_do_not_wait_for_a_transaction_that_is_stuck(
+    one: OneBroker, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A partition leader sends its verifications one at a time, so they would delay all others."""
+    producer = await begin(one)
+    assert await add(one, producer, 0) is ALL
+    topic_id = one.replicas.image.topics.by_name["t"]
+    one.metadata.write(
+        PartitionChangeRecord(topic_id=topic_id, changes=(PartitionChange(0, leader=NO_NODE),))
+    )
+    with monkeypatch.context() as patch:
+        patch.setattr(transaction_partition, "CHANGEABLE_TIMEOUT_S", 0.01)
+        assert await ended(one, producer) is ALL
+    async with asyncio.timeout(DEADLINE_S / 2):  # One wait would take DEADLINE_S.
+        for _ in range(3):
+            assert await add(one, producer, 1) is ErrorCode.CONCURRENT_TRANSACTIONS
