@@ -63,6 +63,50 @@ def test_a_new_broker_gets_replicas_only_from_its_rack() -> None:
     assert all({1, 4} & set(to) and {2, 3} <= set(to) for _, to in moves)
 
 
+def test_rebalancing_restores_the_spread_over_racks() -> None:
+    """The counts are even, but half of the partitions have two replicas in rack a."""
+    brokers = [Broker(1, "a"), Broker(2, "b"), Broker(3, "c"), Broker(4, "a")]
+    before = [(1, 2, 3), (2, 4, 1), (3, 1, 4), (4, 3, 2)]
+    moves = plan(partitions(*before), brokers, Constraints(to=(1, 2, 3, 4)))
+    assert {partition.number: set(to) for partition, to in moves} == {1: {1, 2, 3}, 2: {2, 3, 4}}
+
+
+def test_the_rack_of_a_broker_that_is_down_counts() -> None:
+    brokers = [broker._replace(is_available=broker.broker_id != 3) for broker in RACKS]
+    assert planned(Constraints(away_from=(5,)), (1, 3, 5), brokers=brokers) == [(1, 3, 6)]
+
+
+def test_a_lower_factor_removes_a_replica_that_is_down_or_else_out_of_sync() -> None:
+    brokers = [Broker(1), Broker(2), Broker(3, is_available=False), Broker(4)]
+    with_dead = Partition("orders", 0, (3, 1, 2), isr=(1, 2))
+    with_lagging = Partition("orders", 1, (1, 2, 4), isr=(1, 2))
+    moves = plan([with_dead, with_lagging], brokers, Constraints(factor=2))
+    assert [set(to) for _, to in moves] == [{1, 2}, {1, 2}]
+
+
+@pytest.mark.parametrize(
+    ("partition", "constraints", "after"),
+    [
+        # A move in progress waits for broker 2.
+        (Partition("t", 0, (1, 2), (1, 3), (2,), (3,)), Constraints(away_from=(3,)), {1, 4}),
+        # A move that removes more replicas than it adds waits for all that stay.
+        (Partition("t", 0, (1, 2, 3), (1, 3)), Constraints(away_from=(3,), factor=2), {1, 4}),
+        # An offline partition gains nothing from a new replica.
+        (Partition("t", 0, (2, 3), has_leader=False), Constraints(away_from=(3,), factor=1), {2}),
+        # But it can keep a replica that was to be removed.
+        (Partition("t", 0, (3,), leaving=(4,), has_leader=False), Constraints(factor=2), {3, 4}),
+        # The controllers reject broker 9, which is not registered.
+        (Partition("t", 0, (3, 9), (3,)), Constraints(away_from=(3,)), {1, 4}),
+    ],
+)
+def test_a_broker_that_would_block_the_move_is_avoided(
+    partition: Partition, constraints: Constraints, after: set[int]
+) -> None:
+    brokers = [Broker(1), Broker(2, is_available=False), Broker(3), Broker(4)]
+    (move,) = plan([partition], brokers, constraints)
+    assert set(move.replicas) == after
+
+
 @pytest.mark.parametrize(
     ("constraints", "why"),
     [
@@ -77,7 +121,7 @@ def test_impossible_plans_are_refused(constraints: Constraints, why: str) -> Non
 
 
 def test_a_broker_that_is_down_keeps_its_replicas_unless_it_is_excluded() -> None:
-    brokers = [Broker(1), Broker(3)]
+    brokers = [Broker(1), Broker(2, is_available=False), Broker(3)]
     assert planned(Constraints(factor=2), (1, 2), brokers=brokers) == ["stays"]
     assert planned(Constraints(away_from=(2,)), (1, 2), brokers=brokers) == [(1, 3)]
     assert planned(Constraints(away_from=(2,)), (2, 1), brokers=brokers) == [(1, 3)]
