@@ -135,9 +135,14 @@ async def is_klamm(client: KafkaClient) -> bool:
 
 
 async def describe_topics(
-    client: KafkaClient, topics: Iterable[str], keys: list[str] | None = None
+    client: KafkaClient,
+    topics: Iterable[str],
+    keys: list[str] | None = None,
+    *,
+    if_exists: bool = False,
 ) -> dict[str, list[Config]]:
-    """Return the given configs, or all of them, for each topic, in the broker's order."""
+    """Return the given configs, or all of them, for each topic, in the broker's order. With
+    `if_exists`, a topic that does not exist is left out, instead of causing an error."""
     found = {}
     for chunk in _chunks(topics):
         resources = [
@@ -148,6 +153,8 @@ async def describe_topics(
         ]
         request = DescribeConfigsRequest(resources=resources)
         for result in (await client.any(request)).results:
+            if if_exists and result.error_code == ErrorCode.UNKNOWN_TOPIC_OR_PARTITION:
+                continue
             check(result)
             found[result.resource_name] = result.configs
     return found
@@ -163,13 +170,14 @@ async def alter(client: KafkaClient, resource: Resource, changes: Iterable[Chang
 async def set_on_topics(
     client: KafkaClient, values: Mapping[str, Mapping[str, str | None]]
 ) -> None:
-    """Set topic configs, or remove those whose value is None. If one topic is rejected, others may
-    still have changed."""
+    """Set topic configs, or remove those whose value is None. A topic that does not exist is
+    skipped. If one topic is rejected, others may still have changed."""
     for chunk in _chunks(values):
         changes = {Resource(ResourceType.TOPIC, name): changes_to(values[name]) for name in chunk}
         response = await client.any(_alter_request(changes))
         for result in response.responses:
-            check(result)
+            if result.error_code != ErrorCode.UNKNOWN_TOPIC_OR_PARTITION:
+                check(result)
 
 
 async def alter_at_controller(

@@ -25,6 +25,8 @@
     conditional  sends changes with --if-unchanged-since to the controllers
     throttle     sets and removes the throttle of `reassign`
     copy_progress  estimates how much longer a reassignment will take
+    stuck_moves  explains why a reassignment cannot complete
+    lasting      tells lasting conditions from brief ones, for a command that polls
     output       prints tables, JSON and messages
 
 Tasks that Kafka's own commands do just as easily have no `klamm` command: see klamm.kafka_cli.

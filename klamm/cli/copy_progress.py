@@ -63,7 +63,10 @@ class CopyProgress:
 def _outlook(first: _Sample, last: _Sample) -> str:
     span_s = last.time_s - first.time_s
     if last.fetched_bytes == first.fetched_bytes:
-        return f"; nothing in the last {duration(round(1_000 * span_s))}."
+        return (
+            f"; nothing in the last {duration(round(1_000 * span_s))}. If that lasts, check the "
+            "new brokers' logs and free disk space, and raise any --throttle."
+        )
     rate = f" at {size((last.fetched_bytes - first.fetched_bytes) / span_s)}/s"
     if last.left_bytes >= first.left_bytes:
         return (

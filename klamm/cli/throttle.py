@@ -8,6 +8,7 @@ rules:
 - It adopts the throttle of a move that is already in progress, so it can safely be rerun.
 - It leaves a broker's rate in place while any throttled move needs it. It then restores the
   previous rate, unless that rate also came from a move.
+- It leaves a topic's lists alone if the topic was deleted and recreated in the meantime.
 
 The planning functions are pure. Functions that take a connection raise the same errors as its
 `request` method.
@@ -18,8 +19,9 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from functools import partial
 from typing import NamedTuple
+from uuid import UUID
 
-from klamm.admin_client import configs, reassignments, topics
+from klamm.admin_client import configs, reassignments
 from klamm.admin_client.configs import ConfigSource, Resource, ResourceType
 from klamm.admin_client.kafka_client import KafkaClient
 from klamm.cli import output
@@ -57,6 +59,7 @@ class Cluster(NamedTuple):
     """Each available broker's own rates, excluding the cluster-wide default."""
     copies: Copies
     """The moves in progress."""
+    topic_ids: Mapping[str, UUID]
 
     def entries(self) -> set[Entry]:
         """The replicas that are listed by name, and not as `*`."""
@@ -79,6 +82,14 @@ class Throttle(NamedTuple):
     entries: set[Entry]
     former_rates: dict[int, Values]
     """By broker."""
+    topic_ids: Mapping[str, UUID]
+    """The ids that the topics had when the entries were added or adopted."""
+
+    def without_deleted_topics(self, cluster: Cluster) -> "Throttle":
+        """Drop the entries of deleted topics, even if another topic now has the same name."""
+        existing = {topic for topic, _ in self.topic_ids.items() & cluster.topic_ids.items()}
+        entries = {entry for entry in self.entries if entry.partition.topic in existing}
+        return self._replace(entries=entries)
 
 
 class Changes(NamedTuple):
@@ -93,7 +104,7 @@ def taken_over(cluster: Cluster, partitions: Collection[TopicPartition]) -> Thro
         for entry in cluster.entries()
         if entry.partition in cluster.copies and entry.partition in partitions
     }
-    return Throttle(entries, {entry.broker: NO_RATES for entry in entries})
+    return Throttle(entries, {entry.broker: NO_RATES for entry in entries}, cluster.topic_ids)
 
 
 def imposed(cluster: Cluster, copies: Copies, rate: int) -> tuple[Throttle, Changes]:
@@ -119,7 +130,7 @@ def imposed(cluster: Cluster, copies: Copies, rate: int) -> tuple[Throttle, Chan
                     "time, by naming them as TOPIC:PARTITION."
                 )
     return (
-        Throttle(throttle.entries | added, throttle.former_rates | former_rates),
+        Throttle(throttle.entries | added, throttle.former_rates | former_rates, cluster.topic_ids),
         Changes(lists, dict.fromkeys(brokers, rates)),
     )
 
@@ -205,7 +216,7 @@ def during(
 def cancelled(connection: Connection, partitions: set[TopicPartition]) -> Iterator[None]:
     """Remove these moves' throttle after the block has cancelled them. No particular broker is
     contacted before that, because a move is often cancelled when one is unreachable."""
-    throttle = Throttle(set(), {})
+    throttle = Throttle(set(), {}, {})
     with suppress(ApiError):  # A user may have the right to cancel, but not to see configs.
         throttle = taken_over(connection.request(_describe_without_rates), partitions)
     yield
@@ -231,6 +242,7 @@ def _release(connection: Connection, throttle: Throttle, selected: set[str]) -> 
     """Remove the throttle of moves that have ended, and say what is left."""
     try:
         cluster = connection.request(_describe)
+        throttle = throttle.without_deleted_topics(cluster)
         changes = released(cluster, throttle)
         connection.request(partial(_apply, changes))
     except KlammError:
@@ -265,13 +277,17 @@ async def _describe(client: KafkaClient) -> Cluster:
 
 
 async def _describe_without_rates(client: KafkaClient) -> Cluster:
-    of_topics = await configs.describe_topics(client, await topics.names(client), list(NO_LISTS))
+    metadata = await client.metadata()
+    topic_ids = {str(topic.name): topic.topic_id for topic in metadata.topics}
+    of_topics = await configs.describe_topics(
+        client, sorted(topic_ids), list(NO_LISTS), if_exists=True
+    )
     lists = {}
     for topic, rows in of_topics.items():
         values = {row.name: row.value for row in rows}
         for side in Side:
             lists[topic, side] = ThrottledReplicas.parse(values.get(side.replicas_key) or "")
-    return Cluster(lists, {}, await reassignments.ongoing_copies(client))
+    return Cluster(lists, {}, await reassignments.ongoing_copies(client), topic_ids)
 
 
 async def _apply(changes: Changes, client: KafkaClient) -> None:

@@ -1,6 +1,7 @@
 """Partitions are reassigned while a producer and a consumer use them.
 
 There are four brokers and three replicas. One broker is emptied while its replacement is dead.
+Stuck moves are finished by following the command's advice.
 Other moves are throttled, by both commands; `tests/sim/brokers/throttles.py` checks the rates.
 """
 
@@ -10,7 +11,7 @@ import subprocess
 import sys
 import threading
 from collections.abc import Iterator
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 
 import pytest
@@ -186,6 +187,63 @@ def test_cancel_and_off_remove_a_throttle(cluster: Running) -> None:
         reassign(cluster, *words)
         cluster.until(lambda: not throttles(cluster, "undone"), "its removal")
     reassign(cluster, "undone:0", "--to", "3")
+
+
+@contextmanager
+def waiting_command(cluster: Running, *words: str) -> Iterator["subprocess.Popen[str]"]:
+    """Run `klamm reassign` in the background."""
+    line = ("reassign", *words, "--dir", str(cluster.directory), "--wait-timeout", str(PROCESSES_S))
+    command = [sys.executable, "-m", "klamm.cli", *line]
+    with child_process(command, stderr=subprocess.PIPE, text=True) as process:
+        yield process
+
+
+def read_message(process: "subprocess.Popen[str]", text: str) -> str:
+    """Return the command's next message that contains `text`."""
+    assert process.stderr is not None
+    return next(line for line in process.stderr if text in line)
+
+
+def test_a_recreated_topic_ends_the_wait_and_keeps_its_own_throttle(cluster: Running) -> None:
+    fill(cluster, "recreated")
+    with waiting_command(cluster, "recreated:0", "--to", "2", "--throttle", "1") as process:
+        cluster.until(
+            lambda: cluster.topics("recreated")[0].partitions[0].adding_replicas, "a move"
+        )
+        process.send_signal(signal.SIGSTOP)  # So that it never sees the topic missing.
+        own_list = "leader.replication.throttled.replicas=0:1"
+        cluster.delete_topics("recreated")
+        cluster.fresh_topic("recreated", 1, leader_replication_throttled_replicas="0:1")
+        process.send_signal(signal.SIGCONT)
+        _, messages = process.communicate(timeout=PROCESSES_S)
+    assert process.returncode == 0, messages
+    assert "Stopped waiting for deleted topics: recreated.\nThe throttle was removed." in messages
+    cluster.until(lambda: throttles(cluster, "recreated") == {own_list}, "the rates' removal")
+    reassign(cluster, "recreated", "--throttle", "off")
+
+
+def test_the_advice_for_stuck_moves_works(own_cluster: Running) -> None:
+    """Broker 2 dies. It is the target of one move, and has the only replica of another topic."""
+    cluster = own_cluster
+    fill(cluster, "kept")
+    cluster.fresh_topic("lost", 1, replicas=1)
+    reassign(cluster, "lost:0", "--to", "2")
+    reassign(cluster, "kept:0", "--to", "2", "--throttle", "1", "--no-wait")
+    cluster.kill("broker-2")
+    cluster.wait_fenced(2, PROCESSES_S)
+
+    with waiting_command(cluster, "lost", "--away-from", "2") as process:
+        assert "no leader to copy from" in read_message(process, "lost-0 cannot finish")
+        election = ("--election-type", "unclean", "--topic", "lost", "--partition", "0")
+        kafka_command("kafka-leader-election", *cluster.command_options("broker-1"), *election)
+        assert "run the command" in read_message(process, "an unclean election does not complete")
+        reassign(cluster, "lost", "--away-from", "2")
+        assert process.wait(PROCESSES_S) == 0
+
+    _, _, message = klamm("reassign", "--list", "--dir", str(cluster.directory))
+    assert message.startswith("kept-0 cannot finish moving: broker 2 must be in sync first")
+    reassign(cluster, "kept", "--away-from", "1", "--throttle", "10MB")
+    assert list(cluster.topics("kept")[0].partitions[0].replicas) in ([3], [4])
 
 
 def test_kafkas_command_throttles_a_move_until_it_is_verified(

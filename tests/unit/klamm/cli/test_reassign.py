@@ -6,16 +6,26 @@ The others exist only in the metadata, so that a reassignment ends when the test
 import asyncio
 import json
 from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
+from klamm.admin_client import configs
+from klamm.admin_client.kafka_client import KafkaClient
 from klamm.cli import reassign
 from klamm.cli.app import run
-from klamm.common.ids import NodeId
+from klamm.cli.lasting import Lasting
+from klamm.common.config.throttles import Side
+from klamm.common.ids import NO_NODE, NodeId
 from klamm.common.metadata.image import PartitionImage
-from klamm.common.metadata.records import PartitionChange, PartitionChangeRecord
-from tests.deadline import wait_until
+from klamm.common.metadata.records import (
+    BrokerRegistrationChangeRecord,
+    PartitionChange,
+    PartitionChangeRecord,
+    RemoveTopicRecord,
+)
+from tests.deadline import DEADLINE_S, wait_until
 from tests.unit.broker.api.one_broker import ME, OneBroker, nodes, write_topic
 
 Command = Callable[[str], Awaitable[tuple[int, str, str]]]
@@ -25,6 +35,7 @@ Command = Callable[[str], Awaitable[tuple[int, str, str]]]
 def quick(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(reassign, "POLL_S", (0.0, 0.001))
     monkeypatch.setattr(reassign, "PROPAGATION_S", 0.01)
+    monkeypatch.setattr(reassign, "STUCK_S", 0.0)
 
 
 @pytest.fixture
@@ -123,6 +134,96 @@ async def test_partitions_that_another_user_reassigns(broker: OneBroker, go: Com
     (status, _, told), _ = await asyncio.gather(go("orders --to 1,3"), elsewhere)
     assert status == 1
     assert "orders-0 is on [1, 4]: someone else has moved it." in told
+
+
+def delete(broker: OneBroker, topic: str) -> None:
+    found = broker.metadata.image.topics.named(topic)
+    assert found is not None
+    broker.metadata.write(RemoveTopicRecord(topic_id=found.topic_id))
+
+
+async def test_the_wait_survives_the_deletion_of_a_topic(broker: OneBroker, go: Command) -> None:
+    """The new topic of the same name is on other brokers than the command has chosen."""
+
+    async def recreate_one_and_finish_the_other() -> None:
+        await wait_until(lambda: all(partition.moves for partition in partitions(broker, "pay")))
+        delete(broker, "pay")
+        write_topic(broker, "pay", PartitionImage(0, nodes(1, 2), nodes(1, 2), ME))
+        await finish(broker, "orders")
+
+    (status, _, told), _ = await asyncio.gather(go("--to 3,4"), recreate_one_and_finish_the_other())
+    assert status == 0, told
+    assert "Stopped waiting for deleted topics: pay.\n" in told
+    assert partitions(broker, "pay")[0].replicas == (1, 2)
+
+
+def fence(broker: OneBroker, node_id: int) -> None:
+    registered = broker.metadata.image.brokers[NodeId(node_id)]
+    broker.metadata.write(
+        BrokerRegistrationChangeRecord(
+            broker_id=registered.broker_id, broker_epoch=registered.broker_epoch, fenced=True
+        )
+    )
+
+
+def moving(
+    number: int, replicas: tuple[int, ...], isr: tuple[int, ...], adding: int
+) -> PartitionImage:
+    """A partition that is leaving the last of its replicas. `adding` counts the first ones."""
+    leader = NodeId(isr[0]) if isr else NO_NODE
+    ids = nodes(*replicas)
+    return PartitionImage(number, ids, nodes(*isr), leader, adding=ids[:adding], removing=ids[-1:])
+
+
+@pytest.mark.parametrize(
+    ("partition", "reason"),
+    [
+        (moving(0, (4, 2), isr=(2,), adding=1), "broker 4 must be in sync first, but is not"),
+        (moving(0, (3, 4, 2), isr=(2, 3), adding=0), "broker 4 must be in sync first, but is not"),
+        (moving(0, (3, 2), isr=(2,), adding=0), "no replica is removed until all the remaining"),
+        (moving(0, (3, 4), isr=(), adding=1), "there is no leader to copy from"),
+        (moving(0, (3, 4), isr=(3,), adding=1), "the new replicas are in sync, but as in Kafka"),
+        (moving(0, (3, 4, 2), isr=(2,), adding=1), None),
+    ],
+)
+async def test_the_list_says_why_a_move_is_stuck(
+    broker: OneBroker, go: Command, partition: PartitionImage, reason: str | None
+) -> None:
+    fence(broker, 4)
+    write_topic(broker, "stuck", partition)
+    _, _, message = await go("--list")
+    (row,) = json.loads((await go("--list -o json"))[1])
+    if reason is None:
+        assert (message, row["stuck_reason"]) == ("", None)
+    else:
+        assert row["stuck_reason"].startswith(reason)
+        assert message == f"stuck-0 cannot finish moving: {row['stuck_reason']}\n"
+
+
+async def test_a_plan_that_cannot_finish_comes_with_a_warning(
+    broker: OneBroker, go: Command
+) -> None:
+    fence(broker, 4)
+    write_topic(broker, "lost", PartitionImage(0, nodes(4), (), NO_NODE))
+    _, _, message = await go("--away-from 4 --dry-run")
+    assert message.startswith("lost-0 cannot finish moving: there is no leader to copy from.")
+    assert (await go("orders -r 1 --dry-run"))[2] == ""
+
+
+def test_only_a_lasting_condition_is_reported_and_only_once() -> None:
+    lasting = Lasting[str](3.0)
+    observations = [(0, "ab"), (2, "a"), (3, "ab"), (5, "ab"), (6, "b"), (7, "ab"), (10, "ab")]
+    reports = {now_s: lasting.observe(conditions, now_s) for now_s, conditions in observations}
+    assert reports == {0: [], 2: [], 3: ["a"], 5: [], 6: ["b"], 7: [], 10: ["a"]}
+
+
+async def test_a_throttle_skips_a_topic_that_was_just_deleted(broker: OneBroker) -> None:
+    key = Side.LEADER.replicas_key
+    client = KafkaClient(broker.address, DEADLINE_S)
+    with closing(client):
+        await configs.set_on_topics(client, {"gone": {key: "0:1"}, "pay": {key: "0:1"}})
+        found = await configs.describe_topics(client, ["gone", "pay"], [key], if_exists=True)
+    assert {topic: rows[0].value for topic, rows in found.items()} == {"pay": "0:1"}
 
 
 async def test_invalid_arguments_are_refused(broker: OneBroker, go: Command) -> None:

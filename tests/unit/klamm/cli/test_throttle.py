@@ -3,6 +3,8 @@
 Partition 0 of `orders` is on broker 1, and is copied to broker 2.
 """
 
+from uuid import UUID
+
 import pytest
 
 from klamm.admin_client.reassignments import Move, Replica
@@ -18,6 +20,7 @@ PLAIN = Cluster(
     lists={(topic, side): ThrottledReplicas() for topic in ("orders", "pay") for side in Side},
     rates=dict.fromkeys((1, 2, 3), NO_RATES),
     copies={},
+    topic_ids={"orders": UUID(int=1), "pay": UUID(int=2)},
 )
 
 
@@ -36,8 +39,8 @@ def after(cluster: Cluster, changes: Changes) -> Cluster:
         for side in Side
         if side.replicas_key in values
     }
-    return Cluster(
-        {**cluster.lists, **changed}, {**cluster.rates, **changes.brokers}, cluster.copies
+    return cluster._replace(
+        lists={**cluster.lists, **changed}, rates={**cluster.rates, **changes.brokers}
     )
 
 
@@ -100,7 +103,7 @@ def test_the_last_of_two_moves_removes_the_rate_that_they_share(is_in_order: boo
 
 def test_a_deleted_topic_and_an_unavailable_broker_are_left_out() -> None:
     throttle, _ = imposed(PLAIN, ORDERS, 5)
-    assert released(Cluster({}, {2: rates(5)}, {}), throttle) == Changes({}, {2: NO_RATES})
+    assert released(Cluster({}, {2: rates(5)}, {}, {}), throttle) == Changes({}, {2: NO_RATES})
 
 
 @pytest.mark.parametrize(("of_pay", "kept"), [("", set()), ("0:3", {3}), ("*", {1, 2, 3})])
