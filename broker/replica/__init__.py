@@ -17,6 +17,7 @@
     admission               validates produced batches
     producer_state          tracks what each producer has appended
     producer_state_manager  rebuilds the producer state from the log
+    aborted_transactions    a compact list of a partition's aborted transactions
     refused_batches         keeps a new producer's batches from overtaking a rejected batch
     read_replica            chooses the replica that a consumer should read from
     markers                 the control batches that commit or abort transactions

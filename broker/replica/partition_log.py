@@ -12,10 +12,11 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import replace
 
+from broker.replica.aborted_transactions import Aborted
 from broker.replica.context import FetchRow
 from broker.replica.disk_reserve import DiskReserve, Priority
 from broker.replica.flushing import Flushing
-from broker.replica.producer_state_manager import Aborted, ProducerStateManager
+from broker.replica.producer_state_manager import ProducerStateManager
 from broker.replica.retention import Retention
 from klamm.common.clock import Clock
 from klamm.common.config.topic import TopicConfig

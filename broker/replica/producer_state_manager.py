@@ -18,13 +18,15 @@ For transactions, two lists are kept beside the table:
 - aborted transactions: read_committed consumers skip their records.
 """
 
-from bisect import bisect_left
+import json
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 from functools import partial
-from typing import Any, NamedTuple
+from itertools import chain
+from typing import Any
 
+from broker.replica.aborted_transactions import Aborted, AbortedTransactions, among_aborted
 from broker.replica.markers import read_marker
 from broker.replica.producer_state import (
     NO_OFFSET,
@@ -43,7 +45,7 @@ from broker.replica.producer_state import (
 )
 from klamm.common.errors import CorruptLogError
 from klamm.common.ids import NO_EPOCH, Offset, OffsetAndEpoch
-from klamm.common.log.checksummed_text import decode_json, encode_json
+from klamm.common.log.checksummed_text import join_with_checksum, verify_json
 from klamm.common.log.epochs import EpochChain
 from klamm.common.log.log import Log
 from klamm.common.log.record_batch import BatchHeader, iter_batches
@@ -62,17 +64,8 @@ PIECE_BYTES = 64 * 1024
 
 SNAPSHOT_VERSION = 3
 
-
-class Aborted(NamedTuple):
-    """An aborted transaction: read_committed consumers skip its records."""
-
-    producer_id: int
-    first_offset: Offset
-    marker_offset: Offset
-    open_from: Offset
-    """The first offset of the oldest transaction that was open when this one ended; if none was,
-    the offset after the marker. Every transaction that ends later has its records at or after this
-    offset."""
+_ABORTED_KEY = b',"aborted":'
+"""Starts the last field of a snapshot. It can be large, so it is encoded and decoded separately."""
 
 
 class ProducerStateManager:
@@ -80,8 +73,7 @@ class ProducerStateManager:
 
     def __init__(self) -> None:
         self.table: Producers = NO_PRODUCERS
-        self.aborted: list[Aborted] = []
-        """Ordered by the offset of their markers."""
+        self.aborted = AbortedTransactions()
         self._unstable: deque[Offset] = deque()
         """First offsets of unstable transactions, in ascending order."""
         self._ended: dict[Offset, Offset] = {}
@@ -116,20 +108,12 @@ class ProducerStateManager:
 
     def aborted_between(self, start: Offset, end: Offset) -> list[Aborted]:
         """Aborted transactions with records between these offsets."""
-        found: list[Aborted] = []
-        first = bisect_left(self.aborted, start, key=lambda abort: abort.marker_offset)
-        for at in range(first, len(self.aborted)):
-            transaction = self.aborted[at]
-            if transaction.first_offset < end:
-                found.append(transaction)
-            if transaction.open_from >= end:
-                break
-        return found
+        return self.aborted.between(start, end)
 
     def aborted_predicate(self) -> Callable[[BatchHeader], bool]:
         """Return a function that tells whether a batch belongs to an aborted transaction. It
         captures the current state, and may be called from any thread."""
-        return among_aborted(self.aborted)
+        return among_aborted(self.aborted.copy())
 
     def take(self, header: BatchHeader, batch: bytes | memoryview, now_ms: int) -> None:
         """Update the state with a batch of the log: a producer's, or a transaction marker."""
@@ -213,7 +197,7 @@ class ProducerStateManager:
         else:
             self.table = last_seen_before(self.table, start, offset)
         self._since_saved = 0
-        del self.aborted[bisect_left(self.aborted, start, key=lambda abort: abort.marker_offset) :]
+        self.aborted.remove_from(start)
         self._find_open()
         return start
 
@@ -280,7 +264,7 @@ class ProducerStateManager:
         """Forget everything, because the marker of a transaction that seems open may no longer be
         in the log. Returns the offset from which the log must be replayed."""
         self.table = NO_PRODUCERS
-        self.aborted = []
+        self.aborted = AbortedTransactions()
         self._saved_tables = []
         self._since_saved = 0
         self._find_open()
@@ -305,7 +289,7 @@ class ProducerStateManager:
 
     def forget_aborted(self, before: Offset) -> None:
         """Remove aborted transactions that ended before this offset."""
-        del self.aborted[: bisect_left(self.aborted, before, key=lambda abort: abort.marker_offset)]
+        self.aborted.remove_before(before)
 
     def snapshot(self, log: EpochChain) -> bytes:
         """The state as bytes, with the end offset and the last epoch of the log."""
@@ -321,7 +305,9 @@ class ProducerStateManager:
         """Load a snapshot. Returns the offset from which the log must be replayed: its start, if
         the snapshot is damaged or does not fit the log."""
         try:
-            read: Any = decode_json(data)
+            fields_end = verify_json(data)
+            aborted_start = data.index(_ABORTED_KEY)
+            read: Any = json.loads(data[:aborted_start] + b"}")
             end_offset = Offset(_number(read["end_offset"]))
             end = OffsetAndEpoch(epoch=_number(read["epoch"]), offset=end_offset)
             if read["version"] != SNAPSHOT_VERSION or not _fits(log, end):
@@ -335,8 +321,10 @@ class ProducerStateManager:
                 )
                 for id_, row in read["producers"].items()
             }
-            aborted = [Aborted(*map(_number, row)) for row in read["aborted"]]
-        except (ValueError, KeyError, TypeError, AttributeError):
+            aborted = AbortedTransactions.from_json(
+                data, aborted_start + len(_ABORTED_KEY), fields_end
+            )
+        except (ValueError, KeyError, TypeError, AttributeError, OverflowError, RecursionError):
             return log.start_offset
         self.table = NO_PRODUCERS.update(table)
         self.aborted = aborted
@@ -350,7 +338,7 @@ class ProducerStateManager:
         self._since_saved = 1
 
 
-def _encoded(table: Producers, aborted: list[Aborted], end: Mapping[str, int]) -> bytes:
+def _encoded(table: Producers, aborted: AbortedTransactions, end: Mapping[str, int]) -> bytes:
     producers = {
         str(id_): {
             "epoch": producer.epoch,
@@ -359,9 +347,9 @@ def _encoded(table: Producers, aborted: list[Aborted], end: Mapping[str, int]) -
         }
         for id_, producer in sorted(table.items())
     }
-    return encode_json(
-        {"version": SNAPSHOT_VERSION, **end, "producers": producers, "aborted": aborted}
-    )
+    fields = {"version": SNAPSHOT_VERSION, **end, "producers": producers}
+    head = json.dumps(fields, separators=(",", ":")).encode().removesuffix(b"}")
+    return join_with_checksum(chain((head, _ABORTED_KEY), aborted.json_pieces()))
 
 
 def _fits(log: EpochChain, end: OffsetAndEpoch) -> bool:
@@ -396,20 +384,3 @@ def incoming(header: BatchHeader) -> Incoming:
         is_transactional=header.is_transactional,
         timestamp_ms=header.max_timestamp_ms,
     )
-
-
-def among_aborted(aborted: Iterable[Aborted]) -> Callable[[BatchHeader], bool]:
-    """A function that tells whether a batch belongs to one of these transactions, which are in the
-    order of their markers."""
-    of_producer: dict[int, list[Aborted]] = {}
-    for transaction in aborted:
-        of_producer.setdefault(transaction.producer_id, []).append(transaction)
-
-    def is_aborted(header: BatchHeader) -> bool:
-        known = of_producer.get(header.producer_id) if header.is_transactional else None
-        if known is None:
-            return False
-        at = bisect_left(known, header.base_offset, key=lambda abort: abort.marker_offset)
-        return at < len(known) and known[at].first_offset <= header.base_offset
-
-    return is_aborted

@@ -6,9 +6,9 @@ from collections.abc import Iterator, Sequence
 from functools import partial
 
 from broker import records_thread
+from broker.replica.aborted_transactions import among_aborted
 from broker.replica.context import FetchRow
 from broker.replica.partition import Partition
-from broker.replica.producer_state_manager import among_aborted
 from broker.shares.selection import Piece, Selection
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import Offset

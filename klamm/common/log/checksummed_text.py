@@ -7,7 +7,9 @@ Kafka and Klamm ignore unknown fields. A format change that readers must not ign
 a new version number.
 """
 
+import io
 import json
+from collections.abc import Iterable
 
 from crc32c import crc32c
 
@@ -32,6 +34,31 @@ def add_checksum(body: bytes) -> bytes:
     return body[:-1] + _json_checksum(body[:-1])
 
 
+def join_with_checksum(pieces: Iterable[bytes]) -> bytes:
+    """Like `add_checksum`, for a large object in pieces, which lack its closing brace."""
+    data = io.BytesIO()
+    data.writelines(pieces)
+    with data.getbuffer() as body:
+        checksum = _json_checksum(body)
+    data.write(checksum)
+    return data.getvalue()
+
+
+def verify_json(data: bytes) -> int:
+    """Verify the checksum of a JSON object without decoding it.
+
+    Returns:
+        The position at which the last field before the checksum ends.
+
+    Raises:
+        ValueError: The checksum is missing or wrong.
+    """
+    end = max(0, data.rfind(f',"{_JSON_KEY}":"'.encode()))
+    if data[end:] != _json_checksum(memoryview(data)[:end]):
+        raise ValueError("its checksum does not match its contents")
+    return end
+
+
 def decode_json(data: bytes, kafkas_keys: frozenset[str] | None = None) -> dict[str, object]:
     """Decode a file that `encode_json` has written.
 
@@ -53,9 +80,7 @@ def decode_json(data: bytes, kafkas_keys: frozenset[str] | None = None) -> dict[
         raise ValueError("it is not a JSON object")
     if fields.keys() == kafkas_keys:
         return fields
-    body, _, _ = data.rpartition(f',"{_JSON_KEY}":"'.encode())
-    if data != body + _json_checksum(body):
-        raise ValueError("its checksum does not match its contents")
+    verify_json(data)
     del fields[_JSON_KEY]
     return fields
 
@@ -97,7 +122,7 @@ def check_version(fields: dict[str, object], known: int) -> None:
         raise ValueError(f"its data_version is {version}, but only {known} is supported")
 
 
-def _json_checksum(body: bytes) -> bytes:
+def _json_checksum(body: bytes | memoryview) -> bytes:
     return f',"{_JSON_KEY}":"{crc32c(body):08x}"}}'.encode()
 
 

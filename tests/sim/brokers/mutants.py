@@ -15,9 +15,10 @@ from broker.coordination.led_partitions import LedPartitions
 from broker.coordination.record_writer import Outcome, RecordWriter
 from broker.groups.group_partition import GroupPartition
 from broker.replica import producer_state
+from broker.replica.aborted_transactions import Aborted
 from broker.replica.partition import Partition
 from broker.replica.producer_state import Marker, ProducerEpoch
-from broker.replica.producer_state_manager import Aborted, ProducerStateManager
+from broker.replica.producer_state_manager import ProducerStateManager
 from broker.transactions import state
 from broker.transactions.markers import MarkerSender
 from broker.transactions.state import Status, Transaction

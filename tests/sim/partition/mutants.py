@@ -8,10 +8,11 @@ from typing import Any
 
 from broker.api import list_offsets
 from broker.replica import compaction, partition_log
+from broker.replica.aborted_transactions import Aborted
 from broker.replica.context import FetchRow
 from broker.replica.partition import Partition
 from broker.replica.partition_log import PartitionLog
-from broker.replica.producer_state_manager import Aborted, ProducerStateManager
+from broker.replica.producer_state_manager import ProducerStateManager
 from klamm.common.config.topic import TopicConfig
 from klamm.common.ids import Offset
 from klamm.common.log import cleaner, timestamp_lookup

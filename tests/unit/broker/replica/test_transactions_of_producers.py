@@ -190,7 +190,7 @@ STEPS = st.lists(
 
 
 def facts(memory: ProducerStateManager) -> tuple[object, ...]:
-    return memory.table, memory.aborted, memory.first_unstable
+    return memory.table, list(memory.aborted), memory.first_unstable
 
 
 @pytest.mark.slow
@@ -337,4 +337,4 @@ def test_a_snapshot_does_not_reopen_a_transaction_whose_marker_is_purged() -> No
     later.write(3)
     restored.replay(later.log, start, NOW_MS)
     assert restored.table == later.memory.table
-    assert (restored.aborted, restored.first_unstable) == (later.memory.aborted, 4)
+    assert (list(restored.aborted), restored.first_unstable) == (list(later.memory.aborted), 4)
