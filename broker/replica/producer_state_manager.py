@@ -370,7 +370,8 @@ def _produced(numbers: list[object]) -> ProducedBatch:
 
 # Any: offsets, epochs and sequences are numbers alike there.
 def _number(value: object) -> Any:
-    if isinstance(value, bool) or not isinstance(value, int) or not -1 <= value < 2**63:
+    """Accept any 64-bit number, because clients choose some of them, such as the timestamps."""
+    if isinstance(value, bool) or not isinstance(value, int) or not -(2**63) <= value < 2**63:
         raise ValueError(f"{value!r} is not a number")
     return value
 

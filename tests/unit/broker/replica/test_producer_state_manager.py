@@ -17,12 +17,14 @@ from tests.sim.disk import SimFiles
 NOW_MS = 5
 
 
-def append(log: Log, memory: ProducerStateManager, producer_id: int, sequence: int) -> None:
+def append(
+    log: Log, memory: ProducerStateManager, producer_id: int, sequence: int, timestamp_ms: int = 0
+) -> None:
     data = build_batch(
         [NewRecord(value=b"v")],
         base_offset=log.end_offset,
         leader_epoch=Epoch(1),
-        timestamp_ms=0,
+        timestamp_ms=timestamp_ms,
         producer_id=producer_id,
         producer_epoch=0,
         base_sequence=sequence,
@@ -63,6 +65,16 @@ def test_the_state_equals_one_rebuilt_from_the_log(
             assert memory.table == fresh.table
     finally:
         producer_state_manager.SAVE_INTERVAL_BATCHES = real
+
+
+@pytest.mark.parametrize("timestamp_ms", [-2, -(2**63)])
+def test_a_snapshot_keeps_a_negative_timestamp(timestamp_ms: int) -> None:
+    log = Log.open(SimFiles(), Path("/log"))
+    memory = ProducerStateManager()
+    append(log, memory, 4, 0, timestamp_ms)
+    restored = ProducerStateManager()
+    assert restored.restore(memory.snapshot(log.epochs), log.epochs, NOW_MS) == log.end_offset
+    assert restored.table[4].timestamp_ms == timestamp_ms
 
 
 @pytest.mark.slow
