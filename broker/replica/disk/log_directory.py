@@ -678,7 +678,8 @@ class LogDirectory:
     def _producers(self, path: Path, data: Log) -> ProducerStateManager:
         producers = ProducerStateManager()
         now_ms = self._clock.monotonic_ms()
-        snapshot = self._read(path, PRODUCERS_SNAPSHOT)
+        # It lists every aborted transaction, in fewer bytes than the transaction has in the log.
+        snapshot = self._read(path, PRODUCERS_SNAPSHOT, extra_bytes=data.size_bytes)
         start = data.log_start_offset
         if snapshot is not None:
             start = producers.restore(snapshot, data.epochs, now_ms)
@@ -708,10 +709,10 @@ class LogDirectory:
     def _path(self, name: TopicPartition) -> Path:
         return self._directory / str(name)
 
-    def _read(self, directory: Path, name: str) -> bytes | None:
+    def _read(self, directory: Path, name: str, extra_bytes: int = 0) -> bytes | None:
         """The content of a small file; None if it is missing, or far too large."""
         try:
-            return checkpoint.read_whole(self._files, directory / name)
+            return checkpoint.read_whole(self._files, directory / name, extra_bytes)
         except checkpoint.CorruptCheckpointError as error:
             metrics.BROKER_LOG_DAMAGE.inc()
             _log.warning("a file is damaged. Check the disk", error=error)

@@ -82,8 +82,11 @@ def put_in_place(files: Files, path: Path, *, durably: bool = True) -> None:
         files.sync_directory(path.parent)
 
 
-def read_whole(files: Files, path: Path) -> bytes | None:
+def read_whole(files: Files, path: Path, extra_bytes: int = 0) -> bytes | None:
     """Returns the content of a small file; None if it does not exist.
+
+    Args:
+        extra_bytes: By how much this file may exceed CHECKPOINT_BYTES_MAX.
 
     Raises:
         CorruptCheckpointError: It is too large for a checkpoint.
@@ -93,9 +96,10 @@ def read_whole(files: Files, path: Path) -> bytes | None:
         return None
     file = files.open(path)
     try:
-        if file.size > CHECKPOINT_BYTES_MAX:
+        bytes_max = CHECKPOINT_BYTES_MAX + extra_bytes
+        if file.size > bytes_max:
             raise CorruptCheckpointError(
-                f"{path} is {file.size} bytes, which exceeds the limit of {CHECKPOINT_BYTES_MAX}"
+                f"{path} is {file.size} bytes, which exceeds the limit of {bytes_max}"
             )
         return file.read_at(0, file.size)
     finally:

@@ -11,7 +11,9 @@ from broker.replica.disk.last_use import BROKER_EPOCH
 from broker.replica.disk.log_directory import FLUSHED_LOGS, PARTITION_METADATA, PRODUCERS_SNAPSHOT
 from broker.replica.disk.strays import HISTORY_ID
 from klamm.common.errors import StartError
+from klamm.common.log import checkpoint
 from klamm.common.log.checkpoint import CHECKPOINT_BYTES_MAX, CLEAN_SHUTDOWN
+from klamm.common.log.checksummed_text import add_checksum
 from tests.unit.broker.api.worlds import TOPIC, Replicas, partition_image
 from tests.unit.broker.replica.brokers import append, started
 from tests.unit.broker.replica.disks import DATA, serving
@@ -33,12 +35,28 @@ async def test_a_file_that_is_far_too_large_counts_as_damaged(
     stopped: Replicas, name: str, is_served: bool
 ) -> None:
     path = stopped.directory / "orders-0" / name
-    os.truncate(path, CHECKPOINT_BYTES_MAX + 1)
+    os.truncate(path, 2 * CHECKPOINT_BYTES_MAX)
     (stopped.directory / FLUSHED_LOGS).unlink()
     again = await started(stopped)
     again.publish(partition_image(leader_epoch=2))
     assert (again.manager.partition(TOPIC, 0) is not None) == is_served
     assert not is_served or 1 in again.partition().producers.table
+
+
+async def test_the_limit_for_a_producer_snapshot_grows_with_its_log(
+    stopped: Replicas, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Otherwise a log with many aborted transactions would be replayed at every start."""
+    directory = stopped.directory / "orders-0"
+    monkeypatch.setattr(checkpoint, "CHECKPOINT_BYTES_MAX", 10_000)
+    path = directory / PRODUCERS_SNAPSHOT
+    fields, _, _ = path.read_bytes().partition(b',"crc32c"')
+    padding = b" " * (10_001 - path.stat().st_size)
+    path.write_bytes(add_checksum(b"{" + padding + fields[1:] + b"}"))
+    (stopped.directory / FLUSHED_LOGS).unlink()
+    again = await started(stopped)
+    again.publish(partition_image(leader_epoch=2))
+    assert again.partition().log.snapshot_end == 1
 
 
 @pytest.mark.parametrize(
