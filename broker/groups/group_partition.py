@@ -474,7 +474,10 @@ class GroupPartition(CoordinatedPartition[Change]):
         entry = self.entry(key.group_id, kind)
         if value is not None:
             self._deleted.discard(key.group_id)
-            if type(entry.group) is not kind:
+            # A running classic group keeps its members when it replays its own record, because they
+            # hold its waiting requests. During a load, those members would come from an earlier
+            # generation, which may have had other protocols and subscriptions.
+            if type(entry.group) is not kind or (kind is ClassicGroup and not self.loaded):
                 entry.group = kind(key.group_id)
         if type(entry.group) is kind:
             entry.group.replay(key, value)

@@ -272,6 +272,26 @@ async def test_the_next_coordinator_knows_members_and_offsets(one: OneBroker) ->
     assert await committed(one) == [(0, -1, ""), (1, 5, "m")]
 
 
+async def test_a_loaded_member_has_the_protocol_and_subscription_of_its_last_generation(
+    one: OneBroker, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # Of the records that are read together, only the last one of each key is replayed.
+    monkeypatch.setattr(coordinated_partition, "LOAD_BYTES", 1)
+    member_id = await member(one)
+    protocols = [
+        JoinGroupRequestProtocol(name=name, metadata=b"t and u") for name in ("sticky", "range")
+    ]
+    joined = await join(one, member_id=member_id, protocols=protocols)
+    sync = SyncGroupRequest(group_id="g", generation_id=joined.generation_id, member_id=member_id)
+    assert (await ask(one, ApiKey.SYNC_GROUP, sync, 4)).error_code == ErrorCode.NONE
+    await next_coordinator(one)
+    (group,) = (await ask(one, ApiKey.DESCRIBE_GROUPS, DescribeGroupsRequest(groups=["g"]))).groups
+    assert group.protocol_data == "sticky"
+    assert group.members[0].member_metadata == b"t and u"
+    joined = await join(one, member_id=member_id, protocols=protocols[:1])
+    assert joined.error_code == ErrorCode.NONE
+
+
 async def test_offsets_of_a_deleted_topic_go_with_it(one: OneBroker) -> None:
     await commit(one)
     topic = pb.TopicReference(name="t")
