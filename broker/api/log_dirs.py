@@ -11,7 +11,7 @@ from broker.api.declaration import ALTER, DESCRIBE, READ, Api, Role, Rule, on_cl
 from broker.replica.partition import Partition
 from broker.replica.producer_state import Producers
 from klamm.common.errors import ApiError, ErrorCode
-from klamm.common.ids import TopicPartition
+from klamm.common.ids import NO_EPOCH, TopicPartition
 from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.alter_replica_log_dirs import (
     AlterReplicaLogDirPartitionResult,
@@ -108,8 +108,8 @@ def _sized(partition: Partition) -> DescribeLogDirsPartition:
 async def describe_producers(
     services: BrokerServices, context: RequestContext, request: DescribeProducersRequest
 ) -> DescribeProducersResponse:
-    """Return the idempotent and transactional producers of partitions that this broker leads
-    (KIP-664)."""
+    """Return the idempotent and transactional producers of this broker's replicas (KIP-664). As in
+    Kafka, followers answer too."""
     return DescribeProducersResponse(
         topics=[
             TopicResponse(
@@ -130,7 +130,7 @@ async def _producers(services: BrokerServices, topic: str, index: int) -> Partit
         partition = services.replicas.partition(topic, index)
         if partition is None:
             raise services.replicas.absence(TopicPartition(topic, index))
-        partition.leading()
+        partition.check_epoch(NO_EPOCH)  # Raises if the replica is offline.
     except ApiError as error:
         answer.error_code = error.code
         answer.error_message = error.message

@@ -8,7 +8,7 @@ import pytest
 
 from klamm.common.errors import ErrorCode, UnreachableError
 from klamm.common.ids import NodeId
-from klamm.common.metadata.records import ResourceType
+from klamm.common.metadata.records import PartitionImage, ResourceType
 from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.codec import REQUEST, message_class
 from klamm.common.protocol.messages.add_raft_voter import AddRaftVoterRequest, Listener
@@ -39,8 +39,9 @@ from klamm.common.protocol.messages.describe_quorum import (
 from klamm.common.protocol.messages.remove_raft_voter import RemoveRaftVoterRequest
 from klamm.common.protocol.messages.unregister_broker import UnregisterBrokerRequest
 from klamm.v1 import admin_pb2 as pb
+from tests.deadline import wait_until
 from tests.unit.broker.api.asking import ask, versions
-from tests.unit.broker.api.one_broker import OneBroker
+from tests.unit.broker.api.one_broker import ME, OneBroker, write_topic
 from tests.unit.broker.api.worlds import batch
 
 
@@ -141,6 +142,22 @@ async def sizes_and_producers(one: OneBroker, version: int) -> None:
         for active_producer in known.active_producers
     ] == [(7, 1)]
     assert unknown.error_code == ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
+
+
+async def test_a_follower_describes_its_producers(tmp_path: Path) -> None:
+    """`kafka-transactions find-hanging --broker-id` asks a broker about all of its replicas."""
+    leader = NodeId(2)
+    replicas = (leader, ME)
+    followed = PartitionImage(partition=0, replicas=replicas, isr=replicas, leader=leader)
+    elsewhere = PartitionImage(partition=1, replicas=(leader,), isr=(leader,), leader=leader)
+    request = DescribeProducersRequest(topics=[TopicRequest(name="t", partition_indexes=[0, 1])])
+    async with OneBroker(tmp_path).serving() as follower:
+        follower.register(leader)
+        write_topic(follower, "t", followed, elsewhere)
+        await wait_until(lambda: follower.replicas.partition("t", 0))
+        response = await ask(follower, ApiKey.DESCRIBE_PRODUCERS, request)
+    codes = [row.error_code for row in response.topics[0].partitions]
+    assert codes == [ErrorCode.NONE, ErrorCode.NOT_LEADER_OR_FOLLOWER]
 
 
 @pytest.mark.parametrize("version", versions(ApiKey.DESCRIBE_QUORUM))
