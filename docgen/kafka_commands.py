@@ -27,6 +27,7 @@ of version {KAFKA_VERSION}, except that
 - if a change was sent and its outcome is unknown, they say that it may have happened, and exit
   with 1,
 - they warn about options and arguments that have no effect, which Kafka's ignore silently,
+- if `--describe --all-groups` gets an error for one group, they print it and describe the others,
 - they cannot load Java classes, such as custom formatters and serializers,
 - only `kafka-metadata-quorum`, `kafka-cluster`, `kafka-features` and `kafka-configs --alter` (but
   not for quotas, passwords and loggers) support `--bootstrap-controller`, and only with

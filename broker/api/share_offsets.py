@@ -91,7 +91,7 @@ async def _offsets(
         (name, index)
         for name, indexes in wanted.items()
         for index in indexes
-        if deliveries_of(name, index).start_offset != NOT_BEGUN
+        if deliveries_of(name, index).has_begun
     )
     answers = []
     for name, indexes in wanted.items():
@@ -104,7 +104,7 @@ async def _offsets(
             value = deliveries_of(name, index)
             log = ends.get((name, index))
             lag = UNKNOWN_LAG
-            if log is not None and value.start_offset != NOT_BEGUN:
+            if log is not None and value.has_begun:
                 lag = max(0, log.end - value.start_offset - _finished(value))
             answer.partitions.append(
                 describing.DescribeShareGroupOffsetsResponsePartition(

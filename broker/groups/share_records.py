@@ -56,6 +56,12 @@ class DeliveriesValue:
     """All earlier records are finished."""
     state_batches: list[StateBatch] = array()
 
+    @property
+    def has_begun(self) -> bool:
+        """Whether there is a start offset. Clients can set any number, and partition leaders treat
+        all negative ones as NOT_BEGUN."""
+        return self.start_offset >= 0
+
 
 CODECS = {
     MEMBER: Embedded(ShareMemberValue, 0, is_flexible=True),

@@ -61,6 +61,8 @@ a client would have to look up."""
 _UPGRADED = 1
 """The type of members that use the consumer protocol (KIP-848)."""
 
+_NO_SUCH_TOPIC = (ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, ErrorCode.INVALID_TOPIC_EXCEPTION)
+
 MARKERS_MAX = 10
 """A lag up to this size is checked for transaction markers, which takes a Fetch."""
 
@@ -170,6 +172,8 @@ async def describe(client: KafkaClient, name: str) -> Group:
     Raises:
         ApiError: The group does not exist (GROUP_ID_NOT_FOUND).
     """
+    if not name:  # Only a classic group can have this id, and ConsumerGroupDescribe rejects it.
+        return await _describe_classic(client, name)
     try:
         request = ConsumerGroupDescribeRequest(group_ids=[name])
         row = await _ask(client, name, request, lambda response: response.groups[0])
@@ -251,7 +255,8 @@ async def progress(
     client: KafkaClient, name: str, *, waits: bool = True
 ) -> tuple[Group, list[Position]]:
     """Return a group, and a position for each of its committed or assigned partitions. With
-    `waits`, wait for leaderless partitions; otherwise they have no start or end offset.
+    `waits`, wait for leaderless partitions; otherwise they have no start or end offset. Neither do
+    partitions that do not exist.
 
     Raises:
         ApiError: GROUP_ID_NOT_FOUND, or an error in one of the partitions.
@@ -262,8 +267,9 @@ async def progress(
         raise error_of(ErrorCode.GROUP_ID_NOT_FOUND, f"Group {name} not found.")
     owners = {place: member for member in group.members for place in member.partitions}
     places = sorted({*offset_of, *owners})
-    starts = await offsets.find(client, places, Timestamp.EARLIEST, waits=waits)
-    ends = await offsets.find(client, places, Timestamp.LATEST, waits=waits)
+    existing = await _existing(client, places)
+    starts = await offsets.find(client, existing, Timestamp.EARLIEST, waits=waits)
+    ends = await offsets.find(client, existing, Timestamp.LATEST, waits=waits)
     positions = []
     for place in places:
         offset, epoch = offset_of.get(place, (None, None))
@@ -272,6 +278,22 @@ async def progress(
         )
         positions.append(position)
     return group, positions
+
+
+async def _existing(client: KafkaClient, places: Collection[Place]) -> set[Place]:
+    """Return those of these partitions that exist. The leader of a classic group can assign
+    anything, and the assignment stays for a while after a topic is deleted.
+
+    Raises:
+        ApiError: A topic cannot be described for another reason.
+    """
+    if not places:
+        return set()
+    topics = (await client.metadata(by_topic(places))).topics
+    for topic in topics:
+        if topic.error_code not in _NO_SUCH_TOPIC:
+            check(topic)
+    return by_place(topics).keys() & places
 
 
 async def backlog(client: KafkaClient, name: str) -> tuple[Group, int]:

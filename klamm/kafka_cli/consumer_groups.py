@@ -228,10 +228,11 @@ async def _describe(client: "KafkaClient", options: Namespace) -> None:
     found: list[tuple[Group, list[Position]]] = []
     try:
         for name in await _names(client, options):
-            if has_offsets:
-                found.append(await groups.progress(client, name, waits=False))
-            else:
-                found.append((await groups.describe(client, name), []))
+            with group_options.describing(name, options):
+                if has_offsets:
+                    found.append(await groups.progress(client, name, waits=False))
+                else:
+                    found.append((await groups.describe(client, name), []))
     except ApiError as error:
         raise ToolError(java_text(error)) from error
     for group, positions in found:

@@ -1,9 +1,12 @@
 """The options that `kafka-consumer-groups` and `kafka-share-groups` have in common."""
 
 from argparse import Namespace
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
 
+from klamm.common.errors import ApiError
 from klamm.kafka_cli.options import ToolParser, is_set
+from klamm.kafka_cli.output import print_error
 
 TIMEOUT_MS = 30_000
 
@@ -98,3 +101,21 @@ def check_names(
     if not known.keys() >= set(words):
         parser.fail(f"Invalid {kind} list '{text}'. Valid {option}s are: {', '.join(names)}")
     setattr(options, f"{option}s", [known[word] for word in words])
+
+
+@contextmanager
+def describing(name: str, options: Namespace) -> Iterator[None]:
+    """With --all-groups, print a broker's error for this group and continue, so that one group
+    cannot hide all the others.
+
+    Raises:
+        ApiError: From the block, if the user has named the groups.
+    """
+    from klamm.admin_client.error_descriptions import java_text
+
+    try:
+        yield
+    except ApiError as error:
+        if not options.all_groups:
+            raise
+        print_error(f"Group '{name}' could not be described due to: {java_text(error)}")

@@ -183,9 +183,11 @@ async def _describe(client: "KafkaClient", options: Namespace) -> None:
     from klamm.admin_client import share_groups
     from klamm.admin_client.error_descriptions import java_text
 
+    found = []
     try:
-        names = await _names(client, options)
-        found = [await share_groups.describe(client, name) for name in names]
+        for name in await _names(client, options):
+            with group_options.describing(name, options):
+                found.append(await share_groups.describe(client, name))
     except ApiError as error:
         raise ToolError(java_text(error)) from error
     if options.members:
@@ -196,7 +198,8 @@ async def _describe(client: "KafkaClient", options: Namespace) -> None:
             _print_state(group, is_verbose=options.verbose)
     else:
         for group in found:
-            await _print_offsets(client, group.name, is_verbose=options.verbose)
+            with group_options.describing(group.name, options):
+                await _print_offsets(client, group.name, is_verbose=options.verbose)
 
 
 def _note_if_empty(group: "Group") -> None:

@@ -1,0 +1,151 @@
+"""`--describe --all-groups` reports every group, whatever clients have stored in one of them."""
+
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from klamm.admin_client import groups, share_groups
+from klamm.admin_client.kafka_client import KafkaClient, error_of
+from klamm.common.errors import ErrorCode
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.consumer_protocol import TopicPartitions, encode_assignment
+from klamm.kafka_cli import consumer_groups as consumer_groups_tool
+from klamm.kafka_cli import share_groups as share_groups_tool
+from klamm.testing import Cluster
+from tests.process.raw_broker import RawBroker
+from tests.unit.broker.api.asking import message
+
+pytestmark = [pytest.mark.process, pytest.mark.klamm(controllers=1, brokers=1)]
+
+RETRIED = (
+    ErrorCode.COORDINATOR_LOAD_IN_PROGRESS,
+    ErrorCode.COORDINATOR_NOT_AVAILABLE,
+    ErrorCode.NOT_COORDINATOR,
+)
+
+
+def ask(
+    kafka: Cluster,
+    key: ApiKey,
+    version: int,
+    fields: dict[str, Any],
+    result: Callable[[Any], Any] = lambda response: response,
+) -> Any:
+    """Send a request to the group's coordinator, and return the successful response."""
+    responses: list[Any] = []
+
+    def is_served() -> bool:
+        broker.ask(ApiKey.FIND_COORDINATOR, 0, message(ApiKey.FIND_COORDINATOR, {"key": "any"}))
+        responses.append(broker.ask(key, version, message(key, fields)))
+        return result(responses[-1]).error_code not in RETRIED
+
+    with RawBroker(kafka.bootstrap_servers) as broker:
+        kafka.until(is_served, "the coordinator")
+    assert result(responses[-1]).error_code == ErrorCode.NONE
+    return responses[-1]
+
+
+def commit(kafka: Cluster, group_id: str, offset: int) -> None:
+    topics = [{"name": "orders", "partitions": [{"committed_offset": offset}]}]
+    fields = {"group_id": group_id, "topics": topics}
+    ask(kafka, ApiKey.OFFSET_COMMIT, 8, fields, lambda response: response.topics[0].partitions[0])
+
+
+def set_start_offset(kafka: Cluster, group_id: str, offset: int) -> None:
+    topics = [{"topic_name": "orders", "partitions": [{"start_offset": offset}]}]
+    ask(kafka, ApiKey.ALTER_SHARE_GROUP_OFFSETS, 0, {"group_id": group_id, "topics": topics})
+
+
+def describe_all(
+    tool: Any, kafka: Cluster, capsys: pytest.CaptureFixture[str], *words: str
+) -> list[str]:
+    """Return the lines of the output, with single spaces."""
+    servers = ["--bootstrap-server", kafka.bootstrap_servers]
+    assert tool.run([*servers, "--describe", "--all-groups", *words]) == 0
+    return [" ".join(line.split()) for line in capsys.readouterr().out.splitlines()]
+
+
+def test_a_group_with_an_empty_id(kafka: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
+    kafka.create_topic("orders")
+    kafka.produce("orders", "an apple", "a plum")
+    commit(kafka, "", 1)
+    commit(kafka, "shop", 2)
+    lines = describe_all(consumer_groups_tool, kafka, capsys)
+    assert "orders 0 1 2 1 - - -" in lines
+    assert "shop orders 0 2 2 0 - - -" in lines
+
+
+def test_a_member_with_partitions_that_do_not_exist(
+    kafka: Cluster, capsys: pytest.CaptureFixture[str]
+) -> None:
+    kafka.create_topic("orders")
+    join = {
+        "group_id": "shop",
+        "session_timeout_ms": 60_000,
+        "protocol_type": "consumer",
+        "protocols": [{"name": "range"}],
+    }
+    joined = ask(kafka, ApiKey.JOIN_GROUP, 0, join)
+    assignment = encode_assignment(
+        TopicPartitions(topic=topic, partitions=indexes)
+        for topic, indexes in {"orders": [0, 7], "missing": [0], "in/valid": [0]}.items()
+    )
+    member = {"group_id": "shop", "member_id": joined.member_id}
+    assignments = [{"member_id": joined.member_id, "assignment": assignment}]
+    sync = {**member, "generation_id": joined.generation_id, "assignments": assignments}
+    ask(kafka, ApiKey.SYNC_GROUP, 0, sync)
+    lines = describe_all(consumer_groups_tool, kafka, capsys)
+    ask(kafka, ApiKey.LEAVE_GROUP, 0, member)
+    assert [line.partition(" raw-")[0] for line in lines if line.startswith("shop")] == [
+        "shop in/valid 0 - - -",
+        "shop missing 0 - - -",
+        "shop orders 0 - 0 -",
+        "shop orders 7 - - -",
+    ]
+
+
+def test_a_share_group_with_a_negative_start_offset(
+    kafka: Cluster, capsys: pytest.CaptureFixture[str]
+) -> None:
+    kafka.create_topic("orders")
+    set_start_offset(kafka, "odd", -(2**63))
+    set_start_offset(kafka, "shop", 0)
+    lines = describe_all(share_groups_tool, kafka, capsys)
+    assert "odd orders 0 - -" in lines
+    assert "shop orders 0 0 0" in lines
+
+
+@pytest.mark.parametrize(
+    ("tool", "module", "function", "create"),
+    [
+        (consumer_groups_tool, groups, "describe", commit),
+        (share_groups_tool, share_groups, "describe", set_start_offset),
+        (share_groups_tool, share_groups, "offsets", set_start_offset),
+    ],
+)
+def test_an_error_for_one_group_does_not_hide_the_others(
+    tool: Any,
+    module: Any,
+    function: str,
+    create: Callable[[Cluster, str, int], None],
+    kafka: Cluster,
+    capsys: pytest.CaptureFixture[str],
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    real = getattr(module, function)
+
+    async def fail_for_one(client: KafkaClient, name: str) -> Any:
+        if name == "odd":
+            raise error_of(ErrorCode.UNKNOWN_SERVER_ERROR, "out of order")
+        return await real(client, name)
+
+    kafka.create_topic("orders")
+    create(kafka, "odd", 0)
+    create(kafka, "shop", 0)
+    monkeypatch.setattr(module, function, fail_for_one)
+    lines = describe_all(tool, kafka, capsys)
+    (error,) = (line for line in lines if line.startswith("Error"))
+    assert error.startswith("Error: Group 'odd' could not be described due to: ")
+    assert error.endswith("out of order")
+    assert [line for line in lines if line.startswith("shop orders 0 0 0")]
