@@ -11,6 +11,7 @@ from hypothesis import settings
 from klamm.common.collector import YOUNG_OBJECTS_MAX
 from klamm.common.net import descriptors
 from klamm.pytest_fixtures import SHARED
+from tests.coordinator_errors import no_coordinator_errors  # noqa: F401 - a fixture of all tests.
 from tests.required_tools import pytest_runtest_makereport  # noqa: F401 - pytest calls this hook.
 
 # A machine that others use may stand still in the middle of an example: a property has no deadline,

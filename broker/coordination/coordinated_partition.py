@@ -11,6 +11,10 @@ therefore waits until all earlier writes for the same group or transactional id 
 guarantees that the next coordinator, which replays the partition, knows everything that the client
 was told. If an append fails, the state is unchanged. For responses that follow no write at all, see
 `refusals`.
+
+A bug may make the coordinator's own work fail for one entry, such as resuming a group after a load.
+The cause is usually in the stored state, so the next coordinator would fail in the same way. Such
+an error therefore affects only that entry; see `isolate`.
 """
 
 import asyncio
@@ -18,7 +22,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Coroutine, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Generic, TypeVar
+from typing import Generic, Literal, TypeVar
 
 from broker import records_thread
 from broker.coordination.record_writer import RecordWriter
@@ -30,6 +34,7 @@ from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import LOG_START, Epoch, Offset
 from klamm.common.log.record_batch import BatchHeader, iter_batches, read_records
 from klamm.common.log.records import CorruptBatchError, NewRecord, Record
+from klamm.common.telemetry import metrics
 from klamm.common.telemetry.logs import logger
 
 _log = logger(__name__)
@@ -43,6 +48,16 @@ LOAD_AGAIN_S = 1.0
 Change = TypeVar("Change")
 Response = TypeVar("Response")
 
+Work = Literal[
+    "resume a group",
+    "expire group members",
+    "remove offsets",
+    "complete a transaction",
+    "abort a timed-out transaction",
+    "expire a transactional id",
+]
+"""What a coordinator does for an entry without a request."""
+
 
 @dataclass(slots=True, kw_only=True, eq=False)
 class Entry:
@@ -50,6 +65,8 @@ class Entry:
 
     end: Offset = LOG_START
     """The end offset of the last records that were written for this entry."""
+    failed_work: Work | None = None
+    """The work that last failed with an unexpected error, so that its retries are not logged."""
 
 
 class CoordinatedPartition(ABC, Generic[Change]):
@@ -70,6 +87,8 @@ class CoordinatedPartition(ABC, Generic[Change]):
         self._tasks: dict[asyncio.Task[None], None] = {}
         """Ordered, so that simulated runs cancel them in the same order."""
         self._ended = False
+        self._replay_error: Exception | None = None
+        """The last error that `replay_written` raised."""
         self._confirming = asyncio.Lock()
         self.loading = self.run(self._load())
 
@@ -103,6 +122,25 @@ class CoordinatedPartition(ABC, Generic[Change]):
         if error is not None and not isinstance(error, ApiError):
             _log.error("a coordinator task failed", partition=self.partition.name, error=error)
 
+    def isolate(self, error: Exception, work: Work, entry: Entry, name: str) -> None:
+        """Log and count an unexpected error in the work for one entry, so that the caller can
+        continue with the others. Call this while handling `error`.
+
+        Args:
+            name: The entry's group id or transactional id.
+
+        Raises:
+            Exception: `error` itself, if more than this entry may be affected: it is a failed
+                assertion or a lack of memory, or it came from `replay`, so that the state in memory
+                no longer matches the log.
+        """
+        if isinstance(error, (AssertionError, MemoryError)) or error is self._replay_error:
+            raise error
+        metrics.BROKER_COORDINATOR_ERRORS.inc()
+        if entry.failed_work != work:
+            entry.failed_work = work
+            _log.exception(f"failed to {work}", partition=self.partition.name, id=name)
+
     # Decisions.
 
     def write(self, entry: Entry, changes: Sequence[Change], spare_bytes: int = 0) -> None:
@@ -116,7 +154,15 @@ class CoordinatedPartition(ABC, Generic[Change]):
         """
         if changes:
             entry.end = self._log.append(self._encode_batch(changes, spare_bytes))
+            self.replay_written(changes)
+
+    def replay_written(self, changes: Sequence[Change]) -> None:
+        """Replay changes that this coordinator has written. An error is never isolated."""
+        try:
             self.replay(changes)
+        except Exception as error:
+            self._replay_error = error
+            raise
 
     def _encode_batch(self, changes: Sequence[Change], spare_bytes: int) -> list[NewRecord]:
         """Encode changes, but give up as soon as they cannot fit in a batch. Each key may repeat a

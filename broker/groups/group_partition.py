@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, TypeVar, get_args
 
-from broker.coordination.coordinated_partition import CoordinatedPartition, Entry
+from broker.coordination.coordinated_partition import CoordinatedPartition, Entry, Work
 from broker.coordination.memory import ENTRY_BYTES, PARTITION_BYTES
 from broker.coordination.record_writer import Outcome, portions, resolve
 from broker.coordination.result import CoordinatorResult, Response, Ticket
@@ -50,6 +50,9 @@ will set a timer in time."""
 
 WRITE_AGAIN_MS = 1_000
 """How long to wait before retrying a failed write that removes members."""
+
+AFTER_ERROR_MS = 5_000
+"""How long after an unexpected error a group's deadlines are checked again."""
 
 AnyGroup = ClassicGroup | ConsumerGroup | ShareGroup
 _KINDS: tuple[type[AnyGroup], ...] = get_args(AnyGroup)
@@ -235,11 +238,21 @@ class GroupPartition(CoordinatedPartition[Change]):
 
     def _on_time(self, entry: GroupEntry) -> None:
         entry.timer = None
-        now = self.now(entry.group.group_id)
         try:
+            now = self.now(entry.group.group_id)
             self.carry_out(entry, entry.group.on_time(now), now)
         except ApiError:
-            self._wake_at(entry, now.ms + WRITE_AGAIN_MS)
+            self._wake_at(entry, self._clock.monotonic_ms() + WRITE_AGAIN_MS)
+        except Exception as error:
+            self._isolate_group(error, "expire group members", entry)
+
+    def _isolate_group(self, error: Exception, work: Work, entry: GroupEntry) -> None:
+        """Isolate an error, and keep the group's timer running. If the cause lies in the members'
+        metadata, the group recovers once their sessions have expired."""
+        group_id = entry.group.group_id
+        self.isolate(error, work, entry, group_id)
+        if self.groups.get(group_id) is entry:
+            self._wake_at(entry, self._clock.monotonic_ms() + AFTER_ERROR_MS)
 
     async def on_advanced(self) -> None:
         """Do whatever is due after a test has advanced the clock, and wait until it is committed.
@@ -420,7 +433,7 @@ class GroupPartition(CoordinatedPartition[Change]):
         an error. A follower's high watermark may refer to different records.
         """
         if self.leads:
-            self.replay(self._uncommitted.take(self.partition.high_watermark))
+            self.replay_written(self._uncommitted.take(self.partition.high_watermark))
 
     # The log.
 
@@ -509,9 +522,12 @@ class GroupPartition(CoordinatedPartition[Change]):
             if group_id in self._deleted and not self.places(entry):
                 del self.groups[group_id]
                 continue
-            now = self.now(group_id)
-            entry.group.resume(now)
-            self.carry_out(entry, CoordinatorResult((), None), now)
+            try:
+                now = self.now(group_id)
+                entry.group.resume(now)
+                self.carry_out(entry, CoordinatorResult((), None), now)
+            except Exception as error:
+                self._isolate_group(error, "resume a group", entry)
         return len(self.groups)
 
 

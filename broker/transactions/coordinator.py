@@ -7,12 +7,12 @@ partition before the request is answered, and a refusal is confirmed before it i
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Iterable, Iterator
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 from contextlib import suppress
 from typing import Protocol
 
 from broker.advanced_clock import AdvancedClock
-from broker.coordination.coordinated_partition import Entry
+from broker.coordination.coordinated_partition import Entry, Work
 from broker.coordination.led_partitions import LedPartitions
 from broker.coordination.memory import ENTRY_BYTES, PARTITION_BYTES, CoordinatorMemory, Owner
 from broker.coordination.record_writer import portions
@@ -206,9 +206,10 @@ class TransactionCoordinator:
         """Returns the tasks that abort them."""
         return [
             partition.run(self._abort_late(partition, transactional_id))
-            async for partition, portion in self._in_portions()
-            for transactional_id, known in portion.items()
-            if self._is_late(known)
+            async for partition, late_ids in self._find(
+                self._is_late, "abort a timed-out transaction"
+            )
+            for transactional_id in late_ids
         ]
 
     def _is_late(self, known: Transaction) -> bool:
@@ -228,15 +229,21 @@ class TransactionCoordinator:
 
     async def _abort_late(self, partition: TransactionPartition, transactional_id: str) -> None:
         await self._turns.wait()
-        entry, new_id = await self._prepare_new_epoch(partition, transactional_id)
-        if entry.known is not None and self._is_late(entry.known):
-            fenced = state.fenced(entry.known, new_id, self._clock.wall_ms())
-            await partition.execute(entry, entry.change(fenced))
-            _log.info(
-                "transaction aborted: it timed out",
-                transactional_id=transactional_id,
-                timeout_ms=fenced.timeout_ms,
-            )
+        try:
+            entry, new_id = await self._prepare_new_epoch(partition, transactional_id)
+            if entry.known is not None and self._is_late(entry.known):
+                fenced = state.fenced(entry.known, new_id, self._clock.wall_ms())
+                await partition.execute(entry, entry.change(fenced))
+                _log.info(
+                    "transaction aborted: it timed out",
+                    transactional_id=transactional_id,
+                    timeout_ms=fenced.timeout_ms,
+                )
+        except ApiError:
+            return  # Tried again after the next interval.
+        except Exception as error:
+            entry = partition.entry(transactional_id)
+            partition.isolate(error, "abort a timed-out transaction", entry, transactional_id)
 
     async def abort(self, transactional_id: str) -> None:
         """Abort this id's open transaction, if there is one, as if it had timed out.
@@ -259,12 +266,8 @@ class TransactionCoordinator:
             await self._delete_expired_ids()
 
     async def _delete_expired_ids(self) -> None:
-        async for partition, portion in self._in_portions():
-            tombstones = [
-                (transactional_id, None)
-                for transactional_id, known in portion.items()
-                if self._is_unused(known)
-            ]
+        async for partition, unused_ids in self._find(self._is_unused, "expire a transactional id"):
+            tombstones = [(transactional_id, None) for transactional_id in unused_ids]
             with suppress(ApiError):  # Tried again after the next interval.
                 partition.write(Entry(), tombstones)  # Nobody waits for them.
 
@@ -272,18 +275,23 @@ class TransactionCoordinator:
         now_ms = self._clock.wall_ms() + self._clock.stored.since(known.changed_ms)
         return state.is_unused(known, now_ms, self._config.transactional_id_expiration_ms)
 
-    async def _in_portions(
-        self,
-    ) -> AsyncIterator[tuple[TransactionPartition, dict[str, Transaction]]]:
-        """Yield all transactional ids with their current states, a few hundred per turn."""
+    async def _find(
+        self, is_due: Callable[[Transaction], bool], work: Work
+    ) -> AsyncIterator[tuple[TransactionPartition, list[str]]]:
+        """Yield the transactional ids for which `work` is due, checking a few hundred per turn."""
         for partition in self.partitions.loaded():
             for portion in portions(list(partition.transactions), str):
                 await self._turns.wait()
                 if not partition.leads:
                     break
-                entries = filter(None, map(partition.transactions.get, portion))
-                states = {entry.transactional_id: entry.known for entry in entries if entry.known}
-                yield partition, states
+                due_ids = []
+                for entry in filter(None, map(partition.transactions.get, portion)):
+                    try:
+                        if entry.known is not None and is_due(entry.known):
+                            due_ids.append(entry.transactional_id)
+                    except Exception as error:
+                        partition.isolate(error, work, entry, entry.transactional_id)
+                yield partition, due_ids
 
     def _all(self) -> list[tuple[TransactionPartition, TransactionEntry, Transaction]]:
         return [

@@ -171,18 +171,21 @@ class TransactionPartition(CoordinatedPartition[Change]):
             coordinator_epoch=self.leader_epoch,
             transaction_version=ending.version,
         )
+        name = entry.transactional_id
         try:
             while self.leads and entry.is_ending:
                 try:
                     await self._log.wait_until_committed(entry.end)
                     await self._markers.send(marker, ending.partitions)
                     completed = state.completed(ending, self._clock.wall_ms())
-                    self.write(entry, [(entry.transactional_id, completed)])
+                    self.write(entry, [(name, completed)])
                 except ApiError as error:
-                    name = entry.transactional_id
                     _log.warning(
                         "failed to complete transaction", transactional_id=name, error=error
                     )
+                    await asyncio.sleep(WRITE_AGAIN_S)
+                except Exception as error:
+                    self.isolate(error, "complete a transaction", entry, name)
                     await asyncio.sleep(WRITE_AGAIN_S)
         finally:
             entry.completion = None

@@ -155,6 +155,14 @@ groups:
         annotations:
           summary: "Compaction or retention fails for {{ $value }} partitions of {{ $labels.instance }}."
 
+      - alert: CoordinatorErrors
+        expr: |
+          increase(broker_coordinator_errors_total[1h]) > 0
+          or (broker_coordinator_errors_total > 0 and time() - process_start_time_seconds < 60 * 60)
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has failed to resume or expire a group or a transaction."
+
       - alert: CompactionStalled
         expr: broker_compaction_last_round_age_seconds > 3600
         for: 1m

@@ -36,6 +36,7 @@ tests:
       - {series: 'broker_unusable_partitions{job="klamm", instance="b1"}', values: 0x60}
       - {series: 'broker_damaged_partitions{job="klamm", instance="b1"}', values: 0x60}
       - {series: 'broker_failed_upkeep_partitions{job="klamm", instance="b1"}', values: 0x60}
+      - {series: 'broker_coordinator_errors_total{job="klamm", instance="b1"}', values: 0x60}
       - {series: 'broker_compaction_last_round_age_seconds{job="klamm", instance="b1"}', values: 15x60}
       - {series: 'broker_under_min_isr_partitions{job="klamm", instance="b1"}', values: 0x60}
       - {series: 'broker_under_replicated_partitions{job="klamm", instance="b1"}', values: 0x60}
@@ -323,6 +324,22 @@ tests:
         eval_time: 5m
         exp_samples:
           - {labels: '{instance="b2"}', value: 1}
+
+  - name: a group fails on a running broker, and on another before its first scrape
+    interval: 1m
+    input_series:
+      - {series: 'broker_coordinator_errors_total{job="klamm", instance="b1"}', values: 0 0 1x70}
+      - {series: 'broker_coordinator_errors_total{job="klamm", instance="b2"}', values: 1x72}
+      - {series: 'process_start_time_seconds{job="klamm", instance="b2"}', values: 0x72}
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="CoordinatorErrors", alertstate="firing"})
+        eval_time: 5m
+        exp_samples:
+          - {labels: '{instance="b1"}', value: 1}
+          - {labels: '{instance="b2"}', value: 1}
+      - expr: count by (instance) (ALERTS{alertname="CoordinatorErrors", alertstate="firing"})
+        eval_time: 70m
+        exp_samples: []
 
   - name: one broker finishes a long round of compaction, and another does not
     interval: 10m

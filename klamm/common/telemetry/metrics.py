@@ -462,6 +462,12 @@ BROKER_FAILED_UPKEEP = _gauge(
     "uncleanable-partitions-count",
     "Replicas whose last compaction or retention failed with an unexpected error.",
 )
+BROKER_COORDINATOR_ERRORS = _counter(
+    _B,
+    "broker_coordinator_errors_total",
+    "",
+    "Unexpected errors while resuming or expiring a single group or transaction.",
+)
 BROKER_COMPACTION_AGE = _gauge(
     _B,
     "broker_compaction_last_round_age_seconds",

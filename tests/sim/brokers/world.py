@@ -9,6 +9,7 @@ from itertools import count
 from typing import Any, ClassVar
 from unittest import mock
 
+from broker.coordination.coordinated_partition import CoordinatedPartition
 from broker.fetch import incremental
 from broker.listener import dispatch
 from broker.replica import fetcher, upkeep
@@ -148,6 +149,9 @@ class BrokersWorld:
             mock.patch.object(segment_indexes, "INDEX_ENTRIES_KEPT", 1),
             mock.patch.object(upkeep, "PASSED_ON", (Exception,)),
             mock.patch.object(dispatch, "_log_bug", lambda _, error: self.found(error)),
+            mock.patch.object(
+                CoordinatedPartition, "isolate", lambda _, error, *__: self.found(error)
+            ),
         ):
             at_end.callback(self._close_not_begun)
             # Also after a failed check, which may be just a symptom of an earlier crash.

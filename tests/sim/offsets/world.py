@@ -19,6 +19,7 @@ from klamm.common.ids import Offset, TopicPartition
 from klamm.common.log.record_batch import iter_batches, read_records
 from klamm.common.protocol.api import ApiKey
 from tests.clock import FakeClock
+from tests.coordinator_errors import count_coordinator_errors
 from tests.sim.offsets.broker import PARTITIONS, Broker
 from tests.sim.offsets.model import NOTHING, UNSTABLE, Key, Model, Topic, Transaction, Write
 from tests.sim.partition.node import SteppedLoop
@@ -69,6 +70,7 @@ class World:
         self._producers = {producer_id: _Producer() for producer_id in TRANSACTION_VERSIONS}
         self._requests: dict[asyncio.Task[ErrorCode], int | None] = {}
         """Those without a response, with the end offset of what they have appended."""
+        self._errors_before = count_coordinator_errors()
         self.new_coordinator()
 
     def close(self) -> None:
@@ -76,6 +78,7 @@ class World:
 
     async def check(self) -> None:
         await self.broker.settle()
+        assert count_coordinator_errors() == self._errors_before, "the coordinator has a bug"
         self.model.high_watermark = self.broker.partition.high_watermark
         for request in [request for request in self._requests if request.done()]:
             end = self._requests.pop(request)
