@@ -352,8 +352,8 @@ class GroupPartition(CoordinatedPartition[Change]):
     def delete(
         self, entry: GroupEntry, places: Iterable[Place], *, keeps_group: bool = False
     ) -> None:
-        """Delete offsets, including pending ones, and the group itself if nothing is left. This
-        takes effect once it is committed; see `wait_until_committed`.
+        """Delete offsets, including pending ones, and the group itself if nothing is left. The
+        offsets stay until this is committed; see `wait_until_committed`.
 
         Raises:
             ApiError: As for `write`, except that a large deletion may have partly succeeded.
@@ -364,16 +364,29 @@ class GroupPartition(CoordinatedPartition[Change]):
         for portion in portions(gone, lambda place: group.group_id + place[0]):
             self._delete_offsets(entry, portion)
 
+        if group.state is GroupState.EMPTY and not keeps_group and len(gone) == len(known):
+            self._delete_group(entry)
+
+    def _delete_group(self, entry: GroupEntry) -> None:
+        """Write an empty group's tombstones, and drop its entry once they are committed.
+
+        The tombstones are replayed immediately. A request that arrives before they are committed
+        must start from a new group, because that is what the next coordinator will load.
+        """
+        group = entry.group
+        tombstones = group.tombstones()  # A share group has one for each partition.
+        for records in portions(tombstones, lambda row: row[0].group_id + row[0].member_id):
+            entry.end = self._log.append([*map(group_records.encode, records)])
+            self.replay_written(records)
+        end = entry.end
+
         def on_committed(code: ErrorCode) -> None:
-            is_unused = entry.group.state is GroupState.EMPTY and not self.places(entry)
+            is_empty = entry.group.state is GroupState.EMPTY and not self.places(entry)
+            is_unused = is_empty and entry.end == end
             if code is ErrorCode.NONE and is_unused and self.groups.get(group.group_id) is entry:
                 del self.groups[group.group_id]
 
-        if group.state is GroupState.EMPTY and not keeps_group and len(gone) == len(known):
-            tombstones = group.tombstones()  # A share group has one for each partition.
-            for records in portions(tombstones, lambda row: row[0].group_id + row[0].member_id):
-                entry.end = self._log.append([*map(group_records.encode, records)])
-            self._log.on_committed(entry.end, on_committed)
+        self._log.on_committed(end, on_committed)
 
     def _delete_offsets(self, entry: GroupEntry, places: Sequence[Place]) -> None:
         group_id = entry.group.group_id
@@ -494,9 +507,20 @@ class GroupPartition(CoordinatedPartition[Change]):
                 entry.group = kind(key.group_id)
         if type(entry.group) is kind:
             entry.group.replay(key, value)
-            if value is None and key.record_type == kind.record_types[0]:
-                entry.group = ClassicGroup(key.group_id)
-                self._deleted.add(key.group_id)
+        # The kinds may differ: a group counts as classic if only its offsets have been loaded, and
+        # the records that this tombstone replaces were skipped or compacted away.
+        if value is None and key.record_type == kind.record_types[0]:
+            self._on_group_deleted(entry)
+
+    def _on_group_deleted(self, entry: GroupEntry) -> None:
+        group_id = entry.group.group_id
+        if self.loaded:
+            # The kind stays until the entry is dropped. A classic group would reject the members of
+            # a share group that is recreated right away.
+            entry.group = type(entry.group)(group_id)
+        else:
+            entry.group = ClassicGroup(group_id)
+            self._deleted.add(group_id)
 
     def _replay_offset(self, key: TopicOffset, value: Committed | None) -> None:
         if value is not None:

@@ -1,7 +1,7 @@
 """One broker that leads the only partition of `__consumer_offsets`, on a simulated disk."""
 
 import asyncio
-from collections.abc import Awaitable, Iterable, Sequence
+from collections.abc import Awaitable, Iterable, Mapping, Sequence
 from types import SimpleNamespace
 from typing import Any
 from uuid import UUID
@@ -9,6 +9,7 @@ from uuid import UUID
 from broker.advanced_clock import AdvancedClock
 from broker.api.served import APIS
 from broker.groups.coordinator import OFFSETS_TOPIC, GroupCoordinator
+from broker.long_work import LongWork
 from broker.replica.context import FetchRow
 from broker.replica.manager import ReplicaManager
 from broker.replica.partition import Partition
@@ -63,8 +64,19 @@ class Broker:
     """Has what the handlers of offsets need of `BrokerServices`. It stands in for the transaction
     coordinator, which confirms each transaction. All methods but `close` need a running loop."""
 
-    def __init__(self, loop: SteppedLoop, clock: FakeClock) -> None:
+    def __init__(
+        self,
+        loop: SteppedLoop,
+        clock: FakeClock,
+        topic: str = OFFSETS_TOPIC,
+        settings: Mapping[str, str] = SETTINGS,
+    ) -> None:
+        """`topic` is the internal topic that it leads, and `settings` are that topic's configs."""
+        self._topic = topic
+        self._settings = settings
         self.clock = clock
+        self.authorizer = None
+        self.long_work = LongWork()
         self.config = BrokerConfig.for_tests(node_id=str(ME))
         files = SimFiles()
         files.make_directory(DATA)
@@ -93,7 +105,7 @@ class Broker:
 
     @property
     def partition(self) -> Partition:
-        partition = self.replicas.partition(OFFSETS_TOPIC, 0)
+        partition = self.replicas.partition(self._topic, 0)
         assert partition is not None, "the metadata were published"
         return partition
 
@@ -127,7 +139,7 @@ class Broker:
             isr=(ME, TWO) if self.has_follower else (ME,),
             partition_epoch=self._state.partition_epoch + 1,
         )
-        offsets = TopicImage(topic_id=OFFSETS_ID, name=OFFSETS_TOPIC, partitions=(self._state,))
+        offsets = TopicImage(topic_id=OFFSETS_ID, name=self._topic, partitions=(self._state,))
         by_id = {topic.topic_id: topic for topic in (offsets, *map(_image_of, topics))}
         by_name = {topic.name: topic.topic_id for topic in by_id.values()}
         brokers = {node_id: broker(node_id) for node_id in (ME, TWO)}
@@ -135,7 +147,7 @@ class Broker:
             provenance=OffsetAndEpoch(Epoch(1), Offset(version)),
             brokers=Map(brokers),
             topics=TopicsImage(Map(by_id), Map(by_name)),
-            configs=Map({(ResourceType.TOPIC, OFFSETS_TOPIC): Map(SETTINGS)}),
+            configs=Map({(ResourceType.TOPIC, self._topic): Map(self._settings)}),
         )
         publish(self.replicas, Delta({OFFSETS_ID: offsets}, {}, {**brokers}, set()), image)
 

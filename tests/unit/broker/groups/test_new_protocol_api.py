@@ -6,8 +6,12 @@ from typing import Any
 
 import pytest
 
+from broker.coordination import coordinated_partition
+from broker.groups.group import GroupKey
+from broker.groups.group_partition import GroupPartition
 from klamm.common.config.security import AuthorizerConfig
 from klamm.common.errors import ErrorCode
+from klamm.common.log.records import Record
 from klamm.common.metadata.access import (
     AccessControlEntry,
     AclOperation,
@@ -395,3 +399,24 @@ async def test_only_offsets_of_unsubscribed_topics_can_be_deleted(
     assert await delete(one) == [0, 0]
     assert len((await ask(one, ApiKey.LIST_GROUPS, ListGroupsRequest())).groups) == 1
     assert await committed(one) == [(0, -1, ""), (1, -1, "")]
+
+
+async def test_a_deleted_group_does_not_return_as_a_classic_one(
+    one: OneBroker, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The next coordinator sees an offset, but then only the tombstones of the group's records."""
+    epoch = (await begun(one)).member_epoch
+    assert await commit(one, member_id="m", generation_id_or_member_epoch=epoch) is ErrorCode.NONE
+    await beat(one, member_epoch=-1)
+    await ask(one, ApiKey.DELETE_GROUPS, DeleteGroupsRequest(groups_names=["g"]))
+    read = GroupPartition.read
+
+    def read_compacted(record: Record) -> Any:
+        change = read(record)
+        is_replaced = change and isinstance(change[0], GroupKey) and change[1] is not None
+        return None if is_replaced else change
+
+    monkeypatch.setattr(GroupPartition, "read", staticmethod(read_compacted))
+    monkeypatch.setattr(coordinated_partition, "LOAD_BYTES", 1)
+    await next_coordinator(one)
+    assert (await ask(one, ApiKey.LIST_GROUPS, ListGroupsRequest())).groups == []
