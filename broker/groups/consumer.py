@@ -233,7 +233,12 @@ class ConsumerGroup(Group[MemberValue]):
         return max(ASSIGNORS, key=votes.__getitem__)
 
     def subscribed_among(self, topics: set[str]) -> set[str]:
-        """Return those of `topics` that any member subscribes to."""
+        """Return those of `topics` that any member subscribes to, or all of them while a regular
+        expression has yet to be matched, as after a load."""
+        patterns = {member.subscribed_topic_regex for member in self.members.values()}
+        unmatched = patterns - {None} - self.patterns.matches(self._last.visible).keys()
+        if unmatched or self.patterns.is_pending:
+            return topics
         return topics & self._subscribed_names()
 
     # Requests of the consumer protocol.

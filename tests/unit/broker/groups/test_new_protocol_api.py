@@ -420,3 +420,12 @@ async def test_a_deleted_group_does_not_return_as_a_classic_one(
     monkeypatch.setattr(coordinated_partition, "LOAD_BYTES", 1)
     await next_coordinator(one)
     assert (await ask(one, ApiKey.LIST_GROUPS, ListGroupsRequest())).groups == []
+
+
+async def test_offsets_of_a_matching_topic_do_not_expire_right_after_a_load(one: OneBroker) -> None:
+    """Which topics match a regular expression is not stored, but found out at a heartbeat."""
+    assert await commit(one, 4, retention_time_ms=0) is ErrorCode.NONE
+    await begun(one, subscribed_topic_names=None, subscribed_topic_regex="[s-u]")
+    await next_coordinator(one)
+    await one.groups.do_what_is_due()
+    assert (1, 5, "m") in await committed(one)
