@@ -212,8 +212,9 @@ class ClassicGroup(Group[Member]):
         self._pending.pop(member_id, None)
         if replaced is not None:
             member = self.members[replaced]
-            self._replace(member, new_id, request, client, ticket, version, now)
-            return self._decision()
+            response = self._replace(member, new_id, request, client, ticket, version, now)
+            decision = self._decision()
+            return CoordinatorResult(decision.records, response, decision.answers)
         member = Member(
             member_id=member_id or new_id,
             instance_id=instance_id,
@@ -432,8 +433,12 @@ class ClassicGroup(Group[Member]):
         ticket: Ticket,
         version: int,
         now: Now,
-    ) -> None:
-        """Give a restarted static member a new member id, and keep its assignment."""
+    ) -> JoinGroupResponse | None:
+        """Give a restarted static member a new member id, and keep its assignment.
+
+        Returns the response, unless the member has to wait for a rebalance. It must not be sent
+        before the new id is committed, or the next coordinator could fence the member.
+        """
         old_id = member.member_id
         was_leader = member.member_id == self.leader
         self._give_up_join(member, ErrorCode.FENCED_INSTANCE_ID)
@@ -453,11 +458,11 @@ class ClassicGroup(Group[Member]):
             elif was_leader:  # Hide its leadership, or it would compute a new assignment.
                 joined.leader = old_id
                 joined.members = []
-            self._answers.append((ticket, joined))
             self._records.append(self.record(now))
-            return
+            return joined
         member.joining = ticket
         self._rebalance(now)
+        return None
 
     def _update(self, member: Member, request: JoinGroupRequest) -> None:
         member.protocols = _protocols(request)

@@ -69,6 +69,8 @@ class RequestedGroup:
             self.told[name] = classic.refused_join(error.code, member_id)
         else:
             self.carry_out(decision)
+            if decision.response is not None:
+                self.told[name] = decision.response
 
     def sync(self, name: str, member_id: str, **assigned: bytes) -> None:
         assignments = [
@@ -295,6 +297,8 @@ class ClassicHistory:
         try:
             decision = self.group.join(request, client, ticket, self.now, new_id=new_id, version=9)
             self.carry_out(decision)
+            if decision.response is not None:
+                self.answers.append((ticket, decision.response))
         except ApiError as error:
             self.answers.append((ticket, JoinGroupResponse(error_code=error.code)))
 

@@ -41,6 +41,10 @@ class Coordinator:
 
         self._loop.run(fetch())
 
+    def pass_time(self, ms: int) -> None:
+        self._broker.clock.now_ms += ms
+        self._loop.run(asyncio.sleep(ms / 1_000))
+
     def send(self, key: ApiKey, version: int, **fields: Any) -> "asyncio.Task[Any]":
         """Start a request, without waiting for its response."""
         request = self._loop.create_task(self._broker.ask(key, version, message(key, fields)))
@@ -91,3 +95,25 @@ def test_a_start_offset_that_is_set_during_a_deletion_stays(coordinator: Coordin
     assert coordinator.start_offsets() == [8]
     coordinator.fail_over()
     assert coordinator.start_offsets() == [8]
+
+
+def test_a_restarted_static_member_gets_its_id_only_once_that_is_committed(
+    coordinator: Coordinator,
+) -> None:
+    """A coordinator that lacks the record would fence the member, which is fatal for it."""
+    join = {
+        "group_id": "g",
+        "group_instance_id": "i",
+        "session_timeout_ms": 10_000,
+        "protocol_type": "consumer",
+        "protocols": [{"name": "range"}],
+    }
+    joining = coordinator.send(ApiKey.JOIN_GROUP, 9, **join)
+    coordinator.pass_time(3_000)  # The initial rebalance delay.
+    first = joining.result()
+    coordinator.ask(ApiKey.SYNC_GROUP, 3, group_id="g", member_id=first.member_id, generation_id=1)
+    restarted = coordinator.send(ApiKey.JOIN_GROUP, 9, **join)
+    assert not restarted.done()
+    coordinator.replicate()
+    assert restarted.result().generation_id == 1
+    assert restarted.result().member_id != first.member_id
