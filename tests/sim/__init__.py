@@ -10,6 +10,7 @@ driver       the quorum's real I/O code (controller/quorum) around that core
 brokers      whole brokers, with producers, transactions and consumer groups
 partition    the replicas of one partition, compared with a model of what consumers may see
 offsets      the offsets of groups, compared with a model of what OffsetFetch may return
+loading      coordinators and producer state, whose loaded state must equal their live state
 replication  all short histories of one partition, against the predicates in promise.py
 model        an independent model of Raft against which each step of the core is checked
 mutants.py   planted bugs, which the simulators must find

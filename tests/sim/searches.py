@@ -29,6 +29,7 @@ _OF_BROKERS = (
     *_each_profile("brokers", BROKERS_PROFILES),
     Search("partition", "tests.sim.partition.search"),
     Search("offsets", "tests.sim.offsets.search"),
+    Search("loading", "tests.sim.loading.search"),
     Search("replication", "tests.sim.replication.search", ("--seed",)),
     Search("flips", "tests.sim.brokers.flips", ("--seed",)),
     *(
