@@ -2,14 +2,17 @@
 
 classic    JoinGroup, SyncGroup, Heartbeat; one member assigns the partitions
 modern     ConsumerGroupHeartbeat; the coordinator assigns them (KIP-848)
+
+Now and then, a member changes its preferred assignor and its subscription.
 """
 
 import asyncio
 from abc import ABC, abstractmethod
-from collections.abc import Iterable
-from typing import TYPE_CHECKING, Any, NamedTuple
+from collections.abc import Iterable, Sequence
+from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple
 from uuid import UUID
 
+from broker.groups.assignors import ASSIGNORS
 from broker.groups.coordinator import OFFSETS_TOPIC
 from klamm.common.errors import ErrorCode
 from klamm.common.protocol import consumer_protocol
@@ -44,6 +47,12 @@ HEARTBEAT_S = 0.2
 STAYS = 0.97
 """Probability that a member stays in the group at a heartbeat. Otherwise it leaves and joins
 again."""
+CHANGES = 0.05
+"""Probability that a member changes its preferences at a heartbeat."""
+
+CLASSIC_ASSIGNORS = ("range", "roundrobin")
+SUBSCRIPTIONS = ((IN,), (IN, "absent"))
+"""The second topic does not exist, so every subscription has the same partitions."""
 
 
 class Committed(NamedTuple):
@@ -93,6 +102,8 @@ class Member(Transactional, ABC):
 
     version = 8
     """Version of OffsetCommit and OffsetFetch."""
+    assignors: ClassVar[Sequence[str]]
+    """The assignors of this protocol."""
 
     def __init__(self, world: "BrokersWorld", progress: Progress) -> None:
         super().__init__(world)
@@ -105,6 +116,13 @@ class Member(Transactional, ABC):
         self._turn: dict[int, int] = {}
         self._offsets: dict[int, int] = {}
         """The next offset to read in each assigned partition."""
+        self.choose_preferences()
+
+    def choose_preferences(self) -> None:
+        """Choose an order of the assignors, and a subscription."""
+        self.preferred_assignors = list(self.assignors)
+        self.world.rng.shuffle(self.preferred_assignors)
+        self.subscription = list(self.world.rng.choice(SUBSCRIPTIONS))
 
     async def run(self) -> None:
         while True:
@@ -203,14 +221,21 @@ class Member(Transactional, ABC):
 
 
 class ClassicMember(Member):
+    assignors = CLASSIC_ASSIGNORS
+
     async def join(self) -> None:
+        subscription = consumer_protocol.Subscription(topics=self.subscription)
+        metadata = consumer_protocol.encode_subscription(subscription)
         request = JoinGroupRequest(
             group_id=self.group,
             session_timeout_ms=SESSION_MS,
             rebalance_timeout_ms=REBALANCE_MS,
             member_id=self.member_id,
             protocol_type=consumer_protocol.PROTOCOL_TYPE,
-            protocols=[JoinGroupRequestProtocol(name="range", metadata=_SUBSCRIPTION)],
+            protocols=[
+                JoinGroupRequestProtocol(name=name, metadata=metadata)
+                for name in self.preferred_assignors
+            ],
         )
         joined = await self.coordinate(
             OFFSETS_TOPIC, self.group, ApiKey.JOIN_GROUP, 7, request, _but_for_the_id
@@ -248,6 +273,9 @@ class ClassicMember(Member):
         ]
 
     async def heartbeat(self) -> None:
+        if self.world.rng.random() < CHANGES:
+            self.choose_preferences()
+            raise RefusedError(ApiKey.HEARTBEAT, ErrorCode.REBALANCE_IN_PROGRESS)  # To join again.
         if self.world.rng.random() < STAYS:
             request = HeartbeatRequest(
                 group_id=self.group, generation_id=self.generation, member_id=self.member_id
@@ -268,6 +296,7 @@ class ClassicMember(Member):
 
 class ConsumerProtocolMember(Member):
     version = 9
+    assignors = tuple(ASSIGNORS)
 
     async def join(self) -> None:
         self.member_id = self.member_id or str(UUID(int=self.world.rng.getrandbits(128)))
@@ -275,6 +304,8 @@ class ConsumerProtocolMember(Member):
         await self._ask(frozenset())
 
     async def heartbeat(self) -> None:
+        if self.world.rng.random() < CHANGES:
+            self.choose_preferences()
         if self.world.rng.random() < STAYS:
             await self._ask(frozenset(self._offsets))
             return
@@ -291,7 +322,8 @@ class ConsumerProtocolMember(Member):
             member_id=self.member_id,
             member_epoch=self.generation,
             rebalance_timeout_ms=REBALANCE_MS,
-            subscribed_topic_names=[IN],
+            subscribed_topic_names=self.subscription,
+            server_assignor=self.preferred_assignors[0],
             topic_partitions=rows if owned else [],
         )
         answer = await self.ask(ApiKey.CONSUMER_GROUP_HEARTBEAT, 1, request)
@@ -306,9 +338,6 @@ class ConsumerProtocolMember(Member):
             ErrorCode.FENCED_MEMBER_EPOCH,
             ErrorCode.STALE_MEMBER_EPOCH,
         }, code
-
-
-_SUBSCRIPTION = consumer_protocol.encode_subscription(consumer_protocol.Subscription(topics=[IN]))
 
 
 def _but_for_the_id(answer: Any) -> Iterable[int]:
