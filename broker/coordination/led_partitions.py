@@ -21,7 +21,7 @@ from klamm.common.metadata.image import MetadataImage
 # Load the codec now, or Python would open its file during a client's first request.
 codecs.lookup("utf-16-be")
 
-KEYS_REMEMBERED_MAX = 10_000
+KEYS_REMEMBERED_MAX = 1_024
 """How many keys have their partition number cached, since every request from a member needs it."""
 
 REMEMBERED_CHARACTERS_MAX = 256

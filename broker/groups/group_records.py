@@ -22,7 +22,6 @@ from functools import lru_cache
 from typing import Any, NamedTuple
 from uuid import UUID
 
-from broker.coordination.led_partitions import REMEMBERED_CHARACTERS_MAX
 from broker.groups import consumer_records, share_records
 from broker.groups.group import GroupKey, GroupRecord
 from klamm.common.ids import Offset, TopicId
@@ -42,13 +41,9 @@ TOPIC_HEADER = "topic"
 _SEEN_TOPIC = struct.Struct(">16sq")
 """The name and the value format of the header that holds a `SeenTopic`."""
 
-KEYS_REMEMBERED_MAX = 10_000
-"""How many encoded keys are cached. A group commits offsets for the same partitions again and
-again."""
-
 HEADERS_REMEMBERED_MAX = 256
-"""How many encoded headers are cached. Each contains a metadata offset, so it is rarely needed
-again once the metadata has changed."""
+"""How many encoded headers are cached, and how many decoded ones. Each contains a metadata offset,
+so it is rarely needed again once the metadata has changed."""
 
 
 class CorruptGroupRecordError(ValueError):
@@ -160,16 +155,8 @@ def _headers(topic_id: int, metadata_offset: Offset) -> tuple[Header, ...]:
 
 
 def _offset_key(key: TopicOffset) -> bytes:
-    is_short = len(key.group_id) <= REMEMBERED_CHARACTERS_MAX
-    return _remembered_offset_key(key) if is_short else _encode_offset_key(key)
-
-
-def _encode_offset_key(key: TopicOffset) -> bytes:
     head = struct.pack(">h", OFFSET_KEYS[-1])
     return head + _string(key.group_id) + _string(key.topic) + struct.pack(">i", key.partition)
-
-
-_remembered_offset_key = lru_cache(maxsize=KEYS_REMEMBERED_MAX)(_encode_offset_key)
 
 
 def _string(text: str) -> bytes:
@@ -236,7 +223,7 @@ def _committed(value: _Reader, headers: tuple[Header, ...]) -> Committed:
     return Committed(offset, leader_epoch, metadata, commit_ms, _seen_topic(headers), expire_ms)
 
 
-@lru_cache(maxsize=KEYS_REMEMBERED_MAX)
+@lru_cache(maxsize=HEADERS_REMEMBERED_MAX)
 def _seen_topic(headers: tuple[Header, ...]) -> SeenTopic:
     """Cached, so that the offsets of a topic share one object.
 

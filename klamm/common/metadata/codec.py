@@ -5,7 +5,6 @@ leave the node with a different state from its peers.
 """
 
 from collections.abc import Iterable, Sequence
-from functools import lru_cache
 from math import inf
 from typing import assert_never
 from uuid import UUID
@@ -66,11 +65,6 @@ CONTROLS_OF_A_SNAPSHOT = frozenset(
     {ControlType.SNAPSHOT_HEADER, ControlType.VOTERS, ControlType.SNAPSHOT_FOOTER}
 )
 
-_CAUSES_KEPT = 256
-"""Cached headers, since a few principals send most requests."""
-_TOPIC_IDS_KEPT = 65_536
-"""The number of cached topic ids. Records name the same ones repeatedly, and creating a UUID is
-slow."""
 _RESOURCE_TYPES: dict[int, ResourceType] = {
     int(resource_type): resource_type for resource_type in ResourceType
 }
@@ -89,7 +83,6 @@ def encode(records: tuple[MetadataRecord, ...], cause: Cause) -> tuple[NewRecord
     return (first, *(NewRecord(_serialized(record)) for record in records[1:]))
 
 
-@lru_cache(_CAUSES_KEPT)
 def _headers_of(principal: str, request: str) -> tuple[Header, ...]:
     return (PRINCIPAL_HEADER, principal.encode()), (REQUEST_HEADER, request.encode())
 
@@ -587,7 +580,6 @@ def _read_assignment_counts(message: pb.AssignmentCountsRecord) -> AssignmentCou
     )
 
 
-@lru_cache(_TOPIC_IDS_KEPT)
 def _topic_id(data: bytes) -> TopicId:
     return TopicId(UUID(bytes=data))
 
