@@ -53,7 +53,9 @@ from klamm.common.log.record_batch import BatchHeader, iter_batches
 SAVE_INTERVAL_BATCHES = 512
 """Number of producers' batches between two saved tables."""
 
-SAVED_TABLES_MAX = 64
+SAVED_TABLES_MAX = 16
+"""An ordinary truncation removes only uncommitted batches, of which a producer has at most five, so
+this is enough for 1,500 busy producers. With 100 of them, each saved table takes 0.1 MB."""
 
 REPLAY_READ_BYTES = 1024 * 1024
 NEAR_RECORDS = 1_000
