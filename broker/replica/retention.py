@@ -146,9 +146,14 @@ class Retention:
         later, as a whole."""
         self._start = max(self._start, start)
 
+    def set_replicas(self, replicas: Iterable[NodeId]) -> None:
+        """Track the log start offsets of these brokers, and forget those of all others."""
+        self._of_followers = {broker_id: self.start_of(broker_id) for broker_id in replicas}
+
     def on_follower_start(self, broker_id: NodeId, start: Offset) -> None:
-        """Record a follower's log start offset, which it reports with each fetch."""
-        if self._of_followers.get(broker_id) != start:
+        """Record a follower's log start offset, which it reports with each fetch. A fetch can name
+        any broker id, so those that are not replicas are ignored."""
+        if self._of_followers.get(broker_id, start) != start:
             self._of_followers[broker_id] = start
             self.follower_moved.set()
             self.follower_moved = asyncio.Event()

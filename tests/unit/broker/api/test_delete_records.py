@@ -8,7 +8,7 @@ import pytest
 from broker.api import delete_records
 from broker.replica.context import FetchRow
 from broker.replica.disk.checkpoint_files import HIGH_WATERMARKS, LOG_STARTS
-from klamm.common.errors import ErrorCode
+from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import NodeId, Offset
 from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.delete_records import (
@@ -126,3 +126,20 @@ async def test_a_former_leader_does_not_vouch_for_the_followers(tmp_path: Path) 
         partition_image(leader=TWO, leader_epoch=2, partition_epoch=2, replicas=(ME, TWO))
     )
     assert (await response).error_code == ErrorCode.NOT_LEADER_OR_FOLLOWER
+
+
+def test_the_log_start_of_a_former_replica_is_forgotten(tmp_path: Path) -> None:
+    led(replicas := Replicas(tmp_path), ME, TWO)
+    fetched(replicas, 3, 2)
+    retention = replicas.partition().retention
+    assert retention.start_of(TWO) == 2
+    replicas.publish(partition_image(replicas=(ME,), partition_epoch=2))
+    assert retention.start_of(TWO) == 0
+
+
+def test_the_log_start_of_a_broker_without_a_replica_is_ignored(tmp_path: Path) -> None:
+    """Otherwise, a client could fill the memory by fetching with one broker id after another."""
+    led(replicas := Replicas(tmp_path), ME)
+    with pytest.raises(ApiError):
+        fetched(replicas, 3, 2)
+    assert replicas.partition().retention.start_of(TWO) == 0
