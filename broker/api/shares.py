@@ -88,7 +88,7 @@ async def fetch(
             row.acknowledge_error_code = error.code
             row.acknowledge_error_message = error.message
     if request.share_session_epoch == FINAL_EPOCH:
-        _end_session(services, context, session)
+        _end_session(services, session)
     hints = LeaderHints(services.image, context.listener, services.node_id)
     response = fetching.ShareFetchResponse(
         throttle_time_ms=fetched.throttle_ms,
@@ -132,7 +132,9 @@ async def _session(
         except ApiError:  # Otherwise, the client would retry immediately.
             await asyncio.sleep(min(request.max_wait_ms, WAIT_MS_MAX) / 1_000)
             raise
-        context.connection.on_closed[member] = lambda: shares.end_session(member, session)
+        connection = context.connection
+        session.connection = connection
+        connection.on_closed[shares] = lambda: shares.end_sessions_of(connection)
         return session
     session = shares.sessions.next(member, epoch)
     if epoch != FINAL_EPOCH:
@@ -143,10 +145,9 @@ async def _session(
     return session
 
 
-def _end_session(services: BrokerServices, context: RequestContext, session: ShareSession) -> None:
+def _end_session(services: BrokerServices, session: ShareSession) -> None:
     """End the session, unless the member has started a new one while its last request waited."""
     if services.shares.sessions.is_open(session):
-        context.connection.on_closed.pop(session.member, None)
         services.shares.end_session(session.member)
 
 
@@ -165,7 +166,7 @@ async def acknowledge(
     session = shares.sessions.next(member, epoch)
     errors = await _acknowledge(services, context, request, member, _given(request))
     if epoch == FINAL_EPOCH:
-        _end_session(services, context, session)
+        _end_session(services, session)
     rows = {
         place: acknowledging.PartitionData(
             partition_index=place[1],

@@ -1,6 +1,6 @@
 """Manages the partitions that share groups read from this broker, and the members' sessions."""
 
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 
 from broker.groups.coordinator import GroupCoordinator
 from broker.peers import Connect, Peers, tcp_connector
@@ -23,9 +23,6 @@ from klamm.common.turns import Turns
 
 FindOffset = Callable[[Partition, int, bool], Awaitable[Offset | None]]
 """Looks up a timestamp in a log of this broker; see `list_offsets.offset_for_consumer`."""
-
-CONFIGS_MAX = 10_000
-"""Limit for the groups whose configs are remembered."""
 
 
 class SharePartitions:
@@ -55,8 +52,10 @@ class SharePartitions:
         ]
         read_peers, write_peers, letter_peers = self._peers
         self._of: dict[tuple[str, Place], SharePartition] = {}
-        self._configs: dict[str, tuple[Mapping[str, str], ShareConfigs]] = {}
-        """Each group's last computed configs, with the settings that they came from."""
+        self._configs: dict[str | None, ShareConfigs] = {}
+        """Cached by group id. All groups without their own configs share the key None."""
+        self._configs_source: object = None
+        """The image's configs that `_configs` was computed from."""
         dead_letters = DeadLetters(config, replicas, clock, letter_peers, self.configs)
         self._storage = StoredState(replicas, read_peers, write_peers)
         self._services = Services(
@@ -72,13 +71,15 @@ class SharePartitions:
 
     def configs(self, group_id: str) -> ShareConfigs:
         """The present configs of a group."""
-        own = self._replicas.image.config(ResourceType.GROUP, group_id)
-        known = self._configs.get(group_id)
-        if known is None or known[0] is not own:
-            if len(self._configs) >= CONFIGS_MAX:
-                self._configs.clear()
-            known = self._configs[group_id] = own, share_configs(own, self._config)
-        return known[1]
+        image = self._replicas.image
+        if image.configs is not self._configs_source:
+            self._configs.clear()
+            self._configs_source = image.configs
+        own = image.config(ResourceType.GROUP, group_id)
+        key = group_id if own else None
+        if key not in self._configs:
+            self._configs[key] = share_configs(own, self._config)
+        return self._configs[key]
 
     def limits(self, group_id: str) -> Limits:
         return self.configs(group_id).limits
@@ -121,16 +122,20 @@ class SharePartitions:
                 self.forget(session, place)
         return session
 
-    def end_session(self, member: Member, session: ShareSession | None = None) -> None:
-        """End a member's session, and release its records to other members. If `session` is given,
-        do so only if the member has not started another one."""
+    def end_session(self, member: Member) -> None:
+        """End a member's session, and release its records to other members."""
         group_id, member_id = member
-        ended = self.sessions.end(member, session)
+        ended = self.sessions.end(member)
         for place in () if ended is None else ended.partitions:
             partition = self._of.get((group_id, place))
             if partition is not None:
                 partition.release(member_id)
                 partition.end_if_idle()
+
+    def end_sessions_of(self, connection: object) -> None:
+        """End the sessions that began on a connection, which has closed."""
+        for member in self.sessions.members_on(connection):
+            self.end_session(member)
 
     def forget(self, session: ShareSession, place: Place) -> None:
         """Remove a partition from a session. The member can still acknowledge what it has

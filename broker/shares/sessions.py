@@ -36,6 +36,8 @@ class ShareSession:
     partitions: dict[Partition, None] = field(default_factory=dict)
     epoch: int = INITIAL_EPOCH + 1
     """The epoch that the next request must have."""
+    connection: object = None
+    """The connection on which the session began. The session ends when that closes."""
 
 
 class ShareSessions:
@@ -93,12 +95,13 @@ class ShareSessions:
         session.epoch = epoch + 1 if epoch < EPOCH_MAX else INITIAL_EPOCH + 1
         return session
 
-    def end(self, member: Member, session: ShareSession | None = None) -> ShareSession | None:
-        """End the member's session; with `session`, only if it is still that one. Returns the
-        session that has ended; None if there was none."""
-        if session is not None and self._of.get(member) is not session:
-            return None
+    def end(self, member: Member) -> ShareSession | None:
+        """End the member's session. Returns the session that has ended; None if there was none."""
         return self._of.pop(member, None)
+
+    def members_on(self, connection: object) -> list[Member]:
+        """The members whose sessions began on this connection."""
+        return [member for member, session in self._of.items() if session.connection is connection]
 
     def partitions_of(self, member: Member) -> Iterable[Partition]:
         """Empty if the member has no session."""

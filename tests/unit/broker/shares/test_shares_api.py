@@ -1,6 +1,8 @@
 """ShareFetch, ShareAcknowledge and the offsets of share groups at one broker."""
 
 import asyncio
+import gc
+import inspect
 from collections.abc import AsyncIterator
 from dataclasses import replace
 from pathlib import Path
@@ -260,6 +262,18 @@ async def test_a_member_keeps_its_locks_in_a_new_session_on_another_connection(
     assert acquired(await again.fetch(0, max_wait_ms=0)) == []
     await member.client.close()
     assert codes(await again.acknowledge(1, (0, 0, ACCEPT))) == [0, 0]
+
+
+async def test_a_session_that_ends_on_another_connection_leaves_nothing_behind(
+    one: OneBroker, member: Member
+) -> None:
+    """Otherwise, a client with two connections could fill the memory."""
+    other = await another(one, "m")
+    assert not (await member.fetch(0, max_wait_ms=0)).error_code
+    session = one.shares.sessions._of["g", "m"]
+    assert not (await other.acknowledge(-1)).error_code
+    gc.collect()
+    assert all(map(inspect.iscoroutine, gc.get_referrers(session)))
 
 
 async def test_errors_of_sessions(one: OneBroker, member: Member) -> None:
