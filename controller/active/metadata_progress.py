@@ -15,7 +15,7 @@ stop the partitions that still work.
 This module does no I/O and reads no clock.
 """
 
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 from dataclasses import dataclass
 
 from klamm.common.ids import LOG_START, NodeId, Offset
@@ -52,6 +52,14 @@ class MetadataProgress:
     def clear(self) -> None:
         """Forget all heartbeats. Call this when the controller becomes active or a standby."""
         self._reports.clear()
+
+    def forget_except(self, broker_ids: Container[NodeId]) -> None:
+        """Forget the heartbeats of all other brokers, which are no longer registered."""
+        self._reports = {
+            broker_id: report
+            for broker_id, report in self._reports.items()
+            if broker_id in broker_ids
+        }
 
     def on_heartbeat(
         self,

@@ -174,3 +174,15 @@ async def test_a_second_controlled_shutdown_waits_for_the_other_brokers_again(
         await world.committed(log.decide(lambda *_: decision, CAUSE, DEADLINE_MS))
         world.lead()
     assert not (await world.beat(BROKER, epoch, CAUGHT_UP, stop=True)).should_shut_down
+
+
+async def test_unregistered_brokers_are_forgotten(world: ActiveWorld) -> None:
+    for broker_id in map(NodeId, range(1, 6)):
+        epoch = await world.serving(broker_id)
+        with world.active.session(broker_id, epoch):
+            await world.beat(broker_id, epoch, CAUGHT_UP, stop=True)
+            await world.beat(broker_id, epoch, CAUGHT_UP, stop=True)
+        assert world.active._detector._processes.keys() == {broker_id}
+        assert world.active._progress._reports.keys() == {broker_id}
+        assert world.active._shutdown_offsets.keys() == {broker_id}
+        await world.committed(world.active.unregister_broker(broker_id, CAUSE, DEADLINE_MS))
