@@ -160,6 +160,7 @@ class Compaction:
                     await self.compact(partition)
                 elif partition.failed_upkeep and partition.usable:
                     partition.failed_upkeep -= {"compaction"}
+            self._without_room.forget_except(str(partition.name) for partition in self._partitions)
             self._round_ended_ms = self._clock.monotonic_ms()
 
     async def _pause(self) -> None:

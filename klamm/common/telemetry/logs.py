@@ -12,7 +12,7 @@ import re
 import sys
 import time
 import traceback
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from datetime import UTC, datetime
 from typing import IO, TYPE_CHECKING
 
@@ -134,6 +134,11 @@ class RepeatedFailures:
         if work in self._failing:
             self._failing.remove(work)
             self._log.info("succeeded after earlier failures", work=work, failure=self._event)
+
+    def forget_except(self, remaining: Iterable[str]) -> None:
+        """Forget the failures of work that no longer exists, and so can never succeed."""
+        if self._failing:
+            self._failing.intersection_update(remaining)
 
 
 class RetryLog:

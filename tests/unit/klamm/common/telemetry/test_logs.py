@@ -106,6 +106,18 @@ def test_a_failure_is_logged_once_until_the_work_succeeds() -> None:
     assert [line.split("attempt=")[1][0] for line in lines] == [*"134"]
 
 
+def test_failures_of_work_that_no_longer_exists_are_forgotten() -> None:
+    stream = io.StringIO()
+    logs.configure(log_format="text", level="INFO", node="broker-1", stream=stream)
+    failures = logs.RepeatedFailures(logs.logger("broker.test"), "failed")
+    failures.failed("kept", attempt=1)
+    failures.failed("deleted", attempt=2)
+    failures.forget_except(["kept"])
+    failures.failed("kept", attempt=3)
+    failures.failed("deleted", attempt=4)
+    assert [line.split("attempt=")[1][0] for line in stream.getvalue().splitlines()] == [*"124"]
+
+
 def test_repeated_events_are_counted_instead_of_logged() -> None:
     stream = io.StringIO()
     now_s = 0.0
