@@ -30,6 +30,10 @@ from klamm.v1.controller_pb2_grpc import LivenessServiceStub
 
 _log = logs.logger(__name__)
 
+FAILING_ADDRESSES_MAX = 64
+"""How many addresses have their failed pings counted. The oldest is forgotten first, because it
+probably belongs to a former controller."""
+
 FAILURES_BEFORE_WARNING = 5
 """Consecutive attempts to reach a liveness port. A single one may fail because a machine is
 busy."""
@@ -186,6 +190,8 @@ class Transport:
         return opened
 
     def _on_no_pings(self, address: str, port: int, reason: str) -> None:
+        if address not in self._failed_pings and len(self._failed_pings) >= FAILING_ADDRESSES_MAX:
+            del self._failed_pings[next(iter(self._failed_pings))]
         self._failed_pings[address] += 1
         if self._failed_pings[address] == FAILURES_BEFORE_WARNING:
             _log.warning(
