@@ -7,6 +7,7 @@ trial       runs all this, and stops at the first failure
 settings    the cluster's configuration and topics; everything in them expires within minutes
 nodes       starts the nodes, with a SASL listener on each broker
 node        the process of a node, which reports its memory in use
+caches      fills the caches of a broker, so that they do not look like a leak
 heap        measures that memory
 records     what the record with a number contains, and the checks, all in bounded memory
 workers     runs each client in a thread, and notices one that fails or stalls

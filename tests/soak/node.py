@@ -33,6 +33,10 @@ def _keep_reporting(report: Path) -> None:
 
 def main(report: str, health: str, kind: str, *arguments: str) -> None:
     threading.Thread(target=_keep_reporting, args=(Path(report),), daemon=True).start()
+    if kind == "broker":
+        from tests.soak import caches  # It imports the broker.
+
+        caches.warm_up_broker()
     if health == "leaking":
         from tests.soak import planted  # It imports the broker.
 

@@ -48,8 +48,8 @@ Series = Sequence[tuple[float, float]]
 
 
 def warm_up_s(run_s: float) -> float:
-    """How long a node may grow. Caches and the allocator's arenas fill slowly, so the warm-up of a
-    long run is as long as a period."""
+    """How long a node may grow. The allocator's arenas fill slowly, so the warm-up of a long run
+    is as long as a period."""
     return max(WARM_UP_S, run_s / (PERIODS + 1))
 
 

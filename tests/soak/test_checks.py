@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable
 
 import pytest
 
-from tests.soak import heap, records, resources
+from tests.soak import caches, heap, records, resources
 from tests.soak.records import WrongRecordsError
 
 HOURS_S = 7_200.0
@@ -153,3 +153,10 @@ def test_memory_in_use_counts_what_is_kept_but_not_the_gaps_between(object_bytes
 
 def test_a_short_run_is_not_judged() -> None:
     assert resources.levels([(at_s, at_s) for at_s in range(400)], 400) == []
+
+
+def test_the_warm_up_fills_the_caches() -> None:
+    caches.fill()
+    for cache in caches.FILLED:
+        info = cache.function.cache_info()
+        assert info.currsize == info.maxsize, cache.function
