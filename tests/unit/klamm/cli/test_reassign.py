@@ -25,6 +25,7 @@ from klamm.common.metadata.records import (
     PartitionChangeRecord,
     RemoveTopicRecord,
 )
+from klamm.common.protocol.messages.metadata import MetadataResponse
 from tests.deadline import DEADLINE_S, wait_until
 from tests.unit.broker.api.one_broker import ME, OneBroker, nodes, write_topic
 
@@ -198,6 +199,21 @@ async def test_the_list_says_why_a_move_is_stuck(
     else:
         assert row["stuck_reason"].startswith(reason)
         assert message == f"stuck-0 cannot finish moving: {row['stuck_reason']}\n"
+
+
+async def test_a_move_that_completes_while_it_is_listed_is_not_called_stuck(
+    broker: OneBroker, go: Command, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    assert (await go("orders --to 3,4 --no-wait"))[0] == 0
+    loop = asyncio.get_running_loop()
+    metadata = KafkaClient.metadata
+
+    async def metadata_after_the_end(client: KafkaClient) -> MetadataResponse:
+        await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(finish(broker, "orders"), loop))
+        return await metadata(client)
+
+    monkeypatch.setattr(KafkaClient, "metadata", metadata_after_the_end)
+    assert await go("--list") == (0, "", "No reassignments are in progress.\n")
 
 
 async def test_a_plan_that_cannot_finish_comes_with_a_warning(
