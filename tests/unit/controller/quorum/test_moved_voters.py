@@ -76,3 +76,18 @@ async def test_a_voter_with_a_shorter_log_moves_while_its_vote_is_needed(tmp_pat
         mover.reports_endpoint = True
         await mover.restart({**group.ports, mover.node_id: mover.port})
         assert await group.active(but=leader.node_id) is other
+
+
+@pytest.mark.slow
+async def test_all_voters_take_over_each_others_addresses(tmp_path: Path) -> None:
+    """Each one knows only outdated addresses, so every pre-vote reaches the wrong voter."""
+    async with members(tmp_path) as group:
+        await group.active()
+        await wait_until(lambda: all(member.machine.end for member in group.all))
+        await group.kill_all_but()
+        ports = [member.port for member in group.all]
+        for member, port in zip(group.all, (*ports[1:], ports[0]), strict=True):
+            member.port = port
+            member.reports_endpoint = True
+            await member.restart({**group.ports, member.node_id: port})
+        await group.active()
