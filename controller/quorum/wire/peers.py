@@ -212,6 +212,8 @@ class GrpcPeers:
         ]
         peer.tasks = [self._spawn(work(peer)) for work in (*works, self._log_unreachable)]
         if self._pings:
+            # While another node is at this address, there are several new connections a second.
+            peer.is_quiet = (node_id, address) in self._wrong
             peer.tasks.append(self._spawn(peer.keep_pinging(self._transport)))
 
     def unreachable(self) -> tuple[NodeId, ...]:
@@ -526,6 +528,8 @@ class _Peer:
         """True if pings failed or a call timed out, and the peer has not responded since."""
         self.has_pings = False
         """Whether the peer is currently answering pings."""
+        self.is_quiet = False
+        """Whether the next start of pings is left out of the log."""
         self.has_failed = False
         """Whether the last request has failed."""
         self.has_responded = False
@@ -677,7 +681,9 @@ class _Peer:
             self._stop_silence_watch()
 
     def _on_pings_began(self) -> None:
-        _log.info("pings began", peer=self.label)
+        if not self.is_quiet:
+            _log.info("pings began", peer=self.label)
+        self.is_quiet = False
         self.has_pings = True
         self.is_silent = False
         self._stop_silence_watch()

@@ -1,7 +1,9 @@
 """Controllers find a voter that is not at the address that they know."""
 
 import asyncio
+import logging
 import socket
+from collections.abc import Callable
 from pathlib import Path
 from uuid import UUID
 
@@ -13,8 +15,9 @@ from controller.raft.messages import VoteRequest
 from controller.raft.voters import ReplicaKey, Voter, VoterSet
 from klamm.common.ids import DirectoryId, Epoch, NodeId, Offset, OffsetAndEpoch
 from klamm.common.metadata.records import Endpoint
+from klamm.common.rpc.transport import Transport
 from tests.deadline import DEADLINE_MS, DEADLINE_S, wait_until
-from tests.unit.controller.quorum.nodes import members
+from tests.unit.controller.quorum.nodes import members, place
 
 NOBODY = Endpoint(name="CONTROLLER", host="127.0.0.1", port=1)
 LEADER = NodeId(2)
@@ -91,3 +94,40 @@ async def test_all_voters_take_over_each_others_addresses(tmp_path: Path) -> Non
             member.reports_endpoint = True
             await member.restart({**group.ports, member.node_id: port})
         await group.active()
+
+
+@pytest.mark.slow
+async def test_reconnecting_to_the_wrong_node_is_not_logged_each_time(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def ping_forever(
+        _transport: Transport, _address: str, _channel: object, on_connected: Callable[[], None]
+    ) -> None:
+        on_connected()
+        await asyncio.Event().wait()
+
+    monkeypatch.setattr(Transport, "wait_lost", ping_forever)
+    caplog.set_level(logging.INFO)
+    async with members(tmp_path) as group:
+        active = await group.active()
+        dead = NodeId(7)
+        me = ReplicaKey(node_id=NodeId(9), directory_id=DirectoryId(UUID(int=9)))
+        peers = GrpcPeers(me=me, cluster_id=active.node.cluster_id, request_timeout_ms=DEADLINE_MS)
+        peers.bind(lambda event: None)
+        peers.use(VoterSet((Voter(node_id=dead, endpoint=place(active.port)),)))
+        log_end = OffsetAndEpoch(Epoch(0), Offset(0))
+        request = VoteRequest(epoch=active.node.epoch, log_end=log_end, pre_vote=True)
+
+        async def be_refused() -> None:
+            before = peers._peers[dead]
+            peers.send(SendRequest(dead, request))
+            await wait_until(lambda: peers._peers[dead] is not before)
+
+        try:
+            for _ in range(3):
+                await wait_until(lambda: dead in peers.links().pinged)
+                await be_refused()
+        finally:
+            await peers.close()
+    began = [vars(row)["fields"] for row in caplog.records if row.message == "pings began"]
+    assert began.count({"peer": dead}) == 1
