@@ -48,9 +48,11 @@ async def download(
     snapshot_id: OffsetAndEpoch,
     clock: Clock | None = None,
     *,
-    on_chunk: Callable[[], None],
+    on_chunk: Callable[[int], None],
 ) -> SnapshotReader:
-    """Returns a reader that has read the whole snapshot. Calls `on_chunk` after each chunk.
+    """Returns a reader that has read the whole snapshot.
+
+    After each chunk, `on_chunk` is called with the number of bytes read so far.
 
     Raises:
         ConnectionLostError: The controller does not answer, or has deleted the snapshot.
@@ -84,7 +86,7 @@ async def download(
             position += len(answer.chunk)
             rest += answer.chunk
             await _read(reader, rest, snapshot_id)
-            on_chunk()
+            on_chunk(position)
             if position >= answer.size_bytes:
                 break
     finally:

@@ -250,4 +250,4 @@ async def test_the_follower_downloads_a_snapshot_if_the_log_begins_later(trouble
         assert it.loader.images == [image]
         assert it.loader.loaded == [image.provenance.offset]
         assert sum(len(controller.chunks) for controller in it.controllers) >= len(whole) // 1_000
-        assert it.follower.snapshot_chunk_count >= len(whole) // 1_000
+        assert it.follower.snapshot_progress_bytes == len(whole), "only new bytes are progress"
