@@ -22,6 +22,7 @@ from broker.api.declaration import (
 )
 from broker.api.group_refusals import confirming
 from broker.api.share_state import decide
+from broker.coordination.memory import PARTITION_BYTES
 from broker.coordination.refusals import FINAL_FOR_SHARE_STATE
 from broker.groups.assignors import Partition
 from broker.groups.share import ShareGroup
@@ -151,7 +152,14 @@ async def alter(
             else:
                 offsets[image.topic_id, asked.partition_index] = asked.start_offset
     _check_id(request.group_id)
-    services.groups.partitions.of(request.group_id).entry(request.group_id, ShareGroup)
+    coordinated = services.groups.partitions.of(request.group_id)
+    if request.group_id in coordinated.groups:
+        known = coordinated.find(request.group_id, ShareGroup).deliveries
+        added_count = sum(partition not in known for partition in offsets)
+    else:
+        added_count = max(1, len(offsets))  # The group is created even without offsets.
+    services.groups.take_memory(request.group_id, PARTITION_BYTES * added_count)
+    coordinated.entry(request.group_id, ShareGroup)
     await decide(services, request.group_id, ShareGroup.alter_offsets, offsets)
     return altering.AlterShareGroupOffsetsResponse(responses=responses)
 

@@ -24,7 +24,7 @@ from klamm.common.protocol.messages.offset_commit import (
 from klamm.common.telemetry import metrics
 from klamm.v1 import admin_pb2 as pb
 from tests.deadline import DEADLINE_S, wait_until
-from tests.unit.broker.api.asking import ask
+from tests.unit.broker.api.asking import ask, message
 from tests.unit.broker.api.one_broker import OneBroker
 from tests.unit.broker.groups import coordinator as groups
 from tests.unit.broker.transactions import steps
@@ -176,3 +176,17 @@ async def test_a_transaction_that_fills_its_record_can_be_ended(
     else:
         assert (await steps.end(one, producer, version=5)).error_code == ErrorCode.NONE
         await steps.in_state(one, "CompleteCommit")
+
+
+async def alter_share_offsets(one: OneBroker, group_id: str) -> ErrorCode:
+    key = ApiKey.ALTER_SHARE_GROUP_OFFSETS
+    topics = [{"topic_name": "t", "partitions": [{"partition_index": 0, "start_offset": 0}]}]
+    response = await ask(one, key, message(key, {"group_id": group_id, "topics": topics}))
+    return ErrorCode(response.error_code)
+
+
+async def test_altering_share_offsets_creates_no_groups_beyond_the_limit(one: OneBroker) -> None:
+    set_limit(one, MIB)
+    leftovers = await fill(lambda name: alter_share_offsets(one, name))
+    assert 85 < len(leftovers) < 100
+    assert await alter_share_offsets(one, leftovers[0]) is ErrorCode.NONE
