@@ -386,6 +386,13 @@ class ClassicGroup(Group[Member]):
         )
         return members + ENTRY_BYTES * len(self._pending)
 
+    def added_bytes(self, request: SyncGroupRequest) -> int:
+        """How much memory the assignments in this request would add."""
+        if self.state is not GroupState.COMPLETING or request.member_id != self.leader:
+            return 0
+        sent_bytes = sum(len(sent.assignment) for sent in request.assignments)
+        return max(0, sent_bytes - sum(len(member.assignment) for member in self.members.values()))
+
     def subscribed_among(self, topics: set[str]) -> set[str]:
         """Return those of `topics` that any member subscribes to, or all of them if a member has a
         subscription that cannot be parsed, or the subscriptions exceed ELEMENTS_READ_MAX."""

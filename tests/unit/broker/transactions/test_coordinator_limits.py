@@ -190,3 +190,22 @@ async def test_altering_share_offsets_creates_no_groups_beyond_the_limit(one: On
     leftovers = await fill(lambda name: alter_share_offsets(one, name))
     assert 85 < len(leftovers) < 100
     assert await alter_share_offsets(one, leftovers[0]) is ErrorCode.NONE
+
+
+async def test_assignments_cannot_grow_without_bound(one: OneBroker) -> None:
+    async def sync(group_id: str, size_bytes: int) -> ErrorCode:
+        joined = await groups.join(one, group_id=group_id, member_id=member_ids[group_id])
+        fields = {
+            "group_id": group_id,
+            "generation_id": joined.generation_id,
+            "member_id": joined.member_id,
+            "assignments": [{"member_id": joined.member_id, "assignment": bytes(size_bytes)}],
+        }
+        response = await ask(one, ApiKey.SYNC_GROUP, message(ApiKey.SYNC_GROUP, fields), 3)
+        return ErrorCode(response.error_code)
+
+    set_limit(one, MIB)
+    member_ids = {name: (await groups.join(one, group_id=name)).member_id for name in "abc"}
+    codes = [await sync(name, 1_000_000) for name in member_ids]
+    assert codes == [ErrorCode.NONE, ErrorCode.NONE, NO_ROOM]
+    assert await sync("a", 1_000_000) is ErrorCode.NONE, "a rebalance that adds nothing"
