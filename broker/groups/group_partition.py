@@ -305,6 +305,11 @@ class GroupPartition(CoordinatedPartition[Change]):
         changes = (*self._pending.of(group_id), *self._uncommitted.of(group_id))
         return [(change[0][1:], change[1]) for change in changes if change[1] is not None]
 
+    def pending_bytes(self, group_id: str) -> int:
+        """The estimated memory of the group's offsets in open transactions."""
+        pending = self._pending.of(group_id)
+        return sum(PARTITION_BYTES + len(offset.value.metadata) for offset in pending)
+
     def places(self, entry: GroupEntry) -> set[Place]:
         """Topics and partitions for which the group has an offset, or is about to have one."""
         return {place for place, _ in self._all_offsets(entry)}

@@ -209,3 +209,22 @@ async def test_assignments_cannot_grow_without_bound(one: OneBroker) -> None:
     codes = [await sync(name, 1_000_000) for name in member_ids]
     assert codes == [ErrorCode.NONE, ErrorCode.NONE, NO_ROOM]
     assert await sync("a", 1_000_000) is ErrorCode.NONE, "a rebalance that adds nothing"
+
+
+async def test_offsets_in_open_transactions_are_counted(one: OneBroker) -> None:
+    producer = await steps.begin(one)
+    partitions = [{"partition_index": 0, "committed_offset": 1, "committed_metadata": "m" * 4_000}]
+    fields = {
+        "transactional_id": steps.ID,
+        "group_id": "g",
+        "producer_id": producer.producer_id,
+        "producer_epoch": producer.epoch,
+        "topics": [{"name": "t", "partitions": partitions}],
+    }
+    response = await ask(
+        one, ApiKey.TXN_OFFSET_COMMIT, message(ApiKey.TXN_OFFSET_COMMIT, fields), 5
+    )
+    assert response.topics[0].partitions[0].error_code == ErrorCode.NONE
+    await one.groups.memory.count()
+    labels = {"coordinator": "group"}
+    assert (metrics.BROKER.get_sample_value("broker_coordinator_memory_bytes", labels) or 0) > 4_000
