@@ -132,10 +132,10 @@ class TransactionCoordinator:
         partition = self.partitions.of(transactional_id)
         entry = await partition.wait_until_changeable(transactional_id)
         has = frozenset() if entry.known is None else entry.known.partitions
-        self.memory.take(PARTITION_BYTES * len(partitions - has), Owner.EXISTING)
         now_ms = self._clock.wall_ms()
         async with partition.confirming_refusals():
             added = state.added(entry.known, producer, partitions, version, now_ms)
+        self.memory.take(PARTITION_BYTES * len(partitions - has), Owner.EXISTING)
         await partition.execute(entry, entry.change(added))
         return dict.fromkeys(partitions, ErrorCode.NONE)
 

@@ -228,3 +228,13 @@ async def test_offsets_in_open_transactions_are_counted(one: OneBroker) -> None:
     await one.groups.memory.count()
     labels = {"coordinator": "group"}
     assert (metrics.BROKER.get_sample_value("broker_coordinator_memory_bytes", labels) or 0) > 4_000
+
+
+async def test_rejected_partitions_take_no_memory(one: OneBroker) -> None:
+    await create_topic(one, "wide", 60)
+    set_limit(one, MIB)
+    fenced = await steps.begin(one)
+    await steps.begin(one)
+    for _ in range(75):
+        assert await steps.add(one, fenced, *range(60), topic="wide") is ErrorCode.PRODUCER_FENCED
+    assert await init_producer(one, "new") is ErrorCode.NONE
