@@ -198,7 +198,7 @@ class ClassicGroup(Group[Member]):
         member_id = request.member_id
         instance_id = request.group_instance_id
         is_new = not member_id or member_id in self._pending
-        if is_new:
+        if is_new and instance_id not in self.static:
             self._check_size(member_id, now)
         self._check_protocols(request)
         if not is_new:

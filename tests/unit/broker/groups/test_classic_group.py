@@ -465,3 +465,12 @@ def test_planted_bugs_are_found(
     plant(monkeypatch)
     with pytest.raises((AssertionError, ApiError, KeyError)):
         run_all(range(100))
+
+
+def test_a_static_member_returns_to_a_full_group() -> None:
+    it = RequestedGroup(size_max=1)
+    it.join("a", group_instance_id="a")
+    it.join("a restarted", group_instance_id="a")
+    it.join("b", group_instance_id="b")
+    assert it.told["a restarted"].error_code == ErrorCode.NONE
+    assert it.told["b"].error_code == ErrorCode.GROUP_MAX_SIZE_REACHED
