@@ -236,8 +236,9 @@ class ConsumerGroup(Group[MemberValue]):
         """Return those of `topics` that any member subscribes to, or all of them while a regular
         expression has yet to be matched, as after a load."""
         patterns = {member.subscribed_topic_regex for member in self.members.values()}
-        unmatched = patterns - {None} - self.patterns.matches(self._last.visible).keys()
-        if unmatched or self.patterns.is_pending:
+        patterns.discard(None)
+        unmatched = patterns - self.patterns.matches(self._last.visible).keys()
+        if unmatched or (patterns and self.patterns.is_pending):
             return topics
         return topics & self._subscribed_names()
 

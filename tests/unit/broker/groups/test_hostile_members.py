@@ -15,7 +15,7 @@ from tests.unit.broker.api.asking import ask, message
 from tests.unit.broker.api.costly_requests import TOPIC, prepare
 from tests.unit.broker.api.one_broker import OneBroker, write_topic
 from tests.unit.broker.api.worlds import TWO, partition_image
-from tests.unit.broker.groups.coordinator import commit, join
+from tests.unit.broker.groups.coordinator import commit, committed, join
 
 LONG_ID = "x" * 32_000
 
@@ -108,3 +108,16 @@ async def test_a_consumer_group_limits_the_topics_that_it_names(tmp_path: Path) 
             for number, own in enumerate(subscriptions)
         ]
     assert codes == [ErrorCode.NONE, ErrorCode.NONE, ErrorCode.INVALID_REQUEST, ErrorCode.NONE]
+
+
+async def test_offsets_expire_after_the_last_member_has_left_during_matching(
+    one: OneBroker, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("broker.groups.topic_patterns.STEPS_AT_ONCE", 1)
+    monkeypatch.setattr("broker.api.groups.MATCHING_MS_MAX", 0)
+    key = ApiKey.CONSUMER_GROUP_HEARTBEAT
+    assert await commit(one, 4, retention_time_ms=0) is ErrorCode.NONE
+    assert await join_by_heartbeat(one, key, subscribed_topic_regex="z.*") is ErrorCode.NONE
+    assert await join_by_heartbeat(one, key, member_epoch=-1) is ErrorCode.NONE
+    await one.groups.do_what_is_due()
+    assert (1, 5, "m") not in await committed(one)
