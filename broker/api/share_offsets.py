@@ -191,7 +191,9 @@ async def delete(
         else:
             answer.error_code = _NO_PARTITION
             answer.error_message = "There is no offset information to delete."
-    await decide(services, request.group_id, ShareGroup.forget, gone)
+    entry = coordinated.groups[request.group_id]
+    coordinated.write_tombstones(entry, group.forget(gone).records)
+    await coordinated.wait_until_committed(entry, None)
     return deleting.DeleteShareGroupOffsetsResponse(responses=responses)
 
 

@@ -372,6 +372,16 @@ class GroupPartition(CoordinatedPartition[Change]):
         if group.state is GroupState.EMPTY and not keeps_group and len(gone) == len(known):
             self._delete_group(entry)
 
+    def write_tombstones(self, entry: GroupEntry, tombstones: Iterable[GroupRecord]) -> None:
+        """Write and replay tombstones in small batches. A share group has one for each partition.
+
+        Raises:
+            ApiError: As for `write`, except that some of them may have been written.
+        """
+        for records in portions(tombstones, lambda row: row[0].group_id + row[0].member_id):
+            entry.end = self._log.append([*map(group_records.encode, records)])
+            self.replay_written(records)
+
     def _delete_group(self, entry: GroupEntry) -> None:
         """Write an empty group's tombstones, and drop its entry once they are committed.
 
@@ -379,10 +389,7 @@ class GroupPartition(CoordinatedPartition[Change]):
         must start from a new group, because that is what the next coordinator will load.
         """
         group = entry.group
-        tombstones = group.tombstones()  # A share group has one for each partition.
-        for records in portions(tombstones, lambda row: row[0].group_id + row[0].member_id):
-            entry.end = self._log.append([*map(group_records.encode, records)])
-            self.replay_written(records)
+        self.write_tombstones(entry, group.tombstones())
         end = entry.end
 
         def on_committed(code: ErrorCode) -> None:

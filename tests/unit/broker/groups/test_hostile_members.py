@@ -7,10 +7,12 @@ from typing import Any
 
 import pytest
 
+from broker.groups.share import ShareGroup
 from klamm.common.errors import ErrorCode
 from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.consumer_protocol import Subscription, encode_subscription
 from klamm.common.protocol.messages.join_group import JoinGroupRequestProtocol
+from tests.deadline import wait_until
 from tests.unit.broker.api.asking import ask, message
 from tests.unit.broker.api.costly_requests import TOPIC, prepare
 from tests.unit.broker.api.one_broker import OneBroker, write_topic
@@ -121,3 +123,22 @@ async def test_offsets_expire_after_the_last_member_has_left_during_matching(
     assert await join_by_heartbeat(one, key, member_epoch=-1) is ErrorCode.NONE
     await one.groups.do_what_is_due()
     assert (1, 5, "m") not in await committed(one)
+
+
+async def test_share_offsets_are_deleted_even_if_their_tombstones_need_several_batches(
+    one: OneBroker,
+) -> None:
+    async def change(key: ApiKey, **topic: Any) -> ErrorCode:
+        fields = {"group_id": LONG_ID, "topics": [{"topic_name": "wide", **topic}]}
+        return ErrorCode((await ask(one, key, message(key, fields))).error_code)
+
+    one.register(TWO, ("PLAINTEXT", 1))
+    partitions = (partition_image(number, leader=TWO, replicas=(TWO,)) for number in range(40))
+    write_topic(one, "wide", *partitions)
+    coordinators = one.groups.partitions
+    await wait_until(lambda: all(partition.loaded for partition in coordinators))
+    for number in range(40):
+        rows = [{"partition_index": number, "start_offset": 0}]
+        assert await change(ApiKey.ALTER_SHARE_GROUP_OFFSETS, partitions=rows) is ErrorCode.NONE
+    assert await change(ApiKey.DELETE_SHARE_GROUP_OFFSETS) is ErrorCode.NONE
+    assert not coordinators.of(LONG_ID).find(LONG_ID, ShareGroup).deliveries
