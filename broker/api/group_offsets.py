@@ -27,7 +27,7 @@ from broker.api.group_refusals import confirming
 from broker.coordination.record_writer import resolve
 from broker.coordination.refusals import NOT_A_MEMBER
 from broker.groups.classic import ClassicGroup
-from broker.groups.group_partition import GroupEntry, GroupPartition
+from broker.groups.group_partition import GroupEntry, GroupPartition, offsets_bytes
 from broker.groups.group_records import NO_EXPIRY, Committed, SeenTopic
 from broker.groups.share import ShareGroup
 from klamm.common.config.keys import LONG_MAX
@@ -177,7 +177,9 @@ def check_commit(
         is_old=is_old,
     )
     partition.check_topics(entry, offsets, services.image)
-    services.groups.take_memory(request.group_id, entry.added_bytes(offsets))
+    # Until a transaction ends, its offsets are kept beside the ones that they replace.
+    added_bytes = offsets_bytes(offsets.values()) if in_transaction else entry.added_bytes(offsets)
+    services.groups.take_memory(request.group_id, added_bytes)
     return partition
 
 

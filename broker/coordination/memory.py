@@ -28,8 +28,8 @@ from klamm.common.telemetry.logs import RateLimitedLogger, logger
 from klamm.common.turns import Turns
 
 LARGE_BYTES = 16 * 1024
-"""A request that adds more than this must leave half of the limit free, so that a few huge requests
-cannot crowd out thousands of ordinary ones."""
+"""A request that adds more than this must leave an eighth of the limit free, so that a few huge
+requests cannot crowd out thousands of ordinary ones. The alert fires before that matters."""
 
 ENTRY_BYTES = 1_000
 """The estimated size of a group, member or transactional id, excluding what its client sent."""
@@ -55,7 +55,8 @@ class Owner(Enum):
 class CoordinatorMemory:
     """An estimate of the memory that the state of one coordinator takes.
 
-    Requests increase the estimate. Deleted state and loaded state are noticed at the next count.
+    Requests increase the estimate. Deleted state, loaded state and the assignments that the
+    coordinator computes are noticed at the next count.
     """
 
     def __init__(
@@ -88,7 +89,7 @@ class CoordinatorMemory:
             return
         self._is_in_demand.set()
         limit_bytes = self._config.coordinator_memory_bytes
-        spare_bytes = limit_bytes // 2 if size_bytes > LARGE_BYTES else 0
+        spare_bytes = limit_bytes // 8 if size_bytes > LARGE_BYTES else 0
         if self._used_bytes + size_bytes + spare_bytes > owner.value * limit_bytes:
             why = (
                 f"the {self._coordinator} coordinator uses {self._used_bytes} bytes and has no "

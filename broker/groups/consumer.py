@@ -219,6 +219,7 @@ class ConsumerGroup(Group[MemberValue]):
             + len(member.client_id)
             + len(member_id)
             + len(member.instance_id or "")
+            + len(member.rack_id or "")
             + sum(len(topic) + PARTITION_BYTES for topic in member.subscribed_topic_names)
             + sum(len(protocol.metadata) for protocol in _protocols(member))
             + PARTITION_BYTES * len(self.current.get(member_id, JOINING).assigned)

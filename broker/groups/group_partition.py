@@ -69,6 +69,11 @@ Change = group_records.Change | TransactionalOffset | Marker
 """A change that is in the log."""
 
 
+def offsets_bytes(offsets: Iterable[Committed]) -> int:
+    """The estimated memory of these offsets; see `CoordinatorMemory`."""
+    return sum(PARTITION_BYTES + len(offset.metadata) for offset in offsets)
+
+
 @dataclass(slots=True, kw_only=True, eq=False)
 class GroupEntry(Entry):
     """A group with its committed offsets, and the timer for its next deadline."""
@@ -83,7 +88,7 @@ class GroupEntry(Entry):
     @property
     def size_bytes(self) -> int:
         """Estimated memory, see `CoordinatorMemory`."""
-        offsets = sum(PARTITION_BYTES + len(offset.metadata) for offset in self.offsets.values())
+        offsets = offsets_bytes(self.offsets.values())
         return ENTRY_BYTES + len(self.group.group_id) + self.group.size_bytes + offsets
 
     def added_bytes(self, offsets: Mapping[Place, Committed]) -> int:
@@ -307,8 +312,7 @@ class GroupPartition(CoordinatedPartition[Change]):
 
     def pending_bytes(self, group_id: str) -> int:
         """The estimated memory of the group's offsets in open transactions."""
-        pending = self._pending.of(group_id)
-        return sum(PARTITION_BYTES + len(offset.value.metadata) for offset in pending)
+        return offsets_bytes(offset.value for offset in self._pending.of(group_id))
 
     def places(self, entry: GroupEntry) -> set[Place]:
         """Topics and partitions for which the group has an offset, or is about to have one."""

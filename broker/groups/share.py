@@ -122,7 +122,10 @@ class ShareGroup(Group[ShareMemberValue]):
     def size_bytes(self) -> int:
         batches = sum(len(value.state_batches) for value in self.deliveries.values())
         return (len(self.deliveries) + batches) * PARTITION_BYTES + sum(
-            ENTRY_BYTES + len(member_id) + sum(map(len, member.subscribed_topic_names))
+            ENTRY_BYTES
+            + len(member_id)
+            + len(member.rack_id or "")
+            + sum(map(len, member.subscribed_topic_names))
             for member_id, member in self.members.items()
         )
 

@@ -205,10 +205,10 @@ async def test_assignments_cannot_grow_without_bound(one: OneBroker) -> None:
         return ErrorCode(response.error_code)
 
     set_limit(one, MIB)
-    member_ids = {name: (await groups.join(one, group_id=name)).member_id for name in "abc"}
-    codes = [await sync(name, 1_000_000) for name in member_ids]
-    assert codes == [ErrorCode.NONE, ErrorCode.NONE, NO_ROOM]
-    assert await sync("a", 1_000_000) is ErrorCode.NONE, "a rebalance that adds nothing"
+    member_ids = {name: (await groups.join(one, group_id=name)).member_id for name in "abcd"}
+    codes = [await sync(name, 900_000) for name in member_ids]
+    assert codes == [ErrorCode.NONE, ErrorCode.NONE, ErrorCode.NONE, NO_ROOM]
+    assert await sync("a", 900_000) is ErrorCode.NONE, "a rebalance that adds nothing"
 
 
 async def test_offsets_in_open_transactions_are_counted(one: OneBroker) -> None:
@@ -238,3 +238,32 @@ async def test_rejected_partitions_take_no_memory(one: OneBroker) -> None:
     for _ in range(75):
         assert await steps.add(one, fenced, *range(60), topic="wide") is ErrorCode.PRODUCER_FENCED
     assert await init_producer(one, "new") is ErrorCode.NONE
+
+
+@pytest.mark.parametrize("key", [ApiKey.CONSUMER_GROUP_HEARTBEAT, ApiKey.SHARE_GROUP_HEARTBEAT])
+async def test_small_heartbeats_cannot_grow_a_group_beyond_the_hard_bound(
+    one: OneBroker, key: ApiKey
+) -> None:
+    async def heartbeat(member_id: str, member_epoch: int, **fields: Any) -> Any:
+        if member_epoch == 0 and key is ApiKey.CONSUMER_GROUP_HEARTBEAT:
+            fields |= {"rebalance_timeout_ms": 60_000, "topic_partitions": []}
+        fields |= {"group_id": "g", "member_id": member_id, "member_epoch": member_epoch}
+        return await ask(one, key, message(key, fields))
+
+    absent = {"subscribed_topic_names": ["absent"]}
+    for number in range(110):
+        joined = await heartbeat(str(number), 0, rack_id=3 * PADDING, **absent)
+    set_limit(one, MIB)
+    await one.groups.memory.count()
+    member = (joined.member_id, joined.member_epoch)
+    assert (await heartbeat(*member, subscribed_topic_names=["t"])).error_code == NO_ROOM
+    assert (await heartbeat(*member, rack_id="other")).error_code == NO_ROOM
+    assert (await heartbeat(*member)).error_code == ErrorCode.NONE
+
+
+async def test_wide_groups_are_accepted_until_the_alert_has_fired(one: OneBroker) -> None:
+    set_limit(one, MIB)
+    for number in range(75):
+        assert await commit_offset(one, f"{number}-{PADDING}") is ErrorCode.NONE
+    large = [JoinGroupRequestProtocol(name="range", metadata=bytes(2 * memory.LARGE_BYTES))]
+    assert (await groups.join(one, protocols=large)).error_code == ErrorCode.NONE
