@@ -11,7 +11,13 @@ from enum import StrEnum
 from typing import TYPE_CHECKING
 
 from klamm.common.quorum.periodic_task import FAILOVER_TASKS
-from klamm.common.quorum.status import ControllerState, QuorumState, QuorumStatus, majority_of
+from klamm.common.quorum.status import (
+    ControllerState,
+    ControllerStatus,
+    QuorumState,
+    QuorumStatus,
+    majority_of,
+)
 
 if TYPE_CHECKING:  # Generated code takes a tenth of a second to import.
     from klamm.v1.metadata_pb2 import Broker, DescribeClusterResponse, Topic
@@ -97,6 +103,9 @@ class Tolerance:
     """None if unknown."""
     bring_back: tuple[str, ...] = ()
     """The names of the missing nodes that the other two answers do not mention."""
+    displaced_voters: tuple[int, ...] = ()
+    """The ids of the missing voters at whose addresses other controllers respond. They should be
+    removed, so they are not in `bring_back`."""
     fragile_topics: tuple[str, ...] = ()
     """The names of the topics that cannot spare a replica even when all are in sync. Listed only
     while no replica is out of sync, and only among the topics that were assessed."""
@@ -230,6 +239,8 @@ def _tolerance(
         if row.is_absent or row.state is ControllerState.LEADERLESS
     ]
     absent += _broker_names({row.broker_id for row in cluster.brokers} - active)
+    displaced = _displaced_voters(quorum)
+    mentioned = {*writes.bring_back, *(voter.name for voter in displaced)}
     if absent or 0 in (quorum.can_lose, brokers) or cluster.under_replicated_partition_count:
         severity = Severity.WARNING
     elif quorum.can_lose is None:
@@ -240,9 +251,17 @@ def _tolerance(
         severity=severity,
         controllers=quorum.can_lose,
         brokers=brokers,
-        bring_back=tuple(name for name in absent if name not in writes.bring_back),
+        bring_back=tuple(name for name in absent if name not in mentioned),
+        displaced_voters=tuple(voter.id for voter in displaced),
         fragile_topics=_fragile_topics(topics) if has_fragile_topics(cluster) else (),
     )
+
+
+def _displaced_voters(quorum: QuorumStatus) -> list[ControllerStatus]:
+    views = quorum.survey.views
+    advertised = {view.voters.get(view.id) for view in views}
+    taken = {view.address for view in views} | advertised
+    return [voter for voter in quorum.voters if voter.view is None and voter.address in taken]
 
 
 def _fragile_topics(topics: "Iterable[Topic]") -> tuple[str, ...]:

@@ -178,6 +178,9 @@ def _tolerance(health: Health) -> Iterator[str]:
         verb = "has" if len(fragile) == 1 else "have"
         yield f"But {names} {verb} no more replicas than min.insync.replicas."
     yield from _bring_back(health.tolerance.bring_back)
+    for voter_id in health.tolerance.displaced_voters:
+        yield f"Another controller has taken over the address of voter {voter_id}."
+        yield f"Unless that voter has moved, run `klamm quorum remove --id {voter_id}`."
 
 
 def _bring_back(names: Sequence[str]) -> Iterator[str]:

@@ -102,6 +102,7 @@ def test_a_broker_follows_a_new_controller_at_the_address_of_a_dead_voter(nodes:
     status = json.loads(nodes.run("status", "-o", "json", *nodes.where)[1])
     states = {controller["id"]: controller["state"] for controller in status["controllers"]}
     assert (states[2], states[4]) == ("unreachable", "standby")
+    assert status["verdict"]["tolerance"]["displaced_voters"] == [2]
     nodes.ask("quorum", "transfer", "--to", "4")
     nodes.ask("topics", "create", "while-both-vote")
     until((nodes.data(11) / "while-both-vote-0").exists, "the broker to get the first topic")

@@ -1,5 +1,6 @@
 """The three answers of `klamm status` and the console, with their severities and their words."""
 
+from dataclasses import replace
 from typing import Any
 
 import pytest
@@ -9,7 +10,7 @@ from klamm.admin_client.health import assess
 from klamm.common.quorum.status import combine
 from klamm.common.quorum.survey import OwnView, Survey
 from klamm.v1 import metadata_pb2 as pb
-from tests.unit.klamm.common.quorum.views import leader, leaderless
+from tests.unit.klamm.common.quorum.views import VOTERS, follower, leader, leaderless
 
 
 def cluster(*fenced: int, partition_count: int = 6, **counts: Any) -> pb.DescribeClusterResponse:
@@ -173,6 +174,14 @@ def test_a_failed_standby_is_a_warning() -> None:
     *_, tolerance = answers(HEALTHY, leader(1, hears=(2,)))
     assert tolerance.startswith("warning: It can lose only 1 broker.")
     assert tolerance.endswith("Bring back controller-3.")
+
+
+def test_a_voter_whose_address_is_reused_should_be_removed() -> None:
+    successor = replace(follower(4, leader_id=1), address=VOTERS[3])
+    *_, tolerance = answers(HEALTHY, leader(1, hears=(2,)), successor)
+    assert tolerance.startswith("warning")
+    assert tolerance.endswith("run `klamm quorum remove --id 3`.")
+    assert "Bring back" not in tolerance
 
 
 @pytest.mark.parametrize(
