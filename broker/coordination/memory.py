@@ -95,7 +95,11 @@ class CoordinatorMemory:
                 f"the {self._coordinator} coordinator uses {self._used_bytes} bytes and has no "
                 f"room for {size_bytes} more, with klamm.coordinator.memory.bytes={limit_bytes}"
             )
-            self._refusals.warning("a coordinator has reached its memory limit", reason=why)
+            self._refusals.warning(
+                "a coordinator has reached its memory limit; raise the limit, or remove unused "
+                "groups or transactional ids",
+                reason=why,
+            )
             raise ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, why)
         self._used_bytes += size_bytes
 
