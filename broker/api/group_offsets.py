@@ -23,7 +23,7 @@ from broker.api.declaration import (
     on_field,
     on_topic,
 )
-from broker.api.group_refusals import confirming
+from broker.api.group_refusals import confirm_read, confirming
 from broker.coordination.record_writer import resolve
 from broker.coordination.refusals import NOT_A_MEMBER
 from broker.groups.classic import ClassicGroup
@@ -233,12 +233,42 @@ def committed(
 
 def fetch_offsets(
     services: BrokerServices, context: RequestContext, request: OffsetFetchRequest
-) -> OffsetFetchResponse:
-    """Return committed offsets.
+) -> OffsetFetchResponse | Awaitable[OffsetFetchResponse]:
+    """Return committed offsets. An application resumes at stable offsets, so the coordinator
+    returns those only after it has confirmed that it has not been replaced.
 
     Raises:
         ApiError: The request's only group failed, in versions before 8.
     """
+    if request.require_stable:
+        return _confirm_and_fetch(services, context, request)
+    return _fetch(services, context, request)
+
+
+async def _confirm_and_fetch(
+    services: BrokerServices, context: RequestContext, request: OffsetFetchRequest
+) -> OffsetFetchResponse:
+    if context.api_version < BATCHED_GROUPS_VERSION:
+        await confirm_read(services, context, request.group_id)
+        return _fetch(services, context, request)
+    failed: dict[str, OffsetFetchResponseGroup] = {}
+
+    async def confirm_group(group_id: str) -> None:
+        try:
+            await confirm_read(services, context, group_id)
+        except ApiError as error:
+            failed[group_id] = OffsetFetchResponseGroup(group_id=group_id, error_code=error.code)
+
+    # Concurrently, so that the groups share records and timeouts.
+    await asyncio.gather(*(confirm_group(group.group_id) for group in request.groups))
+    response = _fetch(services, context, request)
+    response.groups = [failed.get(group.group_id, group) for group in response.groups]
+    return response
+
+
+def _fetch(
+    services: BrokerServices, context: RequestContext, request: OffsetFetchRequest
+) -> OffsetFetchResponse:
     if context.api_version >= BATCHED_GROUPS_VERSION:
         by_id = context.api_version >= TOPIC_IDS_VERSION
         return OffsetFetchResponse(

@@ -1,12 +1,13 @@
-"""Holds back a group coordinator's final errors until it has confirmed that it is still the
-coordinator. See `broker.coordination.refusals` for the rule."""
+"""Holds back a group coordinator's final errors and stable offsets until it has confirmed that it
+is still the coordinator. See `broker.coordination.refusals` for the rule."""
 
 from asyncio import Future
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Callable
 from typing import Any
 
 from broker.api.context import Answer, BrokerServices, Handler, RequestContext
 from broker.coordination.refusals import FINAL_FOR_GROUPS
+from broker.groups.group_partition import GroupPartition
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.protocol.results import error_finder
 
@@ -59,19 +60,49 @@ def confirming(handle: Handler, also_final: frozenset[ErrorCode] = frozenset()) 
 
 
 async def confirm(services: BrokerServices, context: RequestContext, group_id: str) -> None:
-    """Confirm that this broker coordinates the group. All pieces of a request share one attempt, or
-    a single request could cause thousands of writes or timeouts.
+    """Confirm that this broker coordinates the group, by committing a record.
 
     Raises:
         ApiError: As `LedPartitions.of` and `CoordinatedPartition.confirm`.
     """
     partition = services.groups.partitions.of(group_id)
+    await _once_per_request(context, partition, partition.confirm)
+
+
+async def confirm_read(services: BrokerServices, context: RequestContext, group_id: str) -> None:
+    """Confirm that this broker coordinates the group, with a lease or by committing a record.
+
+    A lease is requested only as a last resort, because it costs the controllers work and delays
+    leader changes.
+
+    Raises:
+        ApiError: As `confirm`, if there is neither proof.
+    """
+    replicas = services.replicas
+    partition = services.groups.partitions.of(group_id)
+
+    async def commit_or_acquire_lease() -> None:
+        try:
+            await partition.confirm()
+        except ApiError:
+            if not (partition.leads and await replicas.acquire_lease()):
+                raise
+
+    if partition.partition.has_followers and not replicas.has_lease():
+        await _once_per_request(context, partition, commit_or_acquire_lease)
+
+
+async def _once_per_request(
+    context: RequestContext, partition: GroupPartition, attempt: Callable[[], Awaitable[None]]
+) -> None:
+    """Let all pieces of a request share one attempt to confirm a partition, or a single request
+    could cause thousands of writes or timeouts. Raises the attempt's `ApiError`."""
     results = context.connection.confirmations
     if results is None:
         results = {}
     if partition not in results:
         try:
-            await partition.confirm()
+            await attempt()
         except ApiError as error:
             results[partition] = error
         else:

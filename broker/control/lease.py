@@ -8,10 +8,13 @@ time.
 - Without a session, it also waits, and accepts writes only while all in-sync replicas are still
   fetching from it.
 
-The broker requests a lease in its heartbeats, but only while producers use `acks=1`. It measures
-the lease from the moment it sent the heartbeat, so the lease expires on the broker before it does
-on the controller (`controller/active/failure_detector.py`). The times come from the system clock,
-so a lease expires even while the process is paused.
+A lease also proves that the broker's state is current, which two responses to consumers require
+(see `broker.coordination.refusals`).
+
+The broker requests a lease in its heartbeats, but only for a while after it has needed one. It
+measures the lease from the moment it sent the heartbeat, so the lease expires on the broker before
+it does on the controller (`controller/active/failure_detector.py`). The times come from the system
+clock, so a lease expires even while the process is paused.
 """
 
 from klamm.common.ids import Offset
@@ -63,7 +66,7 @@ class LeaderLease:
         self._session_end_ms = min(self._session_end_ms, now_ms + SESSION_GRACE_MS)
 
     def on_needed(self, now_ms: int) -> None:
-        """A producer has written with `acks=1`."""
+        """A request needs a lease, for example a write with `acks=1`."""
         self._wanted_until_ms = now_ms + LEASE_WANTED_MS
 
     def is_wanted(self, now_ms: int) -> bool:

@@ -88,7 +88,7 @@ LEASE_COPY_MS = 100
 """How long after a lease ends the followers have to copy what their leader acknowledged."""
 
 LEASE_WANTED_MS = 10_000
-"""A broker asks for a lease for this long after a write with `acks=1`. Each lease costs the
+"""A broker asks for a lease for this long after it last needed one. Each lease costs the
 controllers a round of messages among themselves."""
 
 SESSION_GRACE_MS = 500

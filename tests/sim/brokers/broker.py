@@ -298,6 +298,8 @@ class SimBroker:
             boot_id=str(self.machine),
             on_losses_reported=lambda: self._session().ready(),
             in_session=lambda: self.session is not None and self.session.in_session,
+            is_fenced=lambda: self.session is None or self.session.fenced,
+            has_lease=lambda: self.session is not None and self.session.has_lease,
             use_lease=lambda: self.session is not None and self.session.use_lease(),
         )
         replicas.fetch_sessions = SeededSessions(1_000, self._world.rng)

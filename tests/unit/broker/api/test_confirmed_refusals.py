@@ -1,23 +1,30 @@
-"""A coordinator sends a final error only after its followers have confirmed that it still leads."""
+"""A coordinator sends final errors and stable offsets only once it is sure that it still leads."""
 
 import asyncio
 from collections.abc import AsyncIterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 from broker.api.declaration import Role
 from broker.api.served import APIS
 from broker.groups.coordinator import OFFSETS_TOPIC
+from broker.replica import manager
 from broker.replica.partition import Partition
 from broker.replica.producer_state import ProducerEpoch
 from broker.transactions import transaction_partition
 from broker.transactions.coordinator import TRANSACTIONS_TOPIC
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import NodeId
-from klamm.common.metadata.records import PartitionChange, PartitionChangeRecord
+from klamm.common.metadata.records import (
+    ConfigRecord,
+    PartitionChange,
+    PartitionChangeRecord,
+    ResourceType,
+)
 from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.results import error_finder
 from klamm.v1 import admin_pb2 as pb
@@ -321,3 +328,98 @@ async def test_confirmations_leave_no_trace_in_the_next_coordinator(one: OneBrok
     listed = await ask(one, ApiKey.LIST_TRANSACTIONS, message(ApiKey.LIST_TRANSACTIONS, {}))
     assert {group.group_id for group in groups.groups} <= {"g"}
     assert [state.transactional_id for state in listed.transaction_states] == [steps.ID]
+
+
+STABLE_OFFSETS = (
+    Refusal(ApiKey.OFFSET_FETCH, ErrorCode.NONE, {"group_id": "g", "require_stable": True}, 7),
+    Refusal(
+        ApiKey.OFFSET_FETCH,
+        ErrorCode.NONE,
+        {"groups": [{"group_id": "g"}], "require_stable": True},
+    ),
+)
+
+
+@pytest.fixture
+def lease(one: OneBroker) -> Mock:
+    """Whether the broker holds a lease, which it does not at first. `use` records its requests."""
+    lease = Mock(return_value=False)
+    lease.use.side_effect = lambda: lease.return_value
+    one.replicas.has_lease = lease
+    one.replicas.use_lease = lease.use
+    return lease
+
+
+def shrink_isr_below_minimum(one: OneBroker) -> None:
+    topic = one.metadata.image.topics.named(OFFSETS_TOPIC)
+    assert topic is not None
+    change = PartitionChange(partition=0, replicas=(ME, FOLLOWER), isr=(ME,))
+    one.metadata.write(PartitionChangeRecord(topic_id=topic.topic_id, changes=(change,)))
+    one.metadata.write(
+        ConfigRecord(
+            resource_type=ResourceType.TOPIC,
+            resource_name=OFFSETS_TOPIC,
+            key="min.insync.replicas",
+            value="2",
+        )
+    )
+
+
+@pytest.mark.parametrize("fetch", STABLE_OFFSETS, ids=["version 7", "latest version"])
+async def test_only_a_coordinator_that_still_leads_returns_stable_offsets(
+    one: OneBroker, lease: Mock, fetch: Refusal
+) -> None:
+    change_partitions(one, leader=ME)
+    before = records_written(one)
+    asking = await until_waiting(one, fetch)
+    await follow(one, OFFSETS_TOPIC)
+    assert await asking == set()
+    assert records_written(one) == before + 1
+
+    asking = await until_waiting(one, fetch)
+    change_partitions(one, leader=FOLLOWER)
+    assert await asking == {ErrorCode.NOT_COORDINATOR}
+    lease.use.assert_not_called()
+
+
+async def test_offsets_that_need_no_confirmation(one: OneBroker, lease: Mock) -> None:
+    stable = STABLE_OFFSETS[0]
+    before = records_written(one)
+    assert await errors(one, stable) == set(), "the partition has one replica"
+    change_partitions(one, leader=ME)
+    assert await errors(one, replace(stable, fields={"group_id": "g"})) == set()
+    lease.return_value = True
+    assert await errors(one, stable) == set()
+    assert records_written(one) == before
+    lease.use.assert_not_called()
+
+
+@pytest.mark.parametrize("fetch", STABLE_OFFSETS, ids=["version 7", "latest version"])
+async def test_a_coordinator_that_cannot_commit_asks_for_a_lease(
+    one: OneBroker, lease: Mock, fetch: Refusal, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    shrink_isr_below_minimum(one)
+    monkeypatch.setattr(manager, "LEASE_MS", 1)
+    assert await errors(one, fetch) == {ErrorCode.COORDINATOR_NOT_AVAILABLE}
+
+    monkeypatch.setattr(manager, "LEASE_MS", 3_600_000)
+    lease.use.reset_mock()
+    asking = asyncio.create_task(errors(one, fetch))
+    await wait_until(lambda: lease.use.called)
+    lease.return_value = True
+    one.replicas.on_lease()
+    assert await asking == set()
+
+
+async def test_a_replaced_coordinator_does_not_return_a_share_groups_state(one: OneBroker) -> None:
+    topic_id = one.metadata.image.topics.by_name["t"]
+    offsets = {"group_id": "s", "topics": [{"topic_name": "t", "partitions": [{}]}]}
+    alter = Refusal(ApiKey.ALTER_SHARE_GROUP_OFFSETS, ErrorCode.NONE, offsets)
+    assert await errors(one, alter) == set()
+    state = {"group_id": "s", "topics": [{"topic_id": topic_id, "partitions": [{}]}]}
+    read = Refusal(ApiKey.READ_SHARE_GROUP_STATE, ErrorCode.NONE, state)
+    assert await errors(one, read) == set()
+    change_partitions(one, leader=ME)
+    asking = await until_waiting(one, read)
+    change_partitions(one, leader=FOLLOWER)
+    assert await asking == {ErrorCode.NOT_COORDINATOR}

@@ -10,6 +10,7 @@ from broker.replica.partition import FOLLOWED_MS
 from klamm.common.errors import ErrorCode
 from klamm.common.protocol.messages.fetch import FetchResponse, PartitionData
 from klamm.common.protocol.messages.produce import ProduceResponse
+from tests.deadline import DEADLINE_S
 from tests.unit.broker.api.produce_and_fetch import (
     fetch_from,
     fetched_row,
@@ -109,8 +110,52 @@ async def test_a_consumer_ahead_of_the_log_keeps_its_position(cut_off: Replicas)
     ahead = await last_row(cut_off, 1)
     assert ahead.error_code == ErrorCode.NOT_LEADER_OR_FOLLOWER
     assert ahead.current_leader is None
-    cut_off.in_session = True
+    cut_off.in_session = cut_off.has_lease = True
     assert fetched_row(fetch_from(cut_off, 1)).error_code == ErrorCode.OFFSET_OUT_OF_RANGE
+
+
+@pytest.fixture
+async def woken(cut_off: Replicas) -> Replicas:
+    """It has just woken from a freeze. Its lease has expired, but nothing else looks wrong."""
+    cut_off.in_session = True
+    for node_id in (TWO, THREE):
+        follow(cut_off, node_id, 0)
+    return cut_off
+
+
+@pytest.mark.parametrize("is_fenced", [False, True])
+async def test_a_leader_without_a_lease_does_not_reset_a_consumer(
+    woken: Replicas, is_fenced: bool
+) -> None:
+    woken.is_fenced = is_fenced
+    woken.in_session = not is_fenced
+    ahead = fetched_row(await fetch_from(woken, 1, wait_ms=1))
+    assert ahead.error_code == ErrorCode.NOT_LEADER_OR_FOLLOWER
+    assert ahead.current_leader is None
+
+
+@pytest.mark.parametrize("min_bytes", [1, 1_000])
+async def test_a_wrong_offset_is_reset_as_soon_as_the_lease_arrives(
+    woken: Replicas, min_bytes: int
+) -> None:
+    waiting = fetch_from(woken, 1, min_bytes=min_bytes)
+    assert not waiting.done()
+    woken.has_lease = True
+    woken.manager.on_lease()
+    async with asyncio.timeout(DEADLINE_S):
+        assert fetched_row(await waiting).error_code == ErrorCode.OFFSET_OUT_OF_RANGE
+
+
+async def test_a_wrong_offset_is_reset_without_a_quorum(woken: Replicas) -> None:
+    woken.in_session = False
+    assert fetched_row(fetch_from(woken, 1)).error_code == ErrorCode.OFFSET_OUT_OF_RANGE
+
+
+async def test_other_fetches_need_no_lease(woken: Replicas) -> None:
+    assert not fetched_row(fetch_from(woken, 0, wait_ms=0)).error_code
+    assert fetched_row(fetch_from(woken, -1)).error_code == ErrorCode.OFFSET_OUT_OF_RANGE
+    woken.publish(partition_image(replicas=(ME,), isr=(ME,), partition_epoch=2))
+    assert fetched_row(fetch_from(woken, 1)).error_code == ErrorCode.OFFSET_OUT_OF_RANGE
 
 
 def test_a_leader_that_is_alone_in_the_isr_serves_without_contact(cut_off: Replicas) -> None:

@@ -128,6 +128,7 @@ class Replicas:
         self.config = BrokerConfig.for_tests(**keys)
         self.broker_epoch = EPOCHS[ME]
         self.in_session = self.has_lease = True
+        self.is_fenced = False
         self.times_ready = 0
         """How often the broker would have asked to be unfenced."""
         self.manager = ReplicaManager(
@@ -141,6 +142,8 @@ class Replicas:
             boot_id=boot_id,
             on_losses_reported=self._on_losses_reported,
             in_session=lambda: self.in_session,
+            is_fenced=lambda: self.is_fenced,
+            has_lease=lambda: self.has_lease,
             use_lease=lambda: self.has_lease,
         )
         self.image = MetadataImage(brokers=Map({epoch: broker(epoch) for epoch in EPOCHS}))
