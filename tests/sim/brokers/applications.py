@@ -52,6 +52,10 @@ THINKS_S_MAX = 0.02
 """Maximum pause between two transactions; so short that one may begin while the last is being
 completed."""
 
+REBALANCES = 0.5
+"""Share of the commits after which an application fetches its committed offset, as after a
+rebalance. After an abort, it always does."""
+
 STEADY_PAUSE_S_MAX = 2.5
 """Maximum pause between two transactions of `SteadyCommitter`; long enough for a failover."""
 
@@ -170,6 +174,10 @@ class Application(Transactional):
         self._index = index
         self._version = version
         """Transaction version; see KIP-890."""
+        self._offset_reader = Transactional(scenario.world)
+        """The consumer's connection to the group coordinator. It has a longer timeout, so it may
+        still be waiting for a frozen broker when the producer has moved on."""
+        self._offset_reader.is_patient = True
 
     async def run(self, number: int) -> None:
         """Run instance `number` of the application. Only the last one goes on after it was
@@ -208,9 +216,12 @@ class Application(Transactional):
             if self._version >= 2:
                 life = _Life(name, went_on)
             self.commits += is_commit
-            if is_commit:
+            if is_commit and rng.random() >= REBALANCES:
                 position = end
                 waiting = waiting[len(records) :]
+            else:
+                position = await self._position()
+                waiting = []
             await asyncio.sleep(rng.uniform(0, THINKS_S_MAX))
 
     async def _transact(
@@ -270,11 +281,14 @@ class Application(Transactional):
         await self.send_offset(life.name, producer, self.name, row, version)
 
     async def _position(self) -> int:
+        """Move the consumer to the group's committed offset, and return that."""
         topics = [OffsetFetchRequestTopics(name=IN, partition_indexes=[self._index])]
         groups = [OffsetFetchRequestGroup(group_id=self.name, topics=topics)]
         request = OffsetFetchRequest(groups=groups, require_stable=True)
         key = ApiKey.OFFSET_FETCH
-        answer = await self.coordinate(OFFSETS_TOPIC, self.name, key, 8, request, _of_fetched)
+        answer = await self._offset_reader.coordinate(
+            OFFSETS_TOPIC, self.name, key, 8, request, _of_fetched
+        )
         (found,) = answer.groups[0].topics[0].partitions
         offset = max(0, int(found.committed_offset))
         self.begin_at(IN, self._index, offset, found.committed_leader_epoch)

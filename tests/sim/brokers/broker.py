@@ -8,6 +8,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from enum import Enum, auto
 from functools import partial
+from math import inf
 from pathlib import Path
 from random import Random
 from typing import TYPE_CHECKING, Any
@@ -56,6 +57,8 @@ DATA = Path("/data")
 CLUSTER_ID = "simulated"
 HEARS_S = 0.001, 0.03
 """The shortest and the longest time between two looks at the metadata log."""
+FROZEN_S = 1.0
+"""A look that takes longer was interrupted by a freeze, and has timed out."""
 
 IN_TURNS = 0.3
 BETWEEN_STEPS_S_MAX = 0.005
@@ -137,6 +140,8 @@ class SimBroker:
         """Whether the broker's process is running."""
         self.has_power = True
         self.hears_metadata = True
+        self.cut_off_at_s = -inf
+        """When it last decided something while it knew that it had lost the controllers."""
         self.obstacle = Obstacle.NONE
         """That of the last start."""
         self.exit_reason = ""
@@ -297,7 +302,7 @@ class SimBroker:
             connect=self._connect,
             boot_id=str(self.machine),
             on_losses_reported=lambda: self._session().ready(),
-            in_session=lambda: self.session is not None and self.session.in_session,
+            in_session=self._is_in_session,
             is_fenced=lambda: self.session is None or self.session.fenced,
             has_lease=lambda: self.session is not None and self.session.has_lease,
             use_lease=lambda: self.session is not None and self.session.use_lease(),
@@ -325,6 +330,12 @@ class SimBroker:
     async def _start_again(self) -> None:
         if not self.is_up:
             self.start()
+
+    def _is_in_session(self) -> bool:
+        session = self.session
+        if session is not None and not session.in_session and not session.fenced:
+            self.cut_off_at_s = self._world.loop.time()
+        return session is not None and session.in_session
 
     def _session(self) -> SimSession:
         assert self.session is not None, "the logs are loaded"
@@ -473,7 +484,10 @@ class SimBroker:
         session = self._session()
         reader = LogReader(world.controllers, world.rng)
         while True:
+            asked_s = world.loop.time()
             await asyncio.sleep(world.rng.uniform(*HEARS_S))
+            if world.loop.time() - asked_s > FROZEN_S:
+                continue  # It asks again, and meanwhile answers the requests that have waited.
             if self._must_publish_again:
                 self._must_publish_again = False
                 await self._publish(replicas, MetadataDelta(self.image))

@@ -29,7 +29,11 @@ from klamm.common.log.verify import find_damage
 from klamm.common.metadata.records import ResourceType
 from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic
-from klamm.common.protocol.messages.list_offsets import ListOffsetsPartition
+from klamm.common.protocol.messages.list_offsets import (
+    ListOffsetsPartition,
+    ListOffsetsRequest,
+    ListOffsetsTopic,
+)
 from klamm.common.protocol.messages.offset_for_leader_epoch import (
     OffsetForLeaderEpochRequest,
     OffsetForLeaderPartition,
@@ -144,6 +148,8 @@ class Client:
         self.rack = ""
         """If it is set, the client reads from the follower that leaders name (KIP-392)."""
         self.reads_nearby = 0
+        self.is_patient = False
+        """Whether it waits for a frozen broker to wake up; see `Connection.is_patient`."""
         self.leader_epoch: int = NO_EPOCH
         """The one in which the last request was sent, as far as the client knew."""
         self._server = NO_NODE
@@ -208,8 +214,13 @@ class Client:
 
     async def _ask_once(self, server: NodeId, key: ApiKey, version: int, message: object) -> Any:
         if isinstance(message, FetchRequest):
-            return await self._fetches.ask(server, version, message, REQUEST_S)
-        return await self.world.network.ask(CLIENTS, server, key, version, message, REQUEST_S)
+            return await self._fetches.ask(
+                server, version, message, REQUEST_S, is_patient=self.is_patient
+            )
+        connection = Connection(server, is_patient=self.is_patient)
+        return await self.world.network.ask_on(
+            CLIENTS, connection, key, version, message, REQUEST_S
+        )
 
     def _leader(self, topic: str, index: int) -> tuple[int, NodeId]:
         """The leader epoch of the partition and its leader, or -1, according to the metadata of a
@@ -360,6 +371,15 @@ class Client:
             # A bit has flipped since they were read first. Brokers find it later.
             await asyncio.sleep(self.world.rng.uniform(*AGAIN_S))
 
+    async def end_offset(self, topic: str, index: int) -> int:
+        """The high watermark, by ListOffsets."""
+        row = ListOffsetsPartition(partition_index=index, timestamp=-1)
+        topics = [ListOffsetsTopic(name=topic, partitions=[row])]
+        request = ListOffsetsRequest(replica_id=-1, topics=topics)
+        key = ApiKey.LIST_OFFSETS
+        answer = await self.settle(topic, index, key, 5, request, _of_partitions, row)
+        return int(answer.topics[0].partitions[0].offset)
+
     def _are_intact(self, topic: str, records: bytes, start: Offset) -> bool:
         """More than clients do: no checksum covers offsets. Only compaction leaves gaps."""
         config = self.world.controllers.image.config(ResourceType.TOPIC, topic)
@@ -398,7 +418,7 @@ class Client:
         topics = [OffsetForLeaderTopic(topic=topic, partitions=[row])]
         request = OffsetForLeaderEpochRequest(replica_id=-1, topics=topics)
         key = _EPOCHS
-        answer = await self.settle(topic, index, key, 4, request, _of_epochs, row)
+        answer = await self.settle(topic, index, key, 4, request, _of_partitions, row)
         end = answer.topics[0].partitions[0]
         assert end.end_offset >= offset, (
             f"{topic}-{index} was read up to {offset} in epoch {last.leader_epoch}, and the leader "
@@ -431,7 +451,7 @@ def _of_produce(answer: Any) -> Iterable[int]:
     return (row.error_code for topic in answer.responses for row in topic.partition_responses)
 
 
-def _of_epochs(answer: Any) -> Iterable[int]:
+def _of_partitions(answer: Any) -> Iterable[int]:
     return (row.error_code for topic in answer.topics for row in topic.partitions)
 
 

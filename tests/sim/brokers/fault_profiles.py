@@ -40,6 +40,12 @@ OPERATIONS_MAX = 100
 """The most file operations after which `_end_soon` takes effect."""
 STALLS = 0.0, 0.05, 0.3
 """Possible shares of the work in threads that stalls on a slow disk."""
+FREEZE_S = 5.0, 10.0
+"""The shortest and the longest freeze. Impatient clients move to the new leaders meanwhile."""
+MILD_RUNS = 0.25
+MILD_KINDS = "freeze", "freeze", "move"
+"""In a profile with freezes, this share of the runs has only these faults. A frozen broker's state
+becomes stale only if the others make progress, which they rarely do under the full mixture."""
 
 
 def _batches(data: bytes) -> list[range]:
@@ -93,9 +99,11 @@ class Faults(FaultProfile):
         self._paused: list[str] = []
         self._damaged = self.world.rng.choice(BROKERS)
         """Only this broker's disk is damaged: if two were, both might lose the same record."""
+        is_mild = "freeze" in self.KINDS and self.world.rng.random() < MILD_RUNS
+        self._kinds = MILD_KINDS if is_mild else self.KINDS
 
     def shake(self) -> None:
-        getattr(self, f"_{self.world.rng.choice(self.KINDS)}")()
+        getattr(self, f"_{self.world.rng.choice(self._kinds)}")()
 
     def heal(self) -> None:
         self._resume()
@@ -268,6 +276,17 @@ class Faults(FaultProfile):
         victim = self.world.brokers[self._victim()]
         if victim.is_up:
             self._pause_this(victim.process)
+
+    def _freeze(self) -> None:
+        """A broker is paused for long enough to be replaced, and then wakes up by itself."""
+        world = self.world
+        victim = world.brokers[self._victim()]
+        is_any_paused = any(
+            world.loop.is_paused(broker.process) for broker in world.brokers.values()
+        )
+        if victim.is_up and not is_any_paused:
+            self._pause_this(victim.process)
+            world.loop.call_later(world.rng.uniform(*FREEZE_S), world.loop.resume, victim.process)
 
     def _pause_this(self, incarnation: str) -> None:
         self.world.loop.pause(incarnation)
@@ -639,7 +658,7 @@ class ApplicationFaults(Faults):
     """As Faults; in addition, applications are started a second time, and coordinators are
     replaced while clients still reach them."""
 
-    KINDS: tuple[str, ...] = (*Faults.KINDS, "begin_again", *("isolate_coordinator",) * 3)
+    KINDS: tuple[str, ...] = (*Faults.KINDS, "begin_again", "freeze", *("isolate_coordinator",) * 3)
 
     def __init__(self, scenario: Scenario) -> None:
         super().__init__(scenario)
@@ -683,7 +702,7 @@ class ApplicationFaults(Faults):
 class GroupFaults(Faults):
     """As Faults; in addition, members of groups are killed, paused and replaced."""
 
-    KINDS = (*Faults.KINDS, *("begin_again", "kill_member", "pause_member", "resume") * 3)
+    KINDS = (*Faults.KINDS, "freeze", *("begin_again", "kill_member", "pause_member", "resume") * 3)
 
     def __init__(self, scenario: Scenario) -> None:
         super().__init__(scenario)

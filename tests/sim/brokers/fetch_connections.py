@@ -45,7 +45,13 @@ class FetchConnections:
         self._open: dict[tuple[NodeId, str, int], _Open] = {}
 
     async def ask(
-        self, broker: NodeId, version: int, request: FetchRequest, timeout_s: float
+        self,
+        broker: NodeId,
+        version: int,
+        request: FetchRequest,
+        timeout_s: float,
+        *,
+        is_patient: bool,
     ) -> FetchResponse:
         """As `Network.ask`, for a request with one partition."""
         (topic,) = request.topics
@@ -56,7 +62,7 @@ class FetchConnections:
             known = _Open(incarnation)
         request.session_id = known.session_id
         request.session_epoch = known.session_epoch if self._asks_for_sessions else FINAL_EPOCH
-        connection = Connection(broker, client=known.client)
+        connection = Connection(broker, client=known.client, is_patient=is_patient)
         response: FetchResponse = await self._network.ask_on(
             CLIENTS, connection, ApiKey.FETCH, version, request, timeout_s
         )

@@ -7,6 +7,7 @@ from broker.coordination.record_writer import Outcome
 from broker.groups.classic import ClassicGroup
 from broker.groups.consumer import ConsumerGroup
 from broker.groups.group_partition import GroupPartition
+from broker.replica.partition import Partition
 from klamm.common.errors import ErrorCode
 from tests.sim.planting import Mutant, Patch
 
@@ -50,6 +51,12 @@ GROUPS = "groups"
 CROWDS = "crowds"
 
 MUTANTS = (
+    Mutant(
+        "woken leader resets consumers",
+        "a leader sends OFFSET_OUT_OF_RANGE until it suspects that it was replaced",
+        _patch(Partition, "_check_log_end_is_current", Partition._check_still_leader),
+        GROUPS,
+    ),
     Mutant(
         "partitions with two owners",
         "a partition is assigned before its owner has given it up (KIP-848)",

@@ -3,18 +3,21 @@
 classic    JoinGroup, SyncGroup, Heartbeat; one member assigns the partitions
 modern     ConsumerGroupHeartbeat; the coordinator assigns them (KIP-848)
 
-Now and then, a member changes its preferred assignor and its subscription.
+Now and then, a member changes its preferred assignor and its subscription. After
+OFFSET_OUT_OF_RANGE, it continues at the end of the log, as with `auto.offset.reset=latest`.
 """
 
 import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Iterable, Sequence
+from math import inf
 from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple
 from uuid import UUID
 
 from broker.groups.assignors import ASSIGNORS
 from broker.groups.coordinator import OFFSETS_TOPIC
 from klamm.common.errors import ErrorCode
+from klamm.common.ids import NO_EPOCH
 from klamm.common.protocol import consumer_protocol
 from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.messages.consumer_group_heartbeat import (
@@ -70,6 +73,8 @@ class Progress:
         self.processed: list[set[bytes]] = [set() for _ in range(partitions)]
         self.committed = [Committed(0, 0)] * partitions
         """For each partition, the last commit that was acknowledged."""
+        self.reset_to = [inf] * partitions
+        """For each partition, the lowest offset to which a member has reset its position."""
         self._turns = 0
         self._owners: dict[tuple[int, int], str] = {}
         """The owner of each partition in each generation."""
@@ -96,6 +101,14 @@ class Progress:
         )
         self.committed[partition] = max(self.committed[partition], now)
 
+    def on_reset(self, partition: int, position: int, new_position: int) -> None:
+        """A member has reset its position for a reason that the guarantees allow. The group no
+        longer owes the records that it skips, and its committed offset may decrease."""
+        self.processed[partition].update(
+            b"%d" % skipped for skipped in range(position, new_position)
+        )
+        self.reset_to[partition] = min(self.reset_to[partition], new_position)
+
 
 class Member(Transactional, ABC):
     """What members do with their partitions in both protocols."""
@@ -116,6 +129,7 @@ class Member(Transactional, ABC):
         self._turn: dict[int, int] = {}
         self._offsets: dict[int, int] = {}
         """The next offset to read in each assigned partition."""
+        self.is_patient = world.rng.random() < 0.5
         self.choose_preferences()
 
     def choose_preferences(self) -> None:
@@ -187,20 +201,47 @@ class Member(Transactional, ABC):
         )
         for row in answer.groups[0].topics[0].partitions:
             at = max(0, row.committed_offset)
-            known = before[row.partition_index].offset
+            reset_to = self.progress.reset_to[row.partition_index]
+            known = min(before[row.partition_index].offset, reset_to)
             assert at >= known, f"{self.group}: {known} was committed, and it begins at {at}"
             self._offsets[row.partition_index] = at
-            self.begin_at(IN, row.partition_index, at, row.committed_leader_epoch)
+            # The committed leader epoch would keep a member from ever waiting for an old leader.
+            epoch = NO_EPOCH if self.is_patient else row.committed_leader_epoch
+            self.begin_at(IN, row.partition_index, at, epoch)
 
     async def _process(self) -> None:
         for offset in sorted(self._offsets):
-            found, end = await self.read(IN, offset, self._offsets[offset], wait_ms=20)
+            asked_s = self.world.loop.time()
+            try:
+                found, end = await self.read(IN, offset, self._offsets[offset], wait_ms=20)
+            except RefusedError as error:
+                if error.code is not ErrorCode.OFFSET_OUT_OF_RANGE:
+                    raise
+                await self._reset_position(offset, asked_s)
+                continue
             for record in found:
                 self.progress.processed[offset].add(record.value)
             if end > self._offsets[offset]:
                 await self._commit(offset, end)
                 self._offsets[offset] = end
         await asyncio.sleep(self.world.rng.uniform(0, 0.05))
+
+    async def _reset_position(self, partition: int, asked_s: float) -> None:
+        """Handle OFFSET_OUT_OF_RANGE for a fetch that was first sent at `asked_s`.
+
+        No record is deleted or lost here, so the position was valid. Only a replaced leader that
+        cannot reach the controllers is allowed to reject it.
+        """
+        position = self._offsets[partition]
+        broker = self.world.brokers[self._server]
+        assert broker.cut_off_at_s >= asked_s, (
+            f"{self.group}: broker {broker.id} made a member drop its valid position {position} "
+            f"in partition {partition}"
+        )
+        end = await self.end_offset(IN, partition)
+        self.progress.on_reset(partition, position, end)
+        self._offsets[partition] = end
+        self.begin_at(IN, partition, end, NO_EPOCH)
 
     async def _commit(self, partition: int, offset: int) -> None:
         before = self.progress.committed[partition]

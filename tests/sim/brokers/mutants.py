@@ -10,6 +10,7 @@ from dataclasses import replace
 from typing import Any
 from unittest import mock
 
+from broker.api import group_offsets
 from broker.coordination.coordinated_partition import CoordinatedPartition
 from broker.coordination.led_partitions import LedPartitions
 from broker.coordination.record_writer import Outcome, RecordWriter
@@ -139,7 +140,7 @@ def _replayed_late(
     self._log.on_committed(end_offset, lambda code: self.replay(changes))
 
 
-async def _without_asking(self: CoordinatedPartition[Any]) -> None:
+async def _without_asking(*_: object) -> None:
     """Takes itself for the coordinator."""
 
 
@@ -248,6 +249,11 @@ MUTANTS = (
         "a coordinator sends fatal errors until it suspects that it was replaced",
         _patch(CoordinatedPartition, "confirm", _without_asking),
         "old coordinators",
+    ),
+    Mutant(
+        "woken coordinator rewinds offsets",
+        "a coordinator returns stable offsets until it suspects that it was replaced",
+        _patch(group_offsets, "confirm_read", _without_asking),
     ),
     Mutant(
         "markers are compacted away",

@@ -35,6 +35,9 @@ UNFENCED_UNTIL = {ApiKey.END_TXN: 5, ApiKey.TXN_OFFSET_COMMIT: 5, ApiKey.OFFSET_
 """Before these versions, nothing tells a broker that a request is older than the client's latest,
 so these never straggle: they would end the next transaction, or set an offset back."""
 
+PATIENCE_S = 30.0
+"""How long a patient client waits for a frozen broker: the default timeout of the Java client."""
+
 BUNCH_S = 0.001
 BUNCHED = 0.5
 """Share of messages whose delivery is rounded up to a multiple of `BUNCH_S`, so that several arrive
@@ -67,6 +70,9 @@ class Connection:
     arrives_s: float = 0.0
     """When the latest request arrives."""
     is_broken: bool = False
+    is_patient: bool = False
+    """A request's timeout does not start while its receiver is frozen. This models a client with a
+    long timeout, without making it wait that long for each lost message."""
     client: Client = field(default_factory=lambda: Client("client", 0, "PLAINTEXT", {}))
     """What the broker knows of this connection, such as the appends that wait."""
 
@@ -191,6 +197,8 @@ class Network:
         if is_lost and version >= UNFENCED_UNTIL.get(key, 0) and self._rng.random() < STRAGGLES:
             connection.reaches(server.incarnation)
             self._retransmit(sender, connection, deliver, RETRANSMIT_S)
+        if connection.is_patient:
+            await self._wait_while_frozen(server)
         try:
             async with asyncio.timeout(s):
                 data = await answer
@@ -200,6 +208,11 @@ class Network:
             raise ConnectionResetError("nobody is there")
         _, body_ = header.read_response_header(key, version, memoryview(data))
         return codec.decode_response(key, version, body_)
+
+    async def _wait_while_frozen(self, server: Server) -> None:
+        end_s = self.loop.time() + PATIENCE_S
+        while self.loop.is_paused(server.incarnation or "") and self.loop.time() < end_s:
+            await asyncio.sleep(0.05)
 
 
 async def _served(server: Server, frame: bytes, reply: Reply, client: Client) -> None:

@@ -8,7 +8,7 @@ topic again    is deleted and created again with the same name
 
 import asyncio
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any, ClassVar
+from typing import TYPE_CHECKING, ClassVar
 
 from broker.replica.partition import Partition
 from broker.replica.producer_state import ProducerEpoch
@@ -18,12 +18,6 @@ from klamm.common.ids import NodeId, Offset
 from klamm.common.log.log import Log
 from klamm.common.log.record_batch import iter_batches, read_records
 from klamm.common.log.records import NewRecord
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.list_offsets import (
-    ListOffsetsPartition,
-    ListOffsetsRequest,
-    ListOffsetsTopic,
-)
 from tests.sim.brokers.broker import SimBroker
 from tests.sim.brokers.client import Client, Read
 from tests.sim.brokers.controllers import rack
@@ -135,22 +129,9 @@ class Reader(Client):
         while True:
             found, self.position = await self.read(self.topic, self.index, self.position)
             self.seen += found
-            end = await self.end()
+            end = await self.end_offset(self.topic, self.index)
             assert end >= self.position, f"{self.topic} ended at {self.position}, and ends at {end}"
             await asyncio.sleep(self.world.rng.uniform(0, 0.2))
-
-    async def end(self) -> int:
-        """The high watermark, by ListOffsets."""
-        row = ListOffsetsPartition(partition_index=self.index, timestamp=-1)
-        topics = [ListOffsetsTopic(name=self.topic, partitions=[row])]
-        request = ListOffsetsRequest(replica_id=-1, topics=topics)
-        key = ApiKey.LIST_OFFSETS
-        answer = await self.settle(self.topic, self.index, key, 5, request, _of_offsets, row)
-        return int(answer.topics[0].partitions[0].offset)
-
-
-def _of_offsets(answer: Any) -> list[int]:
-    return [row.error_code for topic in answer.topics for row in topic.partitions]
 
 
 class Records(Scenario):
