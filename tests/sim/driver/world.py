@@ -223,6 +223,8 @@ class Node:
         """Whether it runs and has recovered all that it had lost."""
         if self.quorum is None or self.quorum.recovering:
             return False
+        if (self.rotten or self.emptied) and self._durable_bounds().recovery_reason:
+            return False  # After a crash, it would recover again.
         self.rotten = self.rotten and not self.healed
         self.emptied = False
         return not self.rotten
@@ -258,8 +260,7 @@ class Node:
     def rot(self) -> bool:
         """Damage a byte or a sector of the log, below the end that is known to be durable. Damage
         above that could not be told from a torn write. Returns False if there is nothing below."""
-        bounds = self.files.durable().get(DIRECTORY / QUORUM_BOUNDS)
-        known = 0 if bounds is None else Bounds.decode(bounds).end_offset
+        known = self._durable_bounds().end_offset
         places = [
             (path, position + at)
             for path, content in self.files.durable().items()
@@ -277,6 +278,10 @@ class Node:
             self.rotten = True
             self.healed = False
         return bool(places)
+
+    def _durable_bounds(self) -> Bounds:
+        content = self.files.durable().get(DIRECTORY / QUORUM_BOUNDS)
+        return Bounds() if content is None else Bounds.decode(content)
 
     def forget(self) -> bool:
         """Truncate the vote file. Returns False if the node could not notice that."""
