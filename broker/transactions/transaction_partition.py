@@ -96,11 +96,15 @@ class TransactionPartition(CoordinatedPartition[Change]):
         way, no producer is rejected because of another producer that may yet be forgotten.
 
         Raises:
-            ApiError: As `wait_until_committed`.
+            ApiError: As `wait_until_committed`, and immediately if too few replicas are in sync.
+                That can last for hours, and each retry would delay other producers' verifications.
         """
         entry = self.entry(transactional_id)
         end = None
         while entry.end != end and not self.is_committed(entry):
+            if self.leads and not self.partition.has_enough_in_sync:
+                why = f"too few replicas of {self.partition.name} are in sync"
+                raise ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, why)
             end = entry.end
             await self.wait_until_committed(entry, None)
         return self.entry(transactional_id)

@@ -28,7 +28,7 @@ from klamm.common.metadata.records import (
 from klamm.common.protocol.api import ApiKey
 from klamm.common.protocol.results import error_finder
 from klamm.v1 import admin_pb2 as pb
-from tests.deadline import wait_until
+from tests.deadline import DEADLINE_S, wait_until
 from tests.unit.broker.api.asking import ask, message
 from tests.unit.broker.api.one_broker import ME, OneBroker, RawClient
 from tests.unit.broker.groups.coordinator import join
@@ -350,19 +350,19 @@ def lease(one: OneBroker) -> Mock:
     return lease
 
 
-def shrink_isr_below_minimum(one: OneBroker) -> None:
-    topic = one.metadata.image.topics.named(OFFSETS_TOPIC)
+def shrink_isr_below_minimum(one: OneBroker, name: str = OFFSETS_TOPIC) -> None:
+    topic = one.metadata.image.topics.named(name)
     assert topic is not None
     change = PartitionChange(partition=0, replicas=(ME, FOLLOWER), isr=(ME,))
-    one.metadata.write(PartitionChangeRecord(topic_id=topic.topic_id, changes=(change,)))
     one.metadata.write(
         ConfigRecord(
             resource_type=ResourceType.TOPIC,
-            resource_name=OFFSETS_TOPIC,
+            resource_name=name,
             key="min.insync.replicas",
             value="2",
         )
     )
+    one.metadata.write(PartitionChangeRecord(topic_id=topic.topic_id, changes=(change,)))
 
 
 @pytest.mark.parametrize("fetch", STABLE_OFFSETS, ids=["version 7", "latest version"])
@@ -423,3 +423,20 @@ async def test_a_replaced_coordinator_does_not_return_a_share_groups_state(one: 
     asking = await until_waiting(one, read)
     change_partitions(one, leader=FOLLOWER)
     assert await asking == {ErrorCode.NOT_COORDINATOR}
+
+
+@pytest.mark.parametrize("verify_only", [False, True])
+async def test_a_verification_does_not_wait_for_a_record_that_cannot_be_committed(
+    one: OneBroker, verify_only: bool
+) -> None:
+    """A partition leader sends its verifications one at a time, so it would delay all others."""
+    key = ApiKey.ADD_PARTITIONS_TO_TXN
+    code = ErrorCode.COORDINATOR_NOT_AVAILABLE
+    change_partitions(one, leader=ME)
+    add = Refusal(key, code, verification(PRODUCER, verify_only=False))
+    uncommitted = await until_waiting(one, add)
+    shrink_isr_below_minimum(one, TRANSACTIONS_TOPIC)
+    retry = replace(add, fields=verification(PRODUCER, verify_only=verify_only))
+    async with asyncio.timeout(DEADLINE_S / 2):
+        assert await errors(one, retry) == {code}
+    uncommitted.cancel()
