@@ -252,15 +252,11 @@ async def _confirm_and_fetch(
         await confirm_read(services, context, request.group_id)
         return _fetch(services, context, request)
     failed: dict[str, OffsetFetchResponseGroup] = {}
-
-    async def confirm_group(group_id: str) -> None:
+    for group_id in (group.group_id for group in request.groups):
         try:
             await confirm_read(services, context, group_id)
         except ApiError as error:
             failed[group_id] = OffsetFetchResponseGroup(group_id=group_id, error_code=error.code)
-
-    # Concurrently, so that the groups share records and timeouts.
-    await asyncio.gather(*(confirm_group(group.group_id) for group in request.groups))
     response = _fetch(services, context, request)
     response.groups = [failed.get(group.group_id, group) for group in response.groups]
     return response

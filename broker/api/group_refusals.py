@@ -96,11 +96,19 @@ async def _once_per_request(
     context: RequestContext, partition: GroupPartition, attempt: Callable[[], Awaitable[None]]
 ) -> None:
     """Let all pieces of a request share one attempt to confirm a partition, or a single request
-    could cause thousands of writes or timeouts. Raises the attempt's `ApiError`."""
+    could cause thousands of writes.
+
+    Raises:
+        ApiError: The attempt failed, or one for another partition did. The pieces are handled one
+            after the other, so their timeouts would otherwise add up.
+    """
     results = context.connection.confirmations
     if results is None:
         results = {}
     if partition not in results:
+        if any(results.values()):
+            why = "this broker could not confirm that it coordinates an earlier group"
+            raise ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, why)
         try:
             await attempt()
         except ApiError as error:

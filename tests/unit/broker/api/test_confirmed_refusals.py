@@ -411,6 +411,34 @@ async def test_a_coordinator_that_cannot_commit_asks_for_a_lease(
     assert await asking == set()
 
 
+async def test_a_request_for_many_groups_waits_for_only_one_failed_confirmation(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(manager, "LEASE_MS", 1)
+    one = OneBroker(tmp_path, offsets_topic_num_partitions="6", offsets_commit_timeout_ms="50")
+    async with one.serving():
+        await ask(one, ApiKey.FIND_COORDINATOR, message(ApiKey.FIND_COORDINATOR, {"key": "g"}), 1)
+        await wait_until(lambda: len(one.groups.partitions.loaded()) == 6)
+        one.register(FOLLOWER)
+        both = ME, FOLLOWER
+        changes = tuple(PartitionChange(partition=i, replicas=both, isr=both) for i in range(6))
+        topic_id = one.metadata.image.topics.by_name[OFFSETS_TOPIC]
+        one.metadata.write(PartitionChangeRecord(topic_id=topic_id, changes=changes))
+        one.replicas.has_lease = Mock(return_value=False)
+        use_lease = Mock(return_value=False)
+        one.replicas.use_lease = use_lease
+
+        groups = [{"group_id": f"group-{number}"} for number in range(30)]
+        request = message(ApiKey.OFFSET_FETCH, {"groups": groups, "require_stable": True})
+        client = await RawClient.connect(one.listeners.ports["PLAINTEXT"])
+        response = await client.ask(ApiKey.OFFSET_FETCH, 8, request)
+        await client.close()
+
+    codes = [group.error_code for group in response.groups]
+    assert codes == [ErrorCode.COORDINATOR_NOT_AVAILABLE] * len(groups)
+    use_lease.assert_called_once()
+
+
 async def test_a_replaced_coordinator_does_not_return_a_share_groups_state(one: OneBroker) -> None:
     topic_id = one.metadata.image.topics.by_name["t"]
     offsets = {"group_id": "s", "topics": [{"topic_name": "t", "partitions": [{}]}]}
