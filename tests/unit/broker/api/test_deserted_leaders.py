@@ -5,10 +5,18 @@ from pathlib import Path
 
 import pytest
 
+from broker.api import fetch
 from broker.api.context import LastAnswerError
 from broker.replica.partition import FOLLOWED_MS
 from klamm.common.errors import ErrorCode
-from klamm.common.protocol.messages.fetch import FetchResponse, PartitionData
+from klamm.common.protocol.api import ApiKey
+from klamm.common.protocol.messages.fetch import (
+    FetchPartition,
+    FetchRequest,
+    FetchResponse,
+    FetchTopic,
+    PartitionData,
+)
 from klamm.common.protocol.messages.produce import ProduceResponse
 from tests.deadline import DEADLINE_S
 from tests.unit.broker.api.produce_and_fetch import (
@@ -19,7 +27,17 @@ from tests.unit.broker.api.produce_and_fetch import (
     row,
     send,
 )
-from tests.unit.broker.api.worlds import ME, THREE, TOPIC, TWO, Replicas, batch, partition_image
+from tests.unit.broker.api.worlds import (
+    ME,
+    THREE,
+    TOPIC,
+    TOPIC_ID,
+    TWO,
+    Replicas,
+    batch,
+    context,
+    partition_image,
+)
 
 
 @pytest.fixture
@@ -134,7 +152,7 @@ async def test_a_leader_without_a_lease_does_not_reset_a_consumer(
     assert ahead.current_leader is None
 
 
-@pytest.mark.parametrize("min_bytes", [1, 1_000])
+@pytest.mark.parametrize("min_bytes", [0, 1, 1_000])
 async def test_a_wrong_offset_is_reset_as_soon_as_the_lease_arrives(
     woken: Replicas, min_bytes: int
 ) -> None:
@@ -144,6 +162,35 @@ async def test_a_wrong_offset_is_reset_as_soon_as_the_lease_arrives(
     woken.manager.on_lease()
     async with asyncio.timeout(DEADLINE_S):
         assert fetched_row(await waiting).error_code == ErrorCode.OFFSET_OUT_OF_RANGE
+
+
+async def test_records_of_other_partitions_do_not_end_the_wait_for_a_lease(woken: Replicas) -> None:
+    """The lease could lapse again before a slow consumer's next fetch, every time."""
+    woken.publish(partition_image(), partition_image(1, replicas=(ME,), isr=(ME,)))
+    neighbour = woken.manager.partition(TOPIC, 1)
+    assert neighbour is not None
+    neighbour.append_own(memoryview(bytearray(batch(b"a"))), None)
+    partitions = [
+        FetchPartition(partition=0, fetch_offset=1, partition_max_bytes=1_000),
+        FetchPartition(partition=1, fetch_offset=0, partition_max_bytes=1_000),
+    ]
+    topic = FetchTopic(topic=TOPIC, topic_id=TOPIC_ID, partitions=partitions)
+    both = FetchRequest(max_wait_ms=60_000, min_bytes=1, max_bytes=2_000, topics=[topic])
+    waiting = fetch.handle(woken.services, context(ApiKey.FETCH, 17), both)
+    assert isinstance(waiting, asyncio.Future)
+    woken.has_lease = True
+    woken.manager.on_lease()
+    async with asyncio.timeout(DEADLINE_S):
+        ahead, valid = (await waiting).responses[0].partitions
+    assert ahead.error_code == ErrorCode.OFFSET_OUT_OF_RANGE
+    assert valid.records
+
+
+async def test_a_leader_without_a_lease_does_not_tell_a_consumer_to_truncate(
+    woken: Replicas,
+) -> None:
+    ahead = fetched_row(await fetch_from(woken, 1, last_epoch=2, wait_ms=1))
+    assert ahead.error_code == ErrorCode.NOT_LEADER_OR_FOLLOWER
 
 
 async def test_a_wrong_offset_is_reset_without_a_quorum(woken: Replicas) -> None:
