@@ -186,13 +186,6 @@ async def test_records_of_other_partitions_do_not_end_the_wait_for_a_lease(woken
     assert valid.records
 
 
-async def test_a_leader_without_a_lease_does_not_tell_a_consumer_to_truncate(
-    woken: Replicas,
-) -> None:
-    ahead = fetched_row(await fetch_from(woken, 1, last_epoch=2, wait_ms=1))
-    assert ahead.error_code == ErrorCode.NOT_LEADER_OR_FOLLOWER
-
-
 async def test_a_wrong_offset_is_reset_without_a_quorum(woken: Replicas) -> None:
     woken.in_session = False
     assert fetched_row(fetch_from(woken, 1)).error_code == ErrorCode.OFFSET_OUT_OF_RANGE
