@@ -43,9 +43,8 @@ STALLS = 0.0, 0.05, 0.3
 FREEZE_S = 5.0, 10.0
 """The shortest and the longest freeze. Impatient clients move to the new leaders meanwhile."""
 MILD_RUNS = 0.25
-MILD_KINDS = "freeze", "freeze", "move"
-"""In a profile with freezes, this share of the runs has only these faults. A frozen broker's state
-becomes stale only if the others make progress, which they rarely do under the full mixture."""
+"""In a profile with freezes, this share of the runs has only its `MILD_KINDS`. A frozen broker's
+state becomes stale only if the others make progress, which they rarely do under all faults."""
 
 
 def _batches(data: bytes) -> list[range]:
@@ -91,6 +90,7 @@ class Faults(FaultProfile):
         *("fail_over", "lose_controller", "step_clock"),
     )
     """Names of methods. The probability of each is in proportion to how often it occurs here."""
+    MILD_KINDS: tuple[str, ...] = ("freeze", "freeze", "move")
     WRONG_MS = 0, 0, -20_000, -500, 500, 20_000
     """Possible errors of a clock, in milliseconds. Open transactions may last longer by as much."""
 
@@ -100,7 +100,7 @@ class Faults(FaultProfile):
         self._damaged = self.world.rng.choice(BROKERS)
         """Only this broker's disk is damaged: if two were, both might lose the same record."""
         is_mild = "freeze" in self.KINDS and self.world.rng.random() < MILD_RUNS
-        self._kinds = MILD_KINDS if is_mild else self.KINDS
+        self._kinds = self.MILD_KINDS if is_mild else self.KINDS
 
     def shake(self) -> None:
         getattr(self, f"_{self.world.rng.choice(self._kinds)}")()
@@ -703,6 +703,8 @@ class GroupFaults(Faults):
     """As Faults; in addition, members of groups are killed, paused and replaced."""
 
     KINDS = (*Faults.KINDS, "freeze", *("begin_again", "kill_member", "pause_member", "resume") * 3)
+    # Only a new member can combine the group's latest offset with a frozen broker's metadata.
+    MILD_KINDS = ("freeze", "begin_again", "begin_again")
 
     def __init__(self, scenario: Scenario) -> None:
         super().__init__(scenario)
