@@ -252,7 +252,8 @@ async def _confirm_and_fetch(
         await confirm_read(services, context, request.group_id)
         return _fetch(services, context, request)
     failed: dict[str, OffsetFetchResponseGroup] = {}
-    for group_id in (group.group_id for group in request.groups):
+    for group in request.groups:
+        group_id = group.group_id
         try:
             await confirm_read(services, context, group_id)
         except ApiError as error:
