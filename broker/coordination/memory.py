@@ -40,6 +40,7 @@ PARTITION_BYTES = 250
 COUNT_PAUSE_S = 5.0
 """The time between two counts while requests add state. A count looks at all of the state."""
 IDLE_COUNT_PAUSE_S = 60.0
+"""The time between two counts while no request adds state."""
 COUNTED_AT_ONCE = 50
 """How many groups or transactional ids are counted without a chance for other work to run."""
 
