@@ -239,6 +239,13 @@ def test_an_election_of_a_broker_whose_disk_has_just_failed_has_to_be_repeated(
     histories.settle(world)
 
 
+def test_electing_a_failed_disk_while_the_eligible_replica_is_down_has_to_be_repeated() -> None:
+    history = "commit, fence 2, checkpoint 1, fail-disk 1, stop 3, elect, serve 1, serve 3"
+    world, _ = histories.prepare(DEFAULTS, histories.parse(history))
+    assert "--election-type unclean" in world.metadata.offline_reason
+    histories.settle(world)
+
+
 def _take_snapshot(world: World, node: NodeId) -> None:
     """A broker that starts from it finds what a power failure leaves."""
     disk = world.disks[node]
