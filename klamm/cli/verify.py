@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from contextlib import AsyncExitStack
 from datetime import UTC, datetime
 from functools import cache, partial
+from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
 import typer
@@ -15,9 +16,11 @@ from klamm.admin_client.controllers import ControllerApi
 from klamm.cli import diagnosis, output
 from klamm.cli.connection import Connection, pass_connection
 from klamm.cli.options import Output, OutputOption
-from klamm.common.errors import KlammError, UnreachableError
+from klamm.common.errors import CommandError, KlammError, UnreachableError
 from klamm.common.net import lookups
 from klamm.common.prose import counted, listed
+from klamm.common.quorum.status import name_of
+from klamm.local_cluster.processes import cluster_file
 from klamm.verify import access, report
 from klamm.verify.metadata_history import NotChecked
 from klamm.verify.verdict import Acks, Verdict
@@ -140,7 +143,17 @@ async def _run(
             controllers = None
             metadata = NotChecked(str(error).rstrip("."))
         check = Check(topic, options, controllers, metadata)
-        return await Session(check, duration_s, start_timeout_s=connection.timeout_s).run()
+        name_controller = partial(_controller_name, connection.target.directory)
+        session = Session(check, duration_s, name_controller, start_timeout_s=connection.timeout_s)
+        return await session.run()
+
+
+def _controller_name(directory: Path | None, controller_id: int) -> str:
+    """Look the name up each time, because controllers can be added while the check runs."""
+    try:
+        return name_of(controller_id, cluster_file.local_controllers(directory))
+    except CommandError:  # The local cluster has been deleted, which must not cost the report.
+        return f"controller {controller_id}"
 
 
 async def _connect_to_controllers(

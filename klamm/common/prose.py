@@ -14,4 +14,4 @@ def listed(names: Sequence[str], *, at_most: int | None = None) -> str:
 
 def counted(number: int, noun: str) -> str:
     """Return a number with its noun, such as `1 topic` or `2 topics`."""
-    return f"{number} {noun}" if number == 1 else f"{number} {noun}s"
+    return f"{number} {noun}" if number == 1 else f"{number:,} {noun}s"

@@ -1,11 +1,11 @@
 """The results of a check, as text and as JSON."""
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, Literal, NamedTuple
 
-from klamm.common.prose import listed
+from klamm.common.prose import counted, listed
 from klamm.verify.availability import Interruption, State
 from klamm.verify.metadata_history import MetadataFindings, NotChecked
 from klamm.verify.number_set import NumberSet
@@ -150,7 +150,7 @@ def summary(report: Report) -> list[str]:
         )
     if replicas := [replica for _, replica in _replicas(report.partitions)]:
         intact = sum(replica.state is ReplicaState.INTACT for replica in replicas)
-        lines.append(f"{intact} of {len(replicas)} replicas read and found intact.")
+        lines.append(f"{intact} of {counted(len(replicas), 'replica')} read and found intact.")
     return [*lines, *_describe_metadata(report.metadata), _verdict_line(report, totals)]
 
 
@@ -165,7 +165,7 @@ def _verdict_line(report: Report, totals: _Totals) -> str:
     elif judged < len(report.partitions):
         counts += f"; only {judged} of {len(report.partitions)} partitions could be judged"
     sentences = [
-        f"{report.verdict.name}: {totals.acknowledged:,} records acknowledged, {counts}.",
+        f"{report.verdict.name}: {counted(totals.acknowledged, 'record')} acknowledged, {counts}.",
         _REPLICA_REMARKS.get(report.replica_verdict),
         _METADATA_REMARKS.get(judge_metadata(report.metadata)),
     ]
@@ -183,8 +183,8 @@ def _describe_metadata(metadata: MetadataFindings | NotChecked) -> Iterator[str]
     if metadata.not_judged is not None:
         yield f"Could not read the metadata at the end: {metadata.not_judged}."
     yield (
-        f"{metadata.acknowledged:,} metadata changes acknowledged, {len(metadata.lost):,} lost, "
-        f"{metadata.stale_reads:,} stale reads."
+        f"{counted(metadata.acknowledged, 'metadata change')} acknowledged, "
+        f"{len(metadata.lost):,} lost, {counted(metadata.stale_reads, 'stale read')}."
     )
 
 
@@ -197,7 +197,7 @@ def _replica_problems(results: Sequence[PartitionResult]) -> Iterator[str]:
     not_read = []
     for result, replica in _replicas(results):
         partition = result.partition
-        broker = f"broker {replica.broker_id}"
+        broker = f"broker-{replica.broker_id}"
         if replica.fault is not None:
             faults.append((partition, f"{broker} {_FAULTS[replica.fault]}{_sequel(replica)}"))
         if replica.state is ReplicaState.UNREAD and isinstance(result.outcome, NotJudged):
@@ -256,7 +256,9 @@ def _ranges_text(numbers: NumberSet) -> str:
     return listed(ranges, at_most=RANGES_SHOWN_MAX)
 
 
-def describe_incidents(incidents: Iterable[Incident]) -> Iterator[str]:
+def describe_incidents(
+    incidents: Iterable[Incident], name_controller: Callable[[int], str]
+) -> Iterator[str]:
     """One sentence for each incident. Partitions that have stopped share one, and so do partitions
     that have resumed with the same leader."""
     stopped = []
@@ -266,7 +268,7 @@ def describe_incidents(incidents: Iterable[Incident]) -> Iterator[str]:
         if incident.is_delay:
             delays.append(incident)
         elif interruption.state is State.ENDED:
-            yield _describe_ended(subject, interruption)
+            yield _describe_ended(subject, interruption, name_controller)
         elif isinstance(subject, int):
             stopped.append(subject)
         else:
@@ -281,16 +283,18 @@ def describe_incidents(incidents: Iterable[Incident]) -> Iterator[str]:
         yield f"{partition_names(stopped).capitalize()} stopped accepting writes."
 
 
-def _describe_ended(subject: Subject, interruption: Interruption) -> str:
+def _describe_ended(
+    subject: Subject, interruption: Interruption, name_controller: Callable[[int], str]
+) -> str:
     duration = _seconds(interruption.duration_ms)
     if subject == QUORUM:
         sentence = f"The quorum did not answer for {duration}"
-        role = "controller"
+        name = name_controller
     else:
         sentence = f"Partition {subject} accepted no writes for {duration}"
-        role = "broker"
+        name = "broker-{}".format
     if (change := interruption.leader_change) is not None:
-        sentence += f"; {role} {change.new_id} took over from {role} {change.old_id}"
+        sentence += f"; {name(change.new_id)} took over from {name(change.old_id)}"
     return f"{sentence}."
 
 

@@ -53,7 +53,7 @@ class Verifier:
 
         def acknowledged() -> int:
             start = len(self.stderr.read_text())
-            return int(self.wait_for(r"(\d+) metadata changes", start=start)[1])
+            return int(self.wait_for(r"(\d+) metadata change", start=start)[1])
 
         wanted = acknowledged() + count
         until(lambda: acknowledged() >= wanted, "more metadata changes")

@@ -166,13 +166,13 @@ def test_the_metadata_counts_toward_the_verdict(
         (
             Replica(broker_id=2, state=ReplicaState.DOWN),
             "passed",
-            "Did not read partition 0 on broker 2, which is down.",
+            "Did not read partition 0 on broker-2, which is down.",
         ),
         (
             Replica(broker_id=2, state=ReplicaState.OUT_OF_SYNC, fault=Fault.DAMAGED),
             "passed",
             (
-                "In partition 0, broker 2 served damaged records. "
+                "In partition 0, broker-2 served damaged records. "
                 "The cluster has removed it from the ISR."
             ),
         ),
@@ -180,7 +180,7 @@ def test_the_metadata_counts_toward_the_verdict(
             Replica(broker_id=2, state=ReplicaState.INTACT, fault=Fault.DAMAGED),
             "passed",
             (
-                "In partition 0, broker 2 served damaged records. "
+                "In partition 0, broker-2 served damaged records. "
                 "Its copy was intact when it was read again."
             ),
         ),
@@ -188,21 +188,21 @@ def test_the_metadata_counts_toward_the_verdict(
             Replica(broker_id=2, state=ReplicaState.UNREAD),
             "inconclusive",
             (
-                "Did not read partition 0 on broker 2, "
+                "Did not read partition 0 on broker-2, "
                 "which is in sync but could not be read up to the marker."
             ),
         ),
         (
             Replica(broker_id=2, state=ReplicaState.DAMAGED, fault=Fault.DAMAGED),
             "inconclusive",
-            "In partition 0, broker 2 served damaged records.",
+            "In partition 0, broker-2 served damaged records.",
         ),
         (
             Replica(
                 broker_id=2, state=ReplicaState.DIFFERENT, fault=Fault.DIFFERENT, violates=True
             ),
             "failed",
-            "In partition 0, broker 2 served other records than the leader, and stayed in the ISR.",
+            "In partition 0, broker-2 served other records than the leader, and stayed in the ISR.",
         ),
     ],
 )
@@ -220,8 +220,8 @@ def test_the_replicas_of_a_partition_that_was_not_judged_are_counted_and_named()
         Replica(broker_id=3, state=ReplicaState.DOWN),
     ]
     lines = summary(report(replace(partition("0", "0", None), replicas=replicas)))
-    assert "Did not read partition 0 on broker 2." in lines
-    assert "Did not read partition 0 on broker 3, which is down." in lines
+    assert "Did not read partition 0 on broker-2." in lines
+    assert "Did not read partition 0 on broker-3, which is down." in lines
     assert "0 of 3 replicas read and found intact." in lines
 
 
@@ -232,8 +232,8 @@ def test_pauses_without_a_leader_change_share_a_sentence() -> None:
         Incident(1, replace(pause, leader_change=LeaderChange(1, 2))),
         Incident(2, replace(pause, duration_ms=800)),
     ]
-    assert list(describe_incidents(incidents)) == [
-        "Partition 1 accepted no writes for 0.60 s; broker 2 took over from broker 1.",
+    assert list(describe_incidents(incidents, str)) == [
+        "Partition 1 accepted no writes for 0.60 s; broker-2 took over from broker-1.",
         "Partitions 0 and 2 accepted no writes for up to 0.80 s, and resumed with the same leader.",
     ]
 
