@@ -4,7 +4,6 @@ import asyncio
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
-from functools import partial
 
 from klamm.admin_client.controllers import ControllerApi
 from klamm.common.clock import SystemClock
@@ -166,11 +165,10 @@ class Check:
     async def _probe_quorum(self) -> None:
         if self._controllers is None:
             return
-        if isinstance(self.metadata, MetadataCheck):
-            read = partial(self.metadata.probe, self._controllers)
-        else:
-            read = partial(quorum_probe.read, self._controllers, self._topic.name)
-        await quorum_probe.probe(read, self._availability[QUORUM], self.elapsed_ms, self.stop)
+        availability = self._availability[QUORUM]
+        await quorum_probe.probe(
+            self._controllers, self._topic.name, availability, self.elapsed_ms, self.stop
+        )
 
     def take_ended(self) -> list[Incident]:
         """Return the interruptions that have ended since the previous call."""

@@ -8,6 +8,10 @@ A read *misses* a change that was acknowledged or seen before the read began, bu
 contain. Any miss fails the check. What happens next only decides how it is reported. Each change is
 conditional on the read before it, so if the change is accepted, that read showed the quorum's real
 state, and the changes that it missed are *lost*. Any other read with a miss was *stale*.
+
+During a failover, the next change is often stuck, so there is no new change to miss. But the log
+keeps growing, and each response says up to which offset it includes the log. A read is therefore
+also stale if its offset is lower than that of a read that had finished before it began.
 """
 
 from collections import Counter
@@ -25,8 +29,25 @@ class Numbers(NamedTuple):
     odd: int = 0
 
 
+class Expected(NamedTuple):
+    """What a read must contain, given everything that had finished before it began."""
+
+    numbers: Numbers
+    offset: int
+
+
+class Reading(NamedTuple):
+    """The response to a linearizable read."""
+
+    controller_id: int
+    offset: int
+    """The end offset of the metadata in the response."""
+    numbers: Numbers | None
+    """None if the read did not find the topic."""
+
+
 class Missed(NamedTuple):
-    """What one read should have contained, but did not."""
+    """The changes that one read should have contained, but did not."""
 
     even: range
     odd: range
@@ -65,8 +86,12 @@ class MetadataHistory:
     def __init__(self) -> None:
         self.acknowledged = 0
         """How many changes have been acknowledged."""
-        self.expected = Numbers()
-        """What a read that begins now must contain."""
+        self.missed_at: set[int] = set()
+        """The controllers at which a read has missed something. If any has, the check will fail."""
+        self._numbers = Numbers()
+        self._offset = 0
+        self._reads_behind = 0
+        """How many reads had too low an offset, although they missed none of the changes."""
         self._misses = Counter[Missed]()
         self._lost: set[int] = set()
         self._is_topic_lost = False
@@ -74,28 +99,33 @@ class MetadataHistory:
     @property
     def next_number(self) -> int:
         """The change to make next. After an unknown outcome, it stays the same until it is seen."""
-        return max(self.expected) + 1
+        return max(self._numbers) + 1
 
     @property
-    def has_missed(self) -> bool:
-        """Whether any read has missed something, which means that the check will fail."""
-        return bool(self._misses)
+    def expected(self) -> Expected:
+        """What a read that begins now must contain."""
+        return Expected(self._numbers, self._offset)
 
-    def on_read(self, expected: Numbers, found: Numbers | None) -> Missed:
+    def on_read(self, expected: Expected, reading: Reading) -> Missed:
         """Judge a linearizable read.
 
         Args:
             expected: The value of `self.expected` before the read was sent.
-            found: What the read returned, or None if it did not find the topic.
+            reading: What the read returned.
         """
-        even, odd = found or Numbers()
+        even, odd = reading.numbers or Numbers()
         missed = Missed(
-            even=range(expected.even, even, -2),
-            odd=range(expected.odd, odd, -2),
-            is_topic_missing=found is None,
+            even=range(expected.numbers.even, even, -2),
+            odd=range(expected.numbers.odd, odd, -2),
+            is_topic_missing=reading.numbers is None,
         )
         if missed.is_anything:
             self._misses[missed] += 1
+            self.missed_at.add(reading.controller_id)
+        elif reading.offset < expected.offset:
+            self._reads_behind += 1
+            self.missed_at.add(reading.controller_id)
+        self._offset = max(self._offset, reading.offset)
         if self.next_number in (even, odd):  # Its acknowledgement is late, or will never arrive.
             self._expect(self.next_number)
         return missed
@@ -105,6 +135,9 @@ class MetadataHistory:
         self.acknowledged += 1
         self._expect(number)
         self._lost.update(missed.even, missed.odd)
+        if missed.is_anything:
+            # The log itself has become shorter, so the reads that follow are not stale.
+            self._offset = 0
 
     def on_topic_lost(self) -> None:
         """Record that the final read did not find the topic. All changes were lost with it."""
@@ -113,12 +146,13 @@ class MetadataHistory:
 
     def findings(self, not_judged: str | None = None) -> MetadataFindings:
         """The result so far. Pass `not_judged`, a reason, unless there has been a final read."""
+        stale_reads = sum(
+            count for missed, count in self._misses.items() if not self._is_lost(missed)
+        )
         return MetadataFindings(
             acknowledged=self.acknowledged,
             lost=NumberSet(range(number, number + 1) for number in self._lost),
-            stale_reads=sum(
-                count for missed, count in self._misses.items() if not self._is_lost(missed)
-            ),
+            stale_reads=stale_reads + self._reads_behind,
             is_topic_lost=self._is_topic_lost,
             not_judged=not_judged,
         )
@@ -130,6 +164,6 @@ class MetadataHistory:
 
     def _expect(self, number: int) -> None:
         if number % 2:
-            self.expected = self.expected._replace(odd=number)
+            self._numbers = self._numbers._replace(odd=number)
         else:
-            self.expected = self.expected._replace(even=number)
+            self._numbers = self._numbers._replace(even=number)

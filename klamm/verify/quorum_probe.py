@@ -5,7 +5,7 @@ A linearizable read succeeds only if a majority confirms the leader (Raft disser
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 
 from klamm.admin_client.controllers import ControllerApi
 from klamm.common.errors import KlammError
@@ -21,6 +21,12 @@ THRESHOLD_MS = 1_000
 get past a frozen standby, which is not an outage."""
 
 
+def request(topic: str) -> metadata.DescribeTopicsRequest:
+    """Return the request for a linearizable description of `topic`."""
+    consistency = metadata.Consistency(level=metadata.CONSISTENCY_LEVEL_LINEARIZABLE)
+    return metadata.DescribeTopicsRequest(names=[topic], consistency=consistency)
+
+
 async def read(
     controllers: ControllerApi, topic: str, timeout_ms: int = READ_TIMEOUT_MS
 ) -> metadata.DescribeTopicsResponse:
@@ -29,13 +35,12 @@ async def read(
     Raises:
         KlammError: The read failed.
     """
-    consistency = metadata.Consistency(level=metadata.CONSISTENCY_LEVEL_LINEARIZABLE)
-    request = metadata.DescribeTopicsRequest(names=[topic], consistency=consistency)
-    return await controllers.describe_topics(request, timeout_ms)
+    return await controllers.describe_topics(request(topic), timeout_ms)
 
 
 async def probe(
-    read_once: Callable[[], Awaitable[metadata.DescribeTopicsResponse]],
+    controllers: ControllerApi,
+    topic: str,
     availability: Availability,
     now_ms: Callable[[], int],
     stop: asyncio.Event,
@@ -43,7 +48,7 @@ async def probe(
     """Read repeatedly and update `availability`, until a read succeeds after `stop` is set."""
     while True:
         try:
-            leader_id = (await read_once()).header.leader_id
+            leader_id = (await read(controllers, topic)).header.leader_id
         except KlammError:
             pass  # It is reported as a pause.
         else:

@@ -1,5 +1,7 @@
 """`klamm verify` notices when real controllers lose metadata or serve stale reads."""
 
+import json
+import re
 import shutil
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -14,13 +16,41 @@ from klamm.testing import Cluster
 from klamm.v1 import metadata_pb2 as metadata
 from klamm.v1.metadata_pb2_grpc import MetadataServiceStub
 from tests.deadline import PROCESSES_S
-from tests.process.commands import kafka_command
+from tests.process.commands import kafka_command, klamm
 from tests.process.secured import ADMIN, SecuredNode
 from tests.process.verifying import verifying
 
 pytestmark = pytest.mark.process
 
-MISSED = "A linearizable read missed committed metadata"
+MISSED = r"A linearizable read at (\S+) missed committed metadata"
+
+STALE_AFTER_AN_ELECTION = """
+import sys
+import time
+
+if "fork_server" in " ".join(sys.orig_argv):
+    from controller.server.freshness import Freshness
+
+    real_image = Freshness.image
+    first_reads = {}
+    led_epochs = set()
+
+    async def image(self, consistency):
+        fresh = await real_image(self, consistency)
+        epoch = self._quorum.epoch
+        since_s, stale = first_reads.setdefault(epoch, (time.monotonic(), fresh))
+        if self._quorum.leader == self._quorum.node_id:
+            led_epochs.add(epoch)
+        is_bystander = epoch > min(first_reads) and led_epochs.isdisjoint({epoch - 1, epoch})
+        return stale if is_bystander and time.monotonic() - since_s < 1 else fresh
+
+    Freshness.image = image
+"""
+"""A planted bug: for one second after an election, a controller that is neither the old leader
+nor the new one answers all reads from the same image."""
+
+FAILOVERS_MAX = 2
+"""The bug usually shows in the first failover, but a busy machine can miss its one second."""
 
 Rewrite = Callable[[str, bytes], bytes]
 """Maps a call's name and request to the request that is forwarded."""
@@ -98,6 +128,48 @@ def test_a_controller_that_answers_from_the_past_serves_stale_reads(cluster: Clu
         past.append(metadata.Consistency(level=exact, offset=end_offset(address)))
         verifier.wait_for(MISSED)
         past.clear()
+        verifier.press_ctrl_c()
+        report = verifier.report("failed")
+    assert report["metadata"]["stale_reads"] > 0
+    assert report["metadata"]["lost"] == report["lost"] == 0
+
+
+@pytest.fixture
+def planted(tmp_path: Path) -> Iterator[str]:
+    """The directory of a cluster with STALE_AFTER_AN_ELECTION. It runs under `klamm up`, because
+    the clusters of this process share one fork server."""
+    (tmp_path / "sitecustomize.py").write_text(STALE_AFTER_AN_ELECTION)
+    directory = str(tmp_path / "cluster")
+    options = ("--detach", "--http", "--brokers", "1", "--base-port", "0", "--dir", directory)
+    status, _, errors = klamm("up", *options, environment={"PYTHONPATH": str(tmp_path)})
+    assert status == 0, errors
+    yield directory
+    klamm("down", "--dir", directory)
+
+
+@pytest.mark.parametrize(
+    ("fault", "repair"), [("cut", ("cut", "--heal")), ("pause", ("resume",))], ids=["cut", "pause"]
+)
+def test_reads_that_are_stale_only_just_after_an_election_are_found(
+    planted: str, fault: str, repair: tuple[str, ...]
+) -> None:
+    def run(*words: str) -> str:
+        status, output, errors = klamm(*words, "--dir", planted)
+        assert status == 0, errors
+        return output
+
+    with verifying("--dir", planted) as verifier:
+        controllers = json.loads(run("quorum", "describe", "-o", "json"))["controllers"]
+        (leader,) = (each["name"] for each in controllers if each["state"] == "active")
+        for _ in range(FAILOVERS_MAX):
+            start = len(verifier.stderr.read_text())
+            run(fault, leader)
+            successor = verifier.wait_for(rf"(\S+) took over from {leader}", start=start)[1]
+            verifier.wait_for_changes(1)
+            run(*repair, leader)
+            if re.search(MISSED, verifier.stderr.read_text()):
+                break
+            leader = successor
         verifier.press_ctrl_c()
         report = verifier.report("failed")
     assert report["metadata"]["stale_reads"] > 0

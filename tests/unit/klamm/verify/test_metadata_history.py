@@ -2,19 +2,20 @@
 
 import pytest
 
-from klamm.verify.metadata_history import MetadataHistory, Numbers
+from klamm.verify.metadata_history import MetadataHistory, Numbers, Reading
 
 
 def play(script: str) -> MetadataHistory:
     """Run these steps after changes 1 to 4 have been acknowledged.
 
     4,3     a read returns these numbers; `none` means that it does not find the topic
+    4,3@7   the same, with the offset 7 instead of 0
     ack     the next change, conditional on the latest read, is acknowledged
     begin   a slow read begins, and `end:4,3` is its response
     gone    the final read has not found the topic
     """
     history = MetadataHistory()
-    missed = history.on_read(history.expected, Numbers())
+    missed = history.on_read(history.expected, reading("0,0"))
     slow = history.expected
     for step in ["ack"] * 4 + script.split():
         if step == "ack":
@@ -24,14 +25,16 @@ def play(script: str) -> MetadataHistory:
         elif step == "gone":
             history.on_topic_lost()
         elif step.startswith("end:"):
-            history.on_read(slow, numbers(step.removeprefix("end:")))
+            history.on_read(slow, reading(step.removeprefix("end:")))
         else:
-            missed = history.on_read(history.expected, numbers(step))
+            missed = history.on_read(history.expected, reading(step))
     return history
 
 
-def numbers(text: str) -> Numbers | None:
-    return None if text == "none" else Numbers(*map(int, text.split(",")))
+def reading(step: str) -> Reading:
+    text, _, offset = step.partition("@")
+    numbers = None if text == "none" else Numbers(*map(int, text.split(",")))
+    return Reading(controller_id=2, offset=int(offset or 0), numbers=numbers)
 
 
 @pytest.mark.parametrize(
@@ -57,6 +60,15 @@ def numbers(text: str) -> Numbers | None:
         ("4,3 ack 2,5 ack", [4], 0, 7),
         ("2,3 ack 2,5 ack 6,3", [4], 1, 7),
         ("none none gone", [1, 2, 3, 4], 0, 5),
+        # Offsets do not decrease, unless the reads overlap.
+        ("4,3@7 4,3@7 4,3@8", [], 0, 5),
+        ("4,3@8 4,3@7 4,3@7 4,3@8", [], 2, 5),
+        ("4,3@7 begin 4,3@9 end:4,3@8 4,3@9", [], 0, 5),
+        ("4,3@7 begin 4,3@9 end:4,3@8 4,3@8", [], 1, 5),
+        ("4,3@8 2,3@7 4,3@8", [], 1, 5),
+        # After a loss, they start from the end of the shorter log.
+        ("4,3@50 2,1@20 ack 2,5@21 ack 6,5@22", [3, 4], 0, 7),
+        ("4,3@50 2,1@20 ack 2,5@21 ack 6,5@23 6,5@22", [3, 4], 1, 7),
         # Somebody else's value is not one of the changes.
         ("86400000,3 4,3", [], 0, 5),
     ],
@@ -66,12 +78,13 @@ def test_reads(script: str, lost: list[int], stale_reads: int, next_number: int)
     findings = history.findings()
     assert [number for span in findings.lost.ranges for number in span] == lost
     assert findings.stale_reads == stale_reads
-    assert findings.violates == history.has_missed == bool(lost or stale_reads)
+    assert findings.violates == bool(lost or stale_reads)
+    assert history.missed_at == ({2} if findings.violates else set())
     assert history.next_number == next_number
 
 
 def test_a_topic_that_is_lost_before_the_first_change_is_a_violation() -> None:
     history = MetadataHistory()
-    history.on_read(history.expected, None)
+    history.on_read(history.expected, reading("none"))
     history.on_topic_lost()
     assert history.findings().violates
