@@ -1,8 +1,8 @@
 """Builds the console's Raft view, which shows each controller's log, peers and events.
 
-    offset         0     2     10    57    59    60
-    controller-1   1 ★   1 ■   1 ··| 1 ■   1 ··          cut off, with an uncommitted tail
-    controller-2   1 ★   1 ■   1 ··  2 ★   2 ··  2 ··|
+    offset         0     1     57    58    60
+    controller-1   1 ★   1 ■ | 1 ■   1 ■           cut off, with an uncommitted tail
+    controller-2   1 ★   1 ■   2 ★   2 ■   2 ■ |
 
 Each log is drawn as a horizontal strip, and all strips share the same columns. A new column starts
 wherever any log has a high watermark or starts a new run of records, so a column's width does not
@@ -24,6 +24,9 @@ from klamm.v1 import quorum_pb2 as pb
 RUNS_SHOWN = 12
 """This many of the latest runs of each log get columns of their own."""
 
+ELECTIONS_SHOWN = 3
+"""So do this many of the latest leader changes, even if many voter changes have followed them."""
+
 
 class Kind(StrEnum):
     """What a box stands for. The page has a symbol for each kind."""
@@ -31,7 +34,6 @@ class Kind(StrEnum):
     LEADER_CHANGE = "leader-change"
     VOTERS = "voters"
     METADATA = "metadata"
-    IDLE = "idle"
     OMITTED = "omitted"
     """Records of several runs, or records that the controller's outline does not have."""
 
@@ -40,7 +42,6 @@ KINDS = {
     pb.LOG_RUN_KIND_LEADER_CHANGE: Kind.LEADER_CHANGE,
     pb.LOG_RUN_KIND_VOTERS: Kind.VOTERS,
     pb.LOG_RUN_KIND_DATA: Kind.METADATA,
-    pb.LOG_RUN_KIND_IDLE: Kind.IDLE,
 }
 
 
@@ -119,7 +120,9 @@ def _shown_truncation(own: pb.DescribeQuorumResponse) -> Sequence[pb.LogRun]:
 
 
 def _boundaries(own: pb.DescribeQuorumResponse) -> set[int]:
-    runs = [*own.responder_log.runs[-RUNS_SHOWN:], *_shown_truncation(own)]
+    log = own.responder_log
+    elections = [run for run in log.runs if run.kind == pb.LOG_RUN_KIND_LEADER_CHANGE]
+    runs = [*elections[-ELECTIONS_SHOWN:], *log.runs[-RUNS_SHOWN:], *_shown_truncation(own)]
     end = _log_end(own)
     offsets = {end, *(run.start_offset for run in runs), *(run.end_offset for run in runs)}
     if min(offsets) < own.high_watermark < end:

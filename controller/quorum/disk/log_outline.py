@@ -1,13 +1,13 @@
 """An outline of the end of the log, for DescribeQuorum: offsets, epochs and kinds of records.
 
-    offset  0        1       2 … 9   10 … 1,300   1,301    1,302 … 1,304
-    epoch   1        1       1       1            2        2
-    kind    leader   voters  data    idle         leader   idle
+    offset  0        1       2 … 1,300   1,301    1,302 … 1,304
+    epoch   1        1       1           2        2
+    kind    leader   voters  data        leader   data
 
-A *run* is a sequence of consecutive records with the same epoch and kind. Grouping records into
-runs keeps an idle leader's NoOp records from crowding out everything else. The outline is updated
-on every append, so serving it needs no disk reads. After a restart, it starts at the latest
-snapshot.
+A *run* is a sequence of consecutive records with the same epoch and kind. Only an election or a
+voter change starts a new run, so no number of metadata changes can push an election out of the
+outline. The outline is updated on every append, so serving it needs no disk reads. After a restart,
+it starts at the latest snapshot.
 """
 
 from collections import deque
@@ -15,18 +15,12 @@ from dataclasses import dataclass, replace
 
 from klamm.common.ids import Offset
 from klamm.common.log.files import Buffer
-from klamm.common.log.record_batch import HEADER_BYTES, BatchHeader, iter_batches, read_records
-from klamm.common.log.records import ControlType, NewRecord, control_type, encode_records
+from klamm.common.log.record_batch import iter_batches, read_records
+from klamm.common.log.records import ControlType, control_type
 from klamm.v1 import quorum_pb2 as pb
-from klamm.v1 import records_pb2
 
 RUNS_MAX = 64
 """How many of the most recent runs the outline keeps."""
-
-_NO_OP = records_pb2.MetadataRecord(no_op=records_pb2.NoOpRecord()).SerializeToString()
-_NO_OP_FIELDS = encode_records([NewRecord(_NO_OP)], 0)[1:-1]
-"""The encoded form of a NoOp record, without its length and headers. Comparing against these bytes
-is faster than decoding the record."""
 
 _CONTROL_KINDS: dict[int | None, pb.LogRunKind.ValueType] = {
     ControlType.LEADER_CHANGE: pb.LOG_RUN_KIND_LEADER_CHANGE,
@@ -69,8 +63,7 @@ class LogOutline:
                     kind = _CONTROL_KINDS.get(control_type(record.key), pb.LOG_RUN_KIND_UNSPECIFIED)
                     self._add(record.offset, record.offset + 1, epoch, kind)
             else:
-                kind = pb.LOG_RUN_KIND_IDLE if _is_no_op(header, batch) else pb.LOG_RUN_KIND_DATA
-                self._add(header.base_offset, header.next_offset, epoch, kind)
+                self._add(header.base_offset, header.next_offset, epoch, pb.LOG_RUN_KIND_DATA)
 
     def truncate(self, to: Offset) -> None:
         """Remove all records from offset `to` onwards."""
@@ -98,13 +91,3 @@ class LogOutline:
             last.end_offset = end
         else:
             self._runs.append(_Run(start, end, epoch, kind))
-
-
-def _is_no_op(header: BatchHeader, batch: memoryview) -> bool:
-    """Whether a batch has only a NoOp record."""
-    if header.records_count != 1 or len(batch) == HEADER_BYTES:
-        return False
-    # Skip the record's varint length, which can take two bytes if the record has headers.
-    fields_at = HEADER_BYTES + (2 if batch[HEADER_BYTES] & 0x80 else 1)
-    fields = batch[fields_at : fields_at + len(_NO_OP_FIELDS)]
-    return fields == _NO_OP_FIELDS

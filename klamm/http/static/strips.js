@@ -4,7 +4,7 @@ import {by, element, fill, heading, symbol, unseen} from "./dom.js";
 import {followEnd} from "./follow.js";
 
 const EPOCH_COLOURS = 5;   // As many as style.css has.
-const RECORDS = {"leader-change": "leader change", voters: "voters", metadata: "metadata changes", idle: "idle records", omitted: "not shown"};
+const RECORDS = {"leader-change": "leader change", voters: "voters", metadata: "metadata records", omitted: "not shown"};
 
 followEnd(by("strips"), "x");
 

@@ -378,7 +378,7 @@ def test_the_network_is_cut_and_healed(own: OwnConsole) -> None:
     shows(page, "controllers", rf"{former} 10\d leaderless (prospective|unattached|follower) \d+ ")
     shows(page, "controllers", r"(controller-\d) 10\d active leader \d+ \1 \d+")
 
-    # It has written idle records until it noticed the cut.
+    # It has written NoOp records until it noticed the cut.
     until(lambda: "not known to be committed" in strip(page, former), "an uncommitted tail")
     until(lambda: f"does not hear {one}" in strip(page, former), "the end of the pings")
     shows(page, "timeline", f"{former} replaced after")

@@ -2,54 +2,40 @@
 
 from collections.abc import Iterable
 
-import pytest
-
 from controller.quorum.disk.log_outline import RUNS_MAX, LogOutline
 from klamm.common.ids import Epoch, Offset
 from klamm.common.log.record_batch import build_batch
-from klamm.common.log.records import NewRecord
 from klamm.common.metadata.codec import encode
 from klamm.common.metadata.records import Cause, NoOpRecord
 from klamm.v1 import quorum_pb2 as pb
 from tests.unit.controller.quorum import stores
 
-IDLE = pb.LOG_RUN_KIND_IDLE
 DATA = pb.LOG_RUN_KIND_DATA
 
 
-def batch_of(records: tuple[NewRecord, ...], offset: int) -> bytes:
+def no_op(offset: int) -> bytes:
+    records = encode((NoOpRecord(),), Cause(principal="Controller:1", request="NoOp"))
     return build_batch(
         records, base_offset=Offset(offset), leader_epoch=Epoch(7), timestamp_ms=1, base_sequence=7
     )
-
-
-def no_op(offset: int, principal: str = "Controller:1") -> bytes:
-    return batch_of(encode((NoOpRecord(),), Cause(principal=principal, request="NoOp")), offset)
 
 
 def listed(runs: Iterable[pb.LogRun]) -> list[tuple[int, int, int, int]]:
     return [(run.start_offset, run.end_offset, run.epoch, run.kind) for run in runs]
 
 
-@pytest.mark.parametrize("principal", ["", "Controller:" + 100 * "1"], ids=["short", "long"])
-def test_ten_idle_minutes_are_one_run(principal: str) -> None:
+def test_changes_and_no_op_records_of_one_epoch_are_one_run() -> None:
     outline = LogOutline()
-    outline.append(stores.batch(0) + stores.batch(1))
-    for offset in range(2, 1_202):
-        outline.append(no_op(offset, principal))
-    outline.append(stores.batch(1_202) + stores.batch(1_203, epoch=8))
-    assert listed(outline.to_wire().runs) == [
-        (0, 2, 7, DATA),
-        (2, 1_202, 7, IDLE),
-        (1_202, 1_203, 7, DATA),
-        (1_203, 1_204, 8, DATA),
-    ]
+    for offset in range(0, 200, 2):
+        outline.append(stores.batch(offset) + no_op(offset + 1))
+    outline.append(stores.batch(200, epoch=8))
+    assert listed(outline.to_wire().runs) == [(0, 200, 7, DATA), (200, 201, 8, DATA)]
 
 
 def test_only_the_latest_runs_are_kept() -> None:
     outline = LogOutline()
-    for offset in range(0, 200, 2):
-        outline.append(stores.batch(offset) + no_op(offset + 1))
+    for offset in range(200):
+        outline.append(stores.batch(offset, epoch=offset + 1))
     assert [run.start_offset for run in outline.to_wire().runs] == [*range(200 - RUNS_MAX, 200)]
 
 
@@ -62,4 +48,4 @@ async def test_the_outline_follows_a_store_through_a_restart_and_a_truncation() 
     outline = store.outline.to_wire()
     store.close()
     assert listed(outline.runs) == [(0, 8, 7, DATA), (8, 9, 9, DATA)]
-    assert listed(outline.truncated) == [(8, 10, 7, DATA), (10, 11, 7, IDLE)]
+    assert listed(outline.truncated) == [(8, 11, 7, DATA)]

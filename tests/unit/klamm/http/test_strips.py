@@ -7,11 +7,15 @@ from klamm.http.strips import RUNS_SHOWN, Box, Kind
 from klamm.v1 import quorum_pb2 as pb
 from tests.unit.klamm.common.quorum.views import follower, leader
 
-LETTERS = {"L": pb.LOG_RUN_KIND_LEADER_CHANGE, "d": pb.LOG_RUN_KIND_DATA, "i": pb.LOG_RUN_KIND_IDLE}
+LETTERS = {
+    "L": pb.LOG_RUN_KIND_LEADER_CHANGE,
+    "d": pb.LOG_RUN_KIND_DATA,
+    "v": pb.LOG_RUN_KIND_VOTERS,
+}
 
 
 def runs(text: str, offset: int = 0) -> list[pb.LogRun]:
-    """The runs of a text such as "1L1 1i50": each has an epoch, a kind and a number of records."""
+    """The runs of a text such as "1L1 1d50": each has an epoch, a kind and a number of records."""
     found = []
     for word in text.split():
         end = offset + int(word[2:])
@@ -41,32 +45,38 @@ def text(boxes: list[Box | None]) -> str:
 
 def test_two_leaders_and_an_uncommitted_tail_are_aligned_by_offset() -> None:
     drawing = drawn(
-        with_log(leader(1, epoch=1, is_confirmed=False), "1L1 1i1000 1d3", 999),
-        with_log(leader(2), "1L1 1i998 2L1 2i9", 1_009),
+        with_log(leader(1, epoch=1, is_confirmed=False), "1L1 1d1003", 999),
+        with_log(leader(2), "1L1 1d998 2L1 2d9", 1_009),
     )
-    assert [start for start, _ in drawing.columns] == [0, 1, 999, 1_000, 1_001, 1_004]
+    assert [start for start, _ in drawing.columns] == [0, 1, 999, 1_000, 1_004]
     assert [(row.caption, row.high_watermark, text(row.boxes)) for row in drawing.strips] == [
-        ("leader (unconfirmed), epoch 1", 999, "1l 1i 1i 1i 1m -"),
-        ("leader, epoch 2", 1_009, "1l 1i 2l 2i 2i 2i"),
-        ("standby, log unknown", None, "- - - - - -"),
+        ("leader (unconfirmed), epoch 1", 999, "1l 1m 1m 1m -"),
+        ("leader, epoch 2", 1_009, "1l 1m 2l 2m 2m"),
+        ("standby, log unknown", None, "- - - - -"),
     ]
 
 
 def test_a_log_that_is_far_behind_keeps_its_columns() -> None:
     drawing = drawn(
-        with_log(follower(1, 2), "1L1 1d4", 5), with_log(leader(2), "1L1" + 30 * " 1d1 1i9", 301)
+        with_log(follower(1, 2), "1L1 1d4", 5), with_log(leader(2), "1L1" + 30 * " 1v1 1d9", 301)
     )
     behind, ahead, _ = drawing.strips
     assert text(behind.boxes) == "1l 1m" + (1 + RUNS_SHOWN) * " -"
     assert ahead.boxes[2] == Box(Kind.OMITTED, None)
 
 
+def test_voter_changes_do_not_hide_the_latest_elections() -> None:
+    log = "1L1 1d9 2L1 2d9 3L1 3d9 4L1" + 10 * " 4v1 4d9"
+    strip = drawn(with_log(leader(2), log, 131)).strips[1]
+    assert text(strip.boxes) == "2l 2m 3l 3m 4l o" + RUNS_SHOWN // 2 * " 4v 4m"
+
+
 def test_a_truncation_is_shown_until_the_strip_has_moved_past_it() -> None:
-    view = with_log(leader(2), "1L1 2L1 2i9", 11)
+    view = with_log(leader(2), "1L1 2L1 2d9", 11)
     assert view.description is not None
     view.description.responder_log.truncated.extend(runs("1d3", offset=1))
     assert text(drawn(view).strips[1].truncated) == "- 1m 1m -"
-    view.description.responder_log.runs.extend(runs(RUNS_SHOWN * "2d1 2i1 ", offset=11))
+    view.description.responder_log.runs.extend(runs(RUNS_SHOWN * "2v1 2d1 ", offset=11))
     assert drawn(view).strips[1].truncated == []
 
 
