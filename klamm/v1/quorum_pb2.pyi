@@ -93,9 +93,7 @@ class _LogRunKindEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_LogRunKind
     LOG_RUN_KIND_VOTERS: _LogRunKind.ValueType  # 2
     """Voters records."""
     LOG_RUN_KIND_DATA: _LogRunKind.ValueType  # 3
-    """Metadata changes."""
-    LOG_RUN_KIND_IDLE: _LogRunKind.ValueType  # 4
-    """The NoOp records of an idle leader."""
+    """Metadata records, including the NoOp records of an idle leader."""
 
 class LogRunKind(_LogRunKind, metaclass=_LogRunKindEnumTypeWrapper):
     """The kind of the records in a LogRun."""
@@ -107,9 +105,7 @@ LOG_RUN_KIND_LEADER_CHANGE: LogRunKind.ValueType  # 1
 LOG_RUN_KIND_VOTERS: LogRunKind.ValueType  # 2
 """Voters records."""
 LOG_RUN_KIND_DATA: LogRunKind.ValueType  # 3
-"""Metadata changes."""
-LOG_RUN_KIND_IDLE: LogRunKind.ValueType  # 4
-"""The NoOp records of an idle leader."""
+"""Metadata records, including the NoOp records of an idle leader."""
 Global___LogRunKind: _TypeAlias = LogRunKind  # noqa: Y015
 
 class _RaftEventKind:
