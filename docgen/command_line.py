@@ -39,8 +39,8 @@ groups, configs, ACLs, quotas, transactions.
 
 ## Selecting a cluster
 
-By default, commands use the local cluster that was started last. One of these options selects
-another:
+By default, commands use the local cluster that is running, or the one that was started last if none
+is running. One of these options selects another:
 
 | option | the cluster |
 |---|---|
@@ -48,7 +48,7 @@ another:
 | `--controller HOST:PORT,…` | the cluster of these controllers (gRPC) |
 | `--bootstrap-server HOST:PORT,…` | the cluster of these brokers (Kafka protocol) |
 
-If several local clusters are running, commands that stop or start nodes require `--dir`.
+If several local clusters are running, no command guesses which one you mean: each asks for `--dir`.
 
 `--command-config FILE` gives the client configuration for a [secure](../how-to/secure-a-cluster.md)
 cluster, as for Kafka's tools. It is not needed for local clusters started with `klamm up --secure`.

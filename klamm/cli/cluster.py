@@ -134,7 +134,7 @@ def up(
     klamm up --secure
     klamm up --topics orders:6:3,events:1:1:compact
     klamm up --controllers 5 --brokers 4 --base-port 0
-    klamm up --detach --dir /tmp/one && klamm status && klamm down
+    klamm up --detach --dir /tmp/one && klamm status --dir /tmp/one
     """
     from klamm.local_cluster import lifecycle
 
@@ -200,7 +200,7 @@ def down(directory: DirOption = None) -> None:
     """
     from klamm.local_cluster import lifecycle
 
-    where = target.find_to_change(directory)
+    where = target.find_directory(directory)
     if lifecycle.stop(where):
         typer.echo(f"The cluster in {where} is down.")
     else:

@@ -51,7 +51,7 @@ def _node_names(context: typer.Context, incomplete: str) -> list[str]:
     """For the shell's completion. Returns nothing if there is no cluster."""
     given = context.params.get("directory")  # With old versions of typer, this is still a str.
     try:
-        where = target.find_to_change(given and Path(given))
+        where = target.find_directory(given and Path(given))
         names = [node.name for node in cluster_file.read(where).nodes]
     except (KlammError, typer.BadParameter):
         return []
@@ -88,7 +88,7 @@ def _node_command(verb: str) -> Callable[[list[str], Path | None], None]:
     def run(nodes: NodesArgument, directory: DirOption = None) -> None:
         from klamm.local_cluster import lifecycle
 
-        where = target.find_to_change(directory)
+        where = target.find_directory(directory)
         rows = _find_all(where, nodes)
         for row in rows:
             if row.state is Process.DOWN and verb in ("pause", "resume"):
@@ -123,7 +123,7 @@ def restart(nodes: NodesArgument, directory: DirOption = None) -> None:
     from klamm.local_cluster.processes.cluster import check_data_format
     from klamm.local_cluster.supervisor import send_command
 
-    where = target.find_to_change(directory)
+    where = target.find_directory(directory)
     rows = _find_all(where, nodes)
     # Unlike `change_node`, stop nothing if the node could not be restarted, either because Klamm
     # has been updated or because there is no supervisor.
@@ -180,7 +180,7 @@ def cut(
     if others and not side:
         raise typer.BadParameter("--from requires at least one NODE")
     try:
-        where = target.find_to_change(directory)
+        where = target.find_directory(directory)
     except UnreachableError:
         raise UnreachableError(
             "No local cluster was found. Start one that can be cut with `klamm up --http`. To cut "

@@ -3,7 +3,7 @@
 --dir DIR            DIR/cluster.json            ╮
 --controller H:P     these addresses             ├─▶ Target ─▶ controllers (gRPC)
 --bootstrap-server   found through the brokers   │          └▶ bootstrap servers (Kafka)
-no option            the cluster started last    │
+no option            see `find_directory`        │
   if there is none   the controllers in the configuration of a container ╯
 --command-config     security settings; a cluster of `klamm up --secure` has its own
 """
@@ -123,7 +123,8 @@ def find(
     """The cluster that the options select.
 
     Raises:
-        typer.BadParameter: There is more than one option, or an address is invalid.
+        typer.BadParameter: There is more than one option, an address is invalid, or there is no
+            option although several local clusters are running.
         UnreachableError: There is no such cluster.
         CommandError: `command_config` cannot be read.
     """
@@ -165,36 +166,28 @@ def _find(directory: Path | None, controller: str | None, bootstrap_server: str 
 
 
 def find_directory(directory: Path | None) -> Path:
-    """The given directory, or that of the cluster started last.
+    """The given directory, or else that of the only running cluster. If no cluster is running, it
+    is that of the cluster started last.
 
     Raises:
-        UnreachableError: There is none.
+        typer.BadParameter: No directory is given, and several clusters are running.
+        UnreachableError: There is no cluster.
     """
-    found = directory or state.last_directory()
+    if directory is not None:
+        return directory.absolute()
+    running = state.running_directories()
+    if len(running) > 1:
+        names = ", ".join(map(str, running))
+        raise typer.BadParameter(
+            f"{len(running)} clusters are running. Select one with --dir: {names}"
+        )
+    found = state.last_directory()
     if found is None:
         raise UnreachableError(
             "No local cluster was found. Start one with `klamm up`, or select one with --dir. For "
             "containers, use Docker's own commands, such as `docker kill` and `docker logs`."
         )
     return found.absolute()
-
-
-def find_to_change(directory: Path | None) -> Path:
-    """The directory for commands that stop or start nodes.
-
-    By default, it is that of the only running cluster, or else of the cluster started last.
-
-    Raises:
-        typer.BadParameter: Several clusters are running.
-        UnreachableError: There is none.
-    """
-    running = () if directory is not None else state.running_directories()
-    if len(running) > 1:
-        names = ", ".join(map(str, running))
-        raise typer.BadParameter(
-            f"{len(running)} clusters are running. Select one with --dir: {names}"
-        )
-    return find_directory(directory or next(iter(running), None))
 
 
 def in_directory(directory: Path) -> Target:

@@ -5,6 +5,7 @@ then checks that no records were lost.
 """
 
 import asyncio
+import shlex
 import shutil
 import sys
 from collections import Counter
@@ -350,15 +351,26 @@ class Tour:
         self._console.print()
         for line in lifecycle.describe(cluster):
             self._console.print(line, soft_wrap=True)
-        klamm = _command()
         self._console.print(
-            "\nThe cluster keeps running until you press Ctrl-C. In another terminal, try:\n"
-            f"  {klamm} status\n"
-            f"  {klamm} console\n"
-            f"  echo hello | {klamm} produce orders\n"
-            f"  {klamm} kill broker-1    and then: {klamm} topics describe orders",
+            "\nThe cluster keeps running until you press Ctrl-C. In another terminal, try:",
             soft_wrap=True,
         )
+        for command in suggested_commands(self._request.directory):
+            self._console.print(f"  {command}", soft_wrap=True, markup=False, emoji=False)
+
+
+def suggested_commands(directory: Path) -> list[str]:
+    """Return shell commands to try after the tour. They name the directory of the tour's cluster,
+    because other clusters may be running too."""
+    klamm = _command()
+    option = f"--dir {shlex.quote(str(directory))}"
+    return [
+        f"{klamm} status {option}",
+        f"{klamm} console {option}",
+        f"echo hello | {klamm} produce {TOPIC} {option}",
+        f"{klamm} kill broker-1 {option}",
+        f"{klamm} topics describe {TOPIC} {option}",
+    ]
 
 
 async def _start(harness: Harness, node: str) -> None:

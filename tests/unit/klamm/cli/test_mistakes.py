@@ -1,6 +1,7 @@
 """Typical mistakes of new users: each gets one sentence that says what is wrong and what to do."""
 
 import fcntl
+import shlex
 import shutil
 import subprocess
 import sys
@@ -91,9 +92,23 @@ def test_a_file_in_the_place_of_a_directory(
     assert path.read_text() == "mine"
 
 
-@pytest.mark.parametrize("words", [["down"], ["kill", "broker-1"]])
-def test_down_needs_a_directory_if_several_clusters_run(
-    words: list[str], tmp_path: Path, capsys: pytest.CaptureFixture[str]
+@pytest.mark.parametrize(
+    "command",
+    [
+        "down",
+        "kill broker-1",
+        "logs broker-1",
+        "status",
+        "console",
+        "events",
+        "verify",
+        "produce orders",
+        "topics delete orders",
+        "quorum describe",
+    ],
+)
+def test_commands_ask_for_a_directory_if_several_clusters_run(
+    command: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """The one that was started last may belong to somebody else."""
     directories = [tmp_path / "mine", tmp_path / "theirs"]
@@ -104,7 +119,7 @@ def test_down_needs_a_directory_if_several_clusters_run(
             lock = running.enter_context((directory / state.LOCK_NAME).open("w"))
             fcntl.flock(lock, fcntl.LOCK_EX)
             state.remember(directory)
-        assert run(words) == 2
+        assert run(command.split()) == 2
     said = capsys.readouterr().err
     assert "2 clusters are running" in said
     assert "--dir" in said
@@ -158,3 +173,8 @@ def test_the_tour_shows_commands_that_can_be_copied(monkeypatch: pytest.MonkeyPa
     assert tour_script._command() == "klamm"
     monkeypatch.setattr(shutil, "which", lambda _: None)
     assert tour_script._command() == ".venv/bin/klamm"
+
+
+def test_the_commands_that_the_tour_suggests_name_its_cluster() -> None:
+    commands = tour_script.suggested_commands(Path("/my tour"))
+    assert {tuple(shlex.split(command)[-2:]) for command in commands} == {("--dir", "/my tour")}
