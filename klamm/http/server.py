@@ -27,7 +27,9 @@ PAGES_MAX = 50
 """Limit for open pages."""
 
 EVENTS_PATH = "/events"
-KEEP_ALIVE_S = 15.0
+KEEP_ALIVE_S = 1.0
+"""The longest pause between two events. A page that receives none for five seconds marks its
+content as out of date; see `static/connection.js`."""
 
 STRANGERS_MAX = 128
 STRANGER_S_MAX = 10.0
@@ -119,7 +121,7 @@ async def _events(view: View, open_pages: set[object], *, is_read_only: bool) ->
                 async with asyncio.timeout(KEEP_ALIVE_S):
                     version = await view.wait_for_change(version)
             except TimeoutError:
-                yield ": still here\n\n"
+                yield "event: keep-alive\ndata: {}\n\n"  # Scripts do not see an SSE comment.
             else:
                 state = {**view.now, "is_read_only": is_read_only}
                 yield f"data: {json.dumps(state)}\n\n"

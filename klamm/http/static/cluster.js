@@ -1,5 +1,6 @@
 // Nodes, topics, history and groups, as `/events` sends them.
 
+import {followEvents} from "./connection.js";
 import {networkButton, showNetwork} from "./cuts.js";
 import {ask, button, by, counted, element, fill, row, tell} from "./dom.js";
 import {showGrid} from "./grid.js";
@@ -85,18 +86,18 @@ function show(view) {
       element("span", lag ?? "unknown", lag ? "warn" : ""))));
 }
 
-const events = new EventSource("/events");
 let latest = null;
-events.onmessage = event => show(latest = JSON.parse(event.data));
+followEvents(view => show(latest = view), showOutOfDate);
 document.addEventListener("redraw", () => latest && show(latest));
-events.onerror = () => {
+
+function showOutOfDate() {
   if (latest?.verdict) showVerdict(Object.values(latest.verdict).map(({question}) => ({question, headline: "Unknown", detail: "", severity: "unknown"})));
   latest = null;
   showHistoryDisconnected();
-  tell("The connection to the web console was lost. Reconnecting…");
+  tell("The web console's server is not responding, so this page is out of date. Reconnecting…");
   by("summary").textContent = "";
   by("send").hidden = true;
   showNetwork(null);
   for (const control of document.querySelectorAll(":is(#nodes, #topics, #groups) button")) control.disabled = true;
   for (const id of ["controllers", "brokers", "strips", "topics", "groups"]) markLastKnown(id, true);
-};
+}

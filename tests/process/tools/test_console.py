@@ -3,16 +3,21 @@
 Needs Chromium and its driver (`chromium`, `chromedriver`) on the PATH; skipped without them.
 """
 
+import asyncio
 import re
+import signal
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
+from itertools import islice
 from pathlib import Path
 from typing import NamedTuple
+from unittest.mock import Mock
 
 import httpx
 import pytest
+from fastapi import APIRouter
 from selenium import webdriver
 from selenium.common.exceptions import (
     ElementNotInteractableException,
@@ -23,8 +28,12 @@ from selenium.webdriver.common.keys import Keys
 from selenium.webdriver.remote.webelement import WebElement
 from selenium.webdriver.support.select import Select
 
+from klamm.http.listening import listen
+from klamm.http.server import serve
+from klamm.http.view import View
 from klamm.local_cluster.processes import cluster_file
 from tests import deadline
+from tests.loop_in_thread import loop_in_thread
 from tests.process.browser import BROWSER, DRIVER, browser_at
 from tests.process.commands import klamm
 
@@ -170,15 +179,23 @@ def shows(page: webdriver.Chrome, name: str, pattern: str) -> None:
 
 
 @contextmanager
+def console_process(*options: str) -> Iterator[tuple[subprocess.Popen[str], str]]:
+    """The process and the address of `klamm console OPTIONS`, which runs during the block."""
+    command = [sys.executable, "-m", "klamm.cli", "console", "--port", "0", *options]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
+        try:
+            assert process.stdout is not None
+            yield process, process.stdout.readline().split()[-1]
+        finally:
+            process.send_signal(signal.SIGCONT)
+            process.terminate()
+
+
+@contextmanager
 def other_console(*options: str) -> Iterator[str]:
     """The address of `klamm console OPTIONS`, which runs during the block."""
-    command = [sys.executable, "-m", "klamm.cli", "console", "--port", "0", *options]
-    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as other:
-        try:
-            assert other.stdout is not None
-            yield other.stdout.readline().split()[-1]
-        finally:
-            other.terminate()
+    with console_process(*options) as (_, address):
+        yield address
 
 
 def test_failovers_are_shown(own: OwnConsole) -> None:
@@ -235,6 +252,55 @@ def test_a_read_only_console_offers_no_controls(page: webdriver.Chrome, director
         shows(page, "h-topic", "shown")
         assert not page.find_element(By.ID, "send").is_displayed()
         assert not page.find_elements(By.CSS_SELECTOR, "#nodes button")
+
+
+def test_the_page_is_not_green_while_its_server_is_silent(
+    page: webdriver.Chrome, directory: str
+) -> None:
+    def is_green() -> bool:
+        return bool(page.find_elements(By.CSS_SELECTOR, "#verdict .severity-ok"))
+
+    with console_process("--dir", directory) as (server, address):
+        page.get(address)
+        until(is_green, "a green answer")
+        server.send_signal(signal.SIGSTOP)
+        shows(page, "problem", "out of date")
+        assert not is_green()
+        assert "last known" in text(page, "h-controllers")
+
+        server.send_signal(signal.SIGCONT)
+        until(is_green, "a green answer again")
+        until(lambda: not text(page, "problem"), "the warning to disappear")
+        assert "last known" not in text(page, "h-controllers")
+        press(page, "records of shown")
+        shows(page, "h-topic", "shown")
+
+
+class UnchangingView(View):
+    async def run(self) -> None:
+        self.now = {"problem": "nothing changes"}
+
+
+def test_a_quiet_server_and_a_jumping_clock_raise_no_alarm(tmp_path: Path) -> None:
+    """A page sees its clocks jump when a laptop wakes up."""
+    listener = listen(port=0)
+    with listener.socket, loop_in_thread() as loop, ExitStack() as cleanup:
+        server = serve(UnchangingView(Mock(), Mock(), None), APIRouter(), listener)
+        cleanup.callback(asyncio.run_coroutine_threadsafe(server, loop).cancel)
+        page = cleanup.enter_context(browser_at(listener.url, tmp_path))
+        shows(page, "problem", "nothing changes")
+        page.execute_script("""
+            let now = Date.now();
+            Date.now = performance.now = () => now += 3_600_000;
+            window.changes = 0;
+            const problem = document.getElementById("problem");
+            new MutationObserver(() => changes++).observe(problem, {childList: true});
+        """)
+        # Six of them take longer than the page tolerates silence.
+        with httpx.stream("GET", f"{listener.url}events", timeout=deadline.DEADLINE_S) as events:
+            keep_alives = (line for line in events.iter_lines() if line == "event: keep-alive")
+            assert len(list(islice(keep_alives, 6))) == 6
+        assert page.execute_script("return changes") == 0
 
 
 def test_the_timeline_follows_new_events_unless_the_user_has_scrolled(
