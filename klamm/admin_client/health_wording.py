@@ -4,7 +4,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Any
 
-from klamm.admin_client.health import Answer, Health, Metadata, Tolerance, Writes
+from klamm.admin_client.health import Answer, Health, Metadata, Writes
 from klamm.common.prose import counted, listed
 from klamm.common.quorum.periodic_task import REPAIR_GUIDE
 from klamm.common.quorum.status import QuorumState, QuorumStatus
@@ -37,7 +37,7 @@ def to_json(health: Health, quorum: QuorumStatus) -> dict[str, dict[str, Any]]:
         },
         "tolerance": {
             "question": "Can it survive more failures?",
-            "headline": _spare_nodes(health.tolerance),
+            "headline": _spare_nodes(health),
             "detail": " ".join(_tolerance(health)),
             **asdict(health.tolerance),
         },
@@ -103,7 +103,8 @@ def _writes(writes: Writes, metadata: Metadata) -> Iterator[str]:
     elif partitions is None:
         yield "Writes may continue if the brokers are running, but no controller can confirm that."
     elif partitions.rejecting:
-        yield f"Writes with acks=all fail on {_share(partitions.rejecting, partitions.total)}:"
+        affected = _share(partitions.rejecting, partitions.total)
+        yield f"Writes with acks=all are expected to fail on {affected}:"
         causes = {
             "no leader": partitions.offline,
             "too few in-sync replicas": partitions.under_min_isr,
@@ -119,7 +120,7 @@ def _writes(writes: Writes, metadata: Metadata) -> Iterator[str]:
     elif not partitions.total:
         yield "There are no topics yet."
     else:
-        yield f"Writes with acks=all work on {_share(partitions.total, partitions.total)}."
+        yield f"Writes with acks=all should work on {_share(partitions.total, partitions.total)}."
     if writes.unresponsive:
         yield _unresponsive(writes.unresponsive)
     yield from _stuck(writes.stuck)
@@ -149,7 +150,10 @@ def _stuck(names: Sequence[str]) -> Iterator[str]:
         yield "Look for the reason in their logs."
 
 
-def _spare_nodes(tolerance: Tolerance) -> str:
+def _spare_nodes(health: Health) -> str:
+    tolerance = health.tolerance
+    if health.writes.answer is Answer.NO:
+        return "No"
     if tolerance.brokers is None:
         return "Unknown"
     counts = {"controller": tolerance.controllers, "broker": tolerance.brokers}
@@ -165,6 +169,8 @@ def _tolerance(health: Health) -> Iterator[str]:
         yield "Without an active controller, a broker that fails is not replaced."
     if partitions is None:
         return
+    if health.writes.answer is Answer.NO:
+        yield "Writes are already unavailable."
     if health.tolerance.controllers is None:
         yield "How many controllers may fail is unknown."
     if partitions.at_min_isr:

@@ -36,37 +36,38 @@ def answers(description: pb.DescribeClusterResponse | None, *views: OwnView) -> 
     [
         pytest.param(
             HEALTHY,
-            "ok: Yes. Writes with acks=all work on all 6 partitions.",
+            "ok: Yes. Writes with acks=all should work on all 6 partitions.",
             "ok: Yes: 1 controller and 1 broker. All replicas are in sync.",
             id="healthy",
         ),
         pytest.param(
             cluster(4, writable_partition_counts={0: 6}, under_replicated_partition_count=6),
-            "ok: Yes. Writes with acks=all work on all 6 partitions.",
+            "ok: Yes. Writes with acks=all should work on all 6 partitions.",
             "warning: It can lose only 1 controller. 6 partitions have no in-sync replica to "
             "spare. Bring back broker-4.",
             id="one dead broker",
         ),
         pytest.param(
             cluster(4, under_min_isr_partition_count=6, missing_broker_ids=[4, 5]),
-            "outage: No. Writes with acks=all fail on all 6 partitions: 6 have too few in-sync "
-            "replicas. Bring back broker-4. Replicas on broker-5 have yet to catch up.",
-            "warning: It can lose only 1 controller. ",
+            "outage: No. Writes with acks=all are expected to fail on all 6 partitions: 6 have "
+            "too few in-sync replicas. Bring back broker-4. Replicas on broker-5 have yet to catch "
+            "up.",
+            "warning: No. Writes are already unavailable.",
             id="below the minimum ISR",
         ),
         pytest.param(
             cluster(
                 offline_partition_count=1, missing_broker_ids=[9], writable_partition_counts={1: 5}
             ),
-            "outage: Partly. Writes with acks=all fail on 1 of 6 partitions: 1 has no leader. "
-            "Bring back broker-9. See `klamm topics describe --unavailable-partitions`.",
+            "outage: Partly. Writes with acks=all are expected to fail on 1 of 6 partitions: 1 has "
+            "no leader. Bring back broker-9. See `klamm topics describe --unavailable-partitions`.",
             "warning: It can lose only 1 controller. ",
             id="the only replica is on an unregistered broker",
         ),
         pytest.param(
             cluster(4, 5, 6, partition_count=0),
             "outage: No. No broker is active. Bring back broker-4, broker-5 and broker-6.",
-            "warning: It can lose only 1 controller. ",
+            "warning: No. Writes are already unavailable.",
             id="no topics and no brokers",
         ),
         pytest.param(
@@ -114,15 +115,15 @@ def test_a_failing_task_is_reported(task: str, severity: str, writes: str) -> No
         ),
         pytest.param(
             cluster(5, under_min_isr_partition_count=1, missing_broker_ids=[5]),
-            "outage: Partly. Writes with acks=all fail on 1 of 6 partitions: 1 has too few in-sync "
-            "replicas. broker-6 has stopped responding, and will be fenced unless it returns. "
-            "Bring back broker-5.",
+            "outage: Partly. Writes with acks=all are expected to fail on 1 of 6 partitions: 1 has "
+            "too few in-sync replicas. broker-6 has stopped responding, and will be fenced unless "
+            "it returns. Bring back broker-5.",
             "warning: It can lose only 1 controller.",
             id="a known outage stays one",
         ),
         pytest.param(
             cluster(5, 6, writable_partition_counts={0: 6}),
-            "ok: Yes. Writes with acks=all work on all 6 partitions.",
+            "ok: Yes. Writes with acks=all should work on all 6 partitions.",
             "warning: It can lose only 1 controller.",
             id="they were fenced in the meantime",
         ),
