@@ -78,5 +78,13 @@ def test_console_needs_no_profile_and_no_options(
     monkeypatch.setenv("TMPDIR", str(tmp_path))
     console = services(CLUSTER)["console"]
     assert "profiles" not in console
-    expected = ("controller-1:9093", "controller-2:9093", "controller-3:9093")
+    # Any controller may be the last one running, including those of a profile.
+    expected = tuple(f"{name}:9093" for name in services(CLUSTER) if name.startswith("controller-"))
     assert container.controllers(console["environment"]) == expected
+
+
+def test_console_listens_on_the_port_that_is_published() -> None:
+    """The console logs its own address."""
+    console = services(CLUSTER)["console"]
+    port = console["command"][-1].removeprefix("--port=")
+    assert console["ports"][0].endswith(f":{port}:{port}")
