@@ -93,7 +93,7 @@ def error_of(status: QuorumStatus, directory: Path | None) -> UnreachableError:
     """The error for a quorum without a leader: its problem, and what to do."""
     if directory is not None and not status.survey.views and _is_all_down(directory):
         return _cluster_down(directory)
-    problem = wording.sentence(wording.problem(status, status.names))
+    problem = wording.sentence(wording.problem(status, status.name))
     advice = _advice(status) if directory is None else _local_advice(status, directory)
     if full := [row.name for row in status.voters if row.has_full_disk]:
         advice = f"Free some disk space for {listed(full)}. {advice}"

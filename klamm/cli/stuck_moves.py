@@ -75,7 +75,7 @@ def messages(obstacles: Mapping[str, Obstacle]) -> list[str]:
 
 def explanation(obstacle: Obstacle) -> str:
     """Return the reason and the remedy. The text starts in lowercase, to follow a colon."""
-    brokers = listed([f"broker {broker}" for broker in obstacle.brokers])
+    brokers = listed([f"broker-{broker}" for broker in obstacle.brokers])
     verb = "is" if len(obstacle.brokers) == 1 else "are"
     match obstacle.cause:
         case Cause.NO_LEADER:

@@ -204,7 +204,7 @@ def during(
     for broker, former_rates in sorted(throttle.former_rates.items()):
         for key, value in former_rates.items():
             if value is not None:
-                output.note(f"Broker {broker} has {key}={value}, which is replaced for the moves.")
+                output.note(f"broker-{broker} has {key}={value}, which is replaced for the moves.")
     try:
         connection.request(partial(_apply, changes))
         yield
@@ -228,7 +228,7 @@ def lift(connection: Connection, names: set[str], dry_run: bool) -> None:
     """Remove all throttles of these topics; see `lifted`."""
     changes = lifted(connection.request(_describe), names)
     owners = [f"topic {topic}" for topic in changes.topics]
-    owners += [f"broker {broker}" for broker in sorted(changes.brokers)]
+    owners += [f"broker-{broker}" for broker in sorted(changes.brokers)]
     if not owners:
         output.note("There is no throttle to remove.")
     elif dry_run:
@@ -258,10 +258,10 @@ def _release(connection: Connection, throttle: Throttle, selected: set[str]) -> 
         output.note("The throttle was removed.")
     for broker in sorted(throttle.former_rates.keys() - changes.brokers.keys()):
         if broker in cluster.rates:
-            output.note(f"Broker {broker} keeps its rate, because moves in progress need it.")
+            output.note(f"broker-{broker} keeps its rate, because moves in progress need it.")
         else:
             output.note(
-                f"Broker {broker} is not available. When it is back, {_LIFT} removes its rate."
+                f"broker-{broker} is not available. When it is back, {_LIFT} removes its rate."
             )
     others = {entry.partition for entry in cluster.entries() - throttle.entries}
     if left := sorted({partition.topic for partition in others - cluster.copies.keys()} & selected):

@@ -68,7 +68,7 @@ def _outage_notes(quorum: QuorumStatus) -> list[str]:
     explained = []
     if explainer is not None and quorum.state is QuorumState.NO_MAJORITY:
         explained.append(explainer.id)
-    return [*wording.notes(quorum, explained=explained), wording.problem(quorum, quorum.names)]
+    return [*wording.notes(quorum, explained=explained), wording.problem(quorum, quorum.name)]
 
 
 def _controller(row: ControllerStatus) -> Json:

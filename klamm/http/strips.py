@@ -152,7 +152,6 @@ def _strip(row: ControllerStatus, quorum: QuorumStatus, columns: list[tuple[int,
     ]
     truncated = _shown_truncation(own)
     entries = entries_from_wire(own.responder_events)
-    names = quorum.names
     return Strip(
         name=row.name,
         caption=f"{wording.role(row)}, epoch {own.leader_epoch}",
@@ -165,7 +164,7 @@ def _strip(row: ControllerStatus, quorum: QuorumStatus, columns: list[tuple[int,
                 entry.first_ms,
                 entry.last_ms,
                 _election_epoch(entry.event),
-                describe_event(entry.event, names),
+                describe_event(entry.event, quorum.name),
                 entry.count,
             )
             for entry in entries

@@ -3,7 +3,7 @@
     broker-1  broker-2
                                       broker-1 fenced after 650 ms
        ✕                14:02:07.113  broker-1 was paused
-       F         L           +650 ms  broker 1 stopped sending heartbeats
+       F         L           +650 ms  broker-1 stopped sending heartbeats
 
 Related rows, such as a failure and the cluster's reaction, form an *episode* with a title. A lane
 stays blank unless an entry shows its node's state. For example, the metadata log does not record

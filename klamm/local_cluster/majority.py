@@ -42,7 +42,7 @@ def _status(harness: Harness) -> QuorumStatus:
 def why_missing(harness: Harness) -> str:
     """Why no running controller can reach a majority of the controllers; empty if one can."""
     status = _status(harness)
-    return "" if status.electable else wording.problem(status, status.names)
+    return "" if status.electable else wording.problem(status, status.name)
 
 
 def obstacle(harness: Harness, node: str) -> str:

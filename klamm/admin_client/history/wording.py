@@ -141,7 +141,7 @@ class Wording:
     controller_name: Callable[[int], str] = "controller-{}".format
 
     def sentence(self, entry: Entry) -> Sentence:
-        """Say what happened, for example "broker 2 disconnected"."""
+        """Say what happened, for example "broker-2 disconnected"."""
         if isinstance(entry, Notice):
             return Sentence(_notice_text(entry), OUTAGE)
         if isinstance(entry, NodeEvent):
@@ -213,7 +213,7 @@ class Wording:
             case Partition(topic, index):
                 return f"{topic}-{index}"
             case entries.Broker(node_id):
-                return f"broker {node_id}"
+                return f"broker-{node_id}"
             case entries.Controller(node_id):
                 return self.controller_name(node_id)
             case entries.User(name):

@@ -112,12 +112,10 @@ def _best_description(
 
 
 def _write_controllers(status: QuorumStatus) -> None:
-    names = status.names
-
     def name(node_id: int | None) -> str | None:
         if node_id is None:
             return None
-        return "none" if node_id < 0 else names.get(node_id, f"controller {node_id}")
+        return "none" if node_id < 0 else status.name(node_id)
 
     rows = []
     for controller in status.controllers:

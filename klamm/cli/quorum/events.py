@@ -1,6 +1,5 @@
 """`klamm quorum events`: what each controller has recently seen and done in Raft."""
 
-from collections.abc import Mapping
 from datetime import datetime
 from typing import Any
 
@@ -17,6 +16,7 @@ from klamm.common.quorum.event_codec import entries_from_wire
 from klamm.common.quorum.event_wording import describe_event
 from klamm.common.quorum.events import EventEntry, EventKind
 from klamm.common.quorum.status import ControllerStatus, QuorumStatus
+from klamm.common.quorum.wording import Names
 
 
 @pass_connection
@@ -49,10 +49,10 @@ def events(connection: Connection, format_: OutputOption = Output.TABLE) -> None
 
     status = connection.ask(question, at_most_s=FOREVER_S, needs_majority=False)
     if format_ is Output.JSON:
-        output.write_json([_controller_json(row, status.names) for row in status.controllers])
+        output.write_json([_controller_json(row, status.name) for row in status.controllers])
         return
     now = datetime.now().astimezone()
-    typer.echo("\n\n".join(_controller_text(row, status.names, now) for row in status.controllers))
+    typer.echo("\n\n".join(_controller_text(row, status.name, now) for row in status.controllers))
 
 
 def _entries(controller: ControllerStatus) -> list[EventEntry] | None:
@@ -62,7 +62,7 @@ def _entries(controller: ControllerStatus) -> list[EventEntry] | None:
     return entries_from_wire(controller.view.description.responder_events)
 
 
-def _controller_text(controller: ControllerStatus, names: Mapping[int, str], now: datetime) -> str:
+def _controller_text(controller: ControllerStatus, names: Names, now: datetime) -> str:
     entries = _entries(controller)
     if entries is None:
         return f"{controller.name} ({controller.state}): its events are unknown"
@@ -75,7 +75,7 @@ def _controller_text(controller: ControllerStatus, names: Mapping[int, str], now
     return "\n".join(lines)
 
 
-def _controller_json(controller: ControllerStatus, names: Mapping[int, str]) -> dict[str, Any]:
+def _controller_json(controller: ControllerStatus, names: Names) -> dict[str, Any]:
     entries = _entries(controller)
     return {
         "name": controller.name,
@@ -84,7 +84,7 @@ def _controller_json(controller: ControllerStatus, names: Mapping[int, str]) -> 
     }
 
 
-def _entry_json(entry: EventEntry, names: Mapping[int, str]) -> dict[str, Any]:
+def _entry_json(entry: EventEntry, names: Names) -> dict[str, Any]:
     """Fields that do not apply to the event's kind are null."""
     event = entry.event
     is_truncation = event.kind is EventKind.TRUNCATED

@@ -69,7 +69,7 @@ def create(
             f"Cannot write to {where}: {error.strerror} ({error.filename})."
         ) from error
     return (
-        f"{where} is formatted: controller {node_id} of cluster {config.cluster_id}, at {address}."
+        f"{where} is formatted: controller-{node_id} of cluster {config.cluster_id}, at {address}."
         f"\nStart it:  kafka-server-start {path}"
     )
 

@@ -4,7 +4,7 @@ The text states only what a controller observed, such as a closed connection. It
 happened to the other process.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from typing import assert_never
 
 from klamm.common.ids import NO_NODE
@@ -16,6 +16,7 @@ from klamm.common.quorum.events import (
     RaftEvent,
     VoteRefusal,
 )
+from klamm.common.quorum.wording import NO_NAMES, Names
 
 _LOSSES = {
     LossReason.UNSPECIFIED: "the reason is unknown",
@@ -47,16 +48,12 @@ _REFUSALS = {
 }
 
 
-def describe_event(event: RaftEvent, names: Mapping[int, str] | None = None) -> str:
+def describe_event(event: RaftEvent, name: Names = NO_NAMES) -> str:
     """Describe an event as a clause without a subject, such as "voted for controller 2 …".
 
     Args:
-        names: The controllers' names by id. Others are called "controller 101".
+        name: Returns a controller's name, given its id.
     """
-
-    def name(node_id: int) -> str:
-        return (names or {}).get(node_id, f"controller {node_id}")
-
     epoch = f"epoch {event.epoch}"
     peer = name(event.peer_id)
     vote = "pre-vote" if event.pre_vote else "vote"

@@ -144,11 +144,9 @@ class QuorumStatus:
         """The active controller, if the state is LEADER."""
         return next((row for row in self.controllers if row.state is ControllerState.ACTIVE), None)
 
-    @property
-    def names(self) -> dict[int, str]:
-        """The controllers' names by id, including those removed from a local cluster."""
-        removed = {} if self.local is None else self.local.removed
-        return {**removed, **{row.id: row.name for row in self.controllers}}
+    def name(self, node_id: int) -> str:
+        """Return a controller's name, even if it has left the quorum; see `name_of`."""
+        return name_of(node_id, self.local)
 
     @property
     def voters(self) -> tuple[ControllerStatus, ...]:

@@ -5,8 +5,7 @@ controller ids to display names. Nodes and libraries do not know any names, so t
 ids.
 """
 
-from collections.abc import Container, Mapping
-from types import MappingProxyType
+from collections.abc import Callable, Container
 from typing import assert_never
 
 from klamm.common.errors import NO_MAJORITY
@@ -20,8 +19,8 @@ from klamm.common.quorum.status import (
     majority_of,
 )
 
-Names = Mapping[int, str]
-NO_NAMES: Names = MappingProxyType({})
+Names = Callable[[int], str]
+NO_NAMES: Names = "controller {}".format
 
 SEE_RECOVER = "see `klamm quorum recover --help`"
 
@@ -80,7 +79,7 @@ def problem(status: QuorumStatus, names: Names = NO_NAMES) -> str:
     if status.state is QuorumState.NO_MAJORITY and why.reason is NoLeaderReason.ELECTING:
         # The controller itself does not know that some of the voters that it reaches have no vote.
         return (
-            f"{_too_few(status)}, and {_name(explainer.id, names)} cannot reach "
+            f"{_too_few(status)}, and {names(explainer.id)} cannot reach "
             f"{_concerned(why, names)}. {_START_THEM}; {_IF_LOST}"
         )
     return no_leader(explainer.id, why, names)
@@ -95,7 +94,7 @@ def _unconfirmed(status: QuorumStatus, names: Names) -> str:
     views = status.survey.views
     view = max((view for view in views if view.leader_id is not None), key=lambda view: view.epoch)
     assert view.leader_id is not None
-    leader = _name(view.leader_id, names)
+    leader = names(view.leader_id)
     is_silent = all(other.id != view.leader_id for other in views)
     return (
         f"the leader of epoch {view.epoch}, {leader}, "
@@ -123,11 +122,11 @@ def _too_few(status: QuorumStatus) -> str:
 
 def no_leader(node_id: int, why: NoLeader, names: Names = NO_NAMES) -> str:
     """Explain why one controller has no leader, and what to do about it."""
-    me = _name(node_id, names)
+    me = names(node_id)
     concerned = _concerned(why, names)
     match why.reason:
         case NoLeaderReason.NOT_ACCEPTED:
-            leader = ", ".join(_name(other, names) for other in why.concerned)
+            leader = ", ".join(names(other) for other in why.concerned)
             return (
                 f"the others follow {leader} in epoch {why.earlier_epoch}, and do not accept "
                 f"{me} as a voter: if it was removed, empty its directory and restart it"
@@ -168,9 +167,8 @@ def no_leader(node_id: int, why: NoLeader, names: Names = NO_NAMES) -> str:
     assert_never(why.reason)
 
 
-def no_vote(node_id: int, why: NoVote, names: Names = NO_NAMES) -> str:
-    """Explain why one controller cannot vote, and how to fix that."""
-    me = names.get(node_id, "this controller")
+def no_vote(node_id: int, why: NoVote, me: str = "this controller") -> str:
+    """Explain why one controller cannot vote, and how to fix that. `me` is its name."""
     option = f"--id {me if me.partition('-')[2].isdigit() else node_id}"
     match why.reason:
         case NoVoteReason.RECOVERING:
@@ -210,15 +208,14 @@ def notes(status: QuorumStatus, *, explained: Container[int] = ()) -> list[str]:
     Args:
         explained: The ids of controllers whose lack of a leader needs no note.
     """
-    names = status.names
     found = []
     if status.local is not None and status.local.cuts and status.electable:
         found.append(f"the network is cut: {'; '.join(status.local.cuts)}")
     for row in status.controllers:
         if row.no_vote is not None:
-            found.append(no_vote(row.id, row.no_vote, names))
+            found.append(no_vote(row.id, row.no_vote, row.name))
         elif row.view is not None and row.view.no_leader is not None and row.id not in explained:
-            found.append(_own_view(row.id, row.view.no_leader, names))
+            found.append(_own_view(row.id, row.view.no_leader, status.name))
     working = (ControllerState.ACTIVE, ControllerState.STANDBY)
     hidden = [row for row in status.controllers if row.state in working and not row.view]
     if hidden and status.local is None:
@@ -237,9 +234,9 @@ def _own_view(node_id: int, why: NoLeader, names: Names) -> str:
     """Like `no_leader`, but without advice about the majority, which the others may have."""
     if why.reason not in (NoLeaderReason.NO_MAJORITY, NoLeaderReason.ELECTING):
         return no_leader(node_id, why, names)
-    unreachable = ", ".join(_name(other, names) for other in why.concerned)
+    unreachable = ", ".join(names(other) for other in why.concerned)
     cause = f": it cannot reach {unreachable}" if unreachable else ""
-    return f"{_name(node_id, names)} knows no leader{cause}"
+    return f"{names(node_id)} knows no leader{cause}"
 
 
 def role(controller: ControllerStatus) -> str:
@@ -265,12 +262,8 @@ def tolerance(voter_count: int, healthy_count: int) -> str:
 
 
 def _concerned(why: NoLeader, names: Names) -> str:
-    return ", ".join(f"{_name(other, names)} at {at}" for other, at in why.concerned.items())
+    return ", ".join(f"{names(other)} at {at}" for other, at in why.concerned.items())
 
 
 def _needed(voter_count: int) -> str:
     return f"{majority_of(voter_count)} of {voter_count} voters are needed"
-
-
-def _name(node_id: int, names: Names) -> str:
-    return names.get(node_id, f"controller {node_id}")

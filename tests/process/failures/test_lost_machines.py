@@ -95,8 +95,8 @@ def test_a_broker_whose_event_loop_is_blocked_is_not_fenced(kafka: Cluster) -> N
         frozen = kafka.leader("orders")
         with kafka.paused(frozen):
             kafka.until(lambda: kafka.leader("orders") != frozen)
-        assert f"broker {BROKER_ID}: state active -> fenced" not in kafka.timeline()
-    kafka.until(lambda: f"broker {BROKER_ID}: state active -> fenced" in kafka.timeline())
+        assert f"broker-{BROKER_ID}: state active -> fenced" not in kafka.timeline()
+    kafka.until(lambda: f"broker-{BROKER_ID}: state active -> fenced" in kafka.timeline())
 
 
 def test_nodes_that_were_paused_together_blame_nobody() -> None:

@@ -160,7 +160,7 @@ def test_the_only_replica_leads_with_a_new_disk_and_with_its_former_one(cluster:
     assert "controller_unclean_elections_total 1.0" in cluster.metrics("controller-1")
     why = run(cluster, "why", "orders")
     assert "records may be lost" in why
-    assert "broker 1 registered with a different log directory" in why
+    assert "broker-1 registered with a different log directory" in why
 
     cluster.stop("broker-1")
     shutil.rmtree(disk)

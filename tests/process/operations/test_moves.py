@@ -173,7 +173,7 @@ def test_a_throttle_outlasts_ctrl_c_and_the_next_command_removes_it(
     monkeypatch.setattr(reassign_command, "REPORT_S", 0.1)
     status, _, told = klamm(*line, "50kB")
     assert status == 0, told
-    assert told.endswith("1 of 1 moves are complete.\nThe throttle was removed.\n")
+    assert told.endswith("Completed 1 of 1 move.\nThe throttle was removed.\n")
     assert " s left." in told
     assert throttles(cluster, "slow") == set()
     assert throttled_bytes(cluster, 1, "leader") > 90_000
@@ -241,7 +241,7 @@ def test_the_advice_for_stuck_moves_works(own_cluster: Running) -> None:
         assert process.wait(PROCESSES_S) == 0
 
     _, _, message = klamm("reassign", "--list", "--dir", str(cluster.directory))
-    assert message.startswith("kept-0 cannot finish moving: broker 2 must be in sync first")
+    assert message.startswith("kept-0 cannot finish moving: broker-2 must be in sync first")
     reassign(cluster, "kept", "--away-from", "1", "--throttle", "10MB")
     assert list(cluster.topics("kept")[0].partitions[0].replicas) in ([3], [4])
 

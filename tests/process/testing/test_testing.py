@@ -173,7 +173,7 @@ def test_nodes_can_be_paused_and_restarted(kafka: Cluster) -> None:
     assert "__consumer_offsets" not in told
     for line in (f"{former} paused", f"{former} resumed", "a client created while-it-hangs"):
         assert line in told
-    assert told.index("broker-2 stopped") < told.rindex("broker 2 became ready")
+    assert told.index("broker-2 stopped") < told.rindex("broker-2 became ready")
 
 
 def test_topics_are_changed_while_the_former_active_controller_is_cut_off(kafka: Cluster) -> None:

@@ -234,11 +234,11 @@ def test_a_failover_is_explained(own_terminal: Terminal) -> None:
 
     while (why := reasons())["leader"]["request"] == "CreateTopics":
         pass  # A deadline for the whole test ends it.
-    assert why["leader"]["what"] == f"broker {leader} disconnected"
+    assert why["leader"]["what"] == f"broker-{leader} disconnected"
     assert why["replicas"]["what"] == "a client created explained"
     assert "retention.ms" in why
     told = own_terminal.type("events", "--since", "1m").stdout
-    steps = [f"broker-{leader} was killed", f"broker {leader} disconnected"]
+    steps = [f"broker-{leader} was killed", f"broker-{leader} disconnected"]
     assert told.index(steps[0]) < told.index(steps[1])
     assert f"explained-0: leader {leader} -> " in told
     offset = why["leader"]["offset"]

@@ -220,7 +220,7 @@ def test_failovers_are_shown(own: OwnConsole) -> None:
 
     press(page, f"start {active}")
     press(page, "resume broker-1")
-    shows(page, "timeline", "(?s)broker-1 was resumed.*broker 1 became ready")
+    shows(page, "timeline", "(?s)broker-1 was resumed.*broker-1 became ready")
     until(lambda: replicas(page, "broker-1") <= {"leader", "in sync"}, "the replicas to catch up")
     assert not page.find_element(By.ID, "problem").is_displayed()
 
@@ -234,7 +234,7 @@ def test_of_another_cluster_only_the_metadata_log_is_shown(own: OwnConsole) -> N
         page.get(other)
         httpx.post(f"{own.address}api/nodes/broker-2/kill", timeout=30).raise_for_status()
         until(lambda: replicas(page, "broker-2") == {"offline"}, "the replicas to be offline")
-        assert "broker 2 disconnected" in open_event(page, "broker-2", "fencing").text
+        assert "broker-2 disconnected" in open_event(page, "broker-2", "fencing").text
         assert not re.search("killed|fenced after", text(page, "timeline"))
 
 

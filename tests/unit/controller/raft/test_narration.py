@@ -52,7 +52,8 @@ class Narrator:
         return after, effects
 
     def story(self, node: NodeId) -> list[str]:
-        return [describe_event(event, {1: "A", 2: "B", 3: "C"}) for event in self.events[node]]
+        names = {-1: "nobody", 1: "A", 2: "B", 3: "C"}
+        return [describe_event(event, names.__getitem__) for event in self.events[node]]
 
 
 @pytest.fixture

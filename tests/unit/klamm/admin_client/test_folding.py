@@ -39,7 +39,7 @@ def test_interleaved_runs_take_one_entry_each_around_a_failover() -> None:
     assert sentences(folded(decisions_of(*requests))) == [
         "alice altered the configs of a 1,200 times in 2,399.0 s",
         "alice altered the configs of b 1,200 times in 2,399.0 s",
-        "broker 2 disconnected",
+        "broker-2 disconnected",
     ]
 
 
@@ -83,7 +83,7 @@ def test_a_live_listing_gets_news_immediately_and_repeats_when_they_end() -> Non
     assert printed == {
         0: [once],
         1: [once],
-        30: ["broker 2 disconnected"],
+        30: ["broker-2 disconnected"],
         40: [f"{once} 37 times in 37.0 s", once],
     }
     assert folder.take_all(59_000 + REPEAT_GAP_MS) == []

@@ -55,21 +55,21 @@ DECISIONS = [
     (ORDERS, "alice created orders", ["orders: partitions 2"]),
     (
         FENCED,
-        "broker 2 disconnected",
-        ["broker 2: state fenced", "orders-0: leader 2 -> 1, ISR 1,2,3 -> 1,3"],
+        "broker-2 disconnected",
+        ["broker-2: state fenced", "orders-0: leader 2 -> 1, ISR 1,2,3 -> 1,3"],
     ),
     (
         ("Controller:7", "FenceSilentBroker", [broker(2, fenced=True), broker(3, fenced=True)]),
-        "broker 2 and broker 3 stopped sending heartbeats",
-        ["broker 2: state fenced", "broker 3: state fenced"],
+        "broker-2 and broker-3 stopped sending heartbeats",
+        ["broker-2: state fenced", "broker-3: state fenced"],
     ),
-    (("Broker:2", "FenceBroker", [broker(2, fenced=True)]), "broker 2 was not ready", None),
-    (("Broker:2", "RegisterBroker", [started(2)]), "broker 2 registered", None),
-    (("Broker:2", "UnfenceBroker", [broker(2, fenced=False)]), "broker 2 became ready", None),
+    (("Broker:2", "FenceBroker", [broker(2, fenced=True)]), "broker-2 was not ready", None),
+    (("Broker:2", "RegisterBroker", [started(2)]), "broker-2 registered", None),
+    (("Broker:2", "UnfenceBroker", [broker(2, fenced=False)]), "broker-2 became ready", None),
     (
         ("Broker:2", "ControlledShutdown", [broker(2, in_controlled_shutdown=True)]),
-        "broker 2 was asked to shut down",
-        ["broker 2: state controlled_shutdown"],
+        "broker-2 was asked to shut down",
+        ["broker-2: state controlled_shutdown"],
     ),
     (
         (
@@ -77,7 +77,7 @@ DECISIONS = [
             "AlterPartition",
             [changed(records.PartitionChange(partition=1, isr=nodes(1)))],
         ),
-        "broker 2 and broker 3 fell behind or cannot reach broker 1",
+        "broker-2 and broker-3 fell behind or cannot reach broker-1",
         ["orders-1: ISR 1,2,3 -> 1"],
     ),
     (
@@ -86,7 +86,7 @@ DECISIONS = [
             "AlterPartition",
             [changed(records.PartitionChange(partition=1, isr=nodes(1, 2)))],
         ),
-        "broker 3 fell behind",
+        "broker-3 fell behind",
         None,
     ),
     (
@@ -95,7 +95,7 @@ DECISIONS = [
             "AlterPartition",
             [changed(records.PartitionChange(partition=1, isr=nodes(2, 3), leader=2))],
         ),
-        "broker 1 resigned because no follower could reach it",
+        "broker-1 resigned because no follower could reach it",
         None,
     ),
     (
@@ -245,11 +245,11 @@ def test_each_decision_names_the_one_that_led_to_it() -> None:
     chain = [(sentence(decision), sentence(decision.after)) for decision in found]
     assert chain == [
         ("alice created orders", None),
-        ("broker 2 disconnected", None),
-        ("broker 2 registered", "broker 2 disconnected"),
-        ("broker 2 became ready", "broker 2 registered"),
-        ("broker 2 caught up", "broker 2 became ready"),
-        ("the preferred replica was back in sync", "broker 2 caught up"),
+        ("broker-2 disconnected", None),
+        ("broker-2 registered", "broker-2 disconnected"),
+        ("broker-2 became ready", "broker-2 registered"),
+        ("broker-2 caught up", "broker-2 became ready"),
+        ("the preferred replica was back in sync", "broker-2 caught up"),
     ]
 
 
@@ -269,8 +269,8 @@ def test_each_value_has_the_decision_that_set_it() -> None:
         }
 
     assert reasons(0) == {
-        "orders-0 leader": ("1", "broker 2 disconnected"),
-        "orders-0 ISR": ("1,3", "broker 2 disconnected"),
+        "orders-0 leader": ("1", "broker-2 disconnected"),
+        "orders-0 ISR": ("1,3", "broker-2 disconnected"),
         "orders-0 replicas": ("2", "alice created orders"),
         "orders partitions": ("2", "alice created orders"),
         "orders retention.ms": ("1", "bob altered the configs of orders"),
@@ -306,7 +306,7 @@ def test_internal_topics_are_omitted() -> None:
     change = changed(records.PartitionChange(partition=0, leader=3), topic=AUDIT)
     both = told(history, ("Controller:1", "FenceBroker", [change, broker(1, fenced=True)]))
     assert not is_internal(both)
-    assert WORDING.changes(both) == ["broker 1: state fenced"]
+    assert WORDING.changes(both) == ["broker-1: state fenced"]
 
 
 def test_a_decision_in_two_responses_keeps_its_cause() -> None:
@@ -343,11 +343,11 @@ def test_a_recovery_shows_the_end_of_each_replica_until_the_next_outage() -> Non
     )
     *_, last = history.decisions(events)
     assert sentence(last) == (
-        "broker 2 reported its log end offsets; the replica with the longest log was elected "
+        "broker-2 reported its log end offsets; the replica with the longest log was elected "
         "after a power failure; records may be lost"
     )
     assert WORDING.changes(last) == [
-        "orders-0: leader none -> 2, log end of broker 2 offset 9 in epoch 3"
+        "orders-0: leader none -> 2, log end of broker-2 offset 9 in epoch 3"
     ]
     values = {
         fact.field: WORDING.value(fact.field, fact.value) for fact in history.explain("orders", 0)
@@ -359,7 +359,7 @@ def test_a_recovery_shows_the_end_of_each_replica_until_the_next_outage() -> Non
 
 def test_a_graceful_stop_is_not_called_a_disconnection() -> None:
     shutdown = ("Broker:2", "ControlledShutdown", [broker(2, in_controlled_shutdown=True)])
-    assert sentence(told(History(), ORDERS, shutdown, FENCED)) == "broker 2 shut down"
+    assert sentence(told(History(), ORDERS, shutdown, FENCED)) == "broker-2 shut down"
 
 
 @pytest.mark.parametrize("is_state_known", [True, False])
@@ -367,4 +367,4 @@ def test_a_broker_that_registers_before_it_was_fenced_has_restarted(is_state_kno
     earlier = [("Broker:2", "UnfenceBroker", [broker(2, fenced=False)])] if is_state_known else []
     moved = changed(records.PartitionChange(partition=0, leader=1))
     registered = "Broker:2", "RegisterBroker", [moved, started(2)]
-    assert sentence(told(History(), ORDERS, *earlier, registered)) == "broker 2 restarted"
+    assert sentence(told(History(), ORDERS, *earlier, registered)) == "broker-2 restarted"

@@ -75,8 +75,8 @@ def test_events_have_the_time_since_the_one_before(
     assert lines == [
         ELECTED,
         "quorum: leader controller-3",
-        "+52 ms  broker 2 disconnected (FenceBroker by controller-3)",
-        "broker 2: state fenced",
+        "+52 ms  broker-2 disconnected (FenceBroker by controller-3)",
+        "broker-2: state fenced",
         "orders-0: leader 2 -> 1, ISR 2,1 -> 1",
     ]
     assert "starts at offset 41" in notes
@@ -103,8 +103,8 @@ def test_only_events_since_a_time_are_shown(
     assert json.loads(line) == {
         "offset": 43,
         "at_ms": 1_052,
-        "what": "broker 2 disconnected",
-        "changes": ["broker 2: state fenced", "orders-0: leader 2 -> 1, ISR 2,1 -> 1"],
+        "what": "broker-2 disconnected",
+        "changes": ["broker-2: state fenced", "orders-0: leader 2 -> 1, ISR 2,1 -> 1"],
         "times": 1,
         "who": "controller-3",
         "request": "FenceBroker",
@@ -145,7 +145,7 @@ def test_why_has_the_decision_behind_each_value(
         "partitions": "1",
         "retention.ms": "1",
     }
-    assert facts["leader"]["decision"]["what"] == "broker 2 disconnected"
+    assert facts["leader"]["decision"]["what"] == "broker-2 disconnected"
     assert facts["replicas"]["decision"] is None
     assert run(words, controllers.network()) == 0
     out, notes = capsys.readouterr()

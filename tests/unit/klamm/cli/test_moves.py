@@ -110,7 +110,7 @@ def test_a_broker_that_would_block_the_move_is_avoided(
 @pytest.mark.parametrize(
     ("constraints", "why"),
     [
-        (Constraints(to=(1, 9)), "Broker 9 is not available"),
+        (Constraints(to=(1, 9)), "broker-9 is not available"),
         (Constraints(to=(1,)), "orders-0 needs 2 replicas, but only 1 brokers are available"),
         (Constraints(factor=7), "orders-0 needs 7 replicas, but only 6 brokers are available"),
     ],

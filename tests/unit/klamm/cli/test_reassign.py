@@ -93,7 +93,7 @@ async def test_the_command_waits_for_the_end(broker: OneBroker, go: Command) -> 
     assert status == 0, told
     assert [partition.replicas for partition in partitions(broker, "orders")] == [(3, 4), (4, 3)]
     assert said.split()[:6] == ["TOPIC", "PARTITION", "FROM", "TO", "orders", "0"]
-    assert told == "2 of 2 moves are complete.\n"
+    assert told == "Completed 2 of 2 moves.\n"
     assert await go("orders --to 3,4") == (0, "", "There is nothing to move.\n")
 
 
@@ -125,8 +125,8 @@ async def test_reassignments_are_listed_and_cancelled(broker: OneBroker, go: Com
 async def test_a_reassignment_continues_after_the_timeout(go: Command) -> None:
     status, _, told = await go("orders --to 1,3 --wait-timeout 0.1")
     assert status == 1
-    assert "2 of 2 moves are incomplete after 0.1 s; broker 3 has 2 partitions to copy." in told
-    assert "They will continue" in told
+    assert "2 of 2 moves did not complete within 0.1 s; broker-3 has 2 partitions to copy." in told
+    assert "Moves continue in the background" in told
     assert await go("orders --to 1,3 --no-wait") == (0, "", "2 moves are already in progress.\n")
 
 
@@ -179,8 +179,8 @@ def moving(
 @pytest.mark.parametrize(
     ("partition", "reason"),
     [
-        (moving(0, (4, 2), isr=(2,), adding=1), "broker 4 must be in sync first, but is not"),
-        (moving(0, (3, 4, 2), isr=(2, 3), adding=0), "broker 4 must be in sync first, but is not"),
+        (moving(0, (4, 2), isr=(2,), adding=1), "broker-4 must be in sync first, but is not"),
+        (moving(0, (3, 4, 2), isr=(2, 3), adding=0), "broker-4 must be in sync first, but is not"),
         (moving(0, (3, 2), isr=(2,), adding=0), "no replica is removed until all the remaining"),
         (moving(0, (3, 4), isr=(), adding=1), "there is no leader to copy from"),
         (moving(0, (3, 4), isr=(3,), adding=1), "the new replicas are in sync, but as in Kafka"),
@@ -258,7 +258,7 @@ async def test_invalid_arguments_are_refused(broker: OneBroker, go: Command) -> 
         ("orders:x --to 1", 2, "TOPIC:PARTITION"),
         ("none --to 1", 1, "Topic none does not exist"),
         ("orders:2 --to 1", 1, "no partition 2; its partitions are 0 to 1"),
-        ("orders:1 --to 5", 1, "Broker 5 is not available"),
+        ("orders:1 --to 5", 1, "broker-5 is not available"),
     ):
         code, _, told = await go(line)
         assert (code, why in " ".join(told.split())) == (status, True), told

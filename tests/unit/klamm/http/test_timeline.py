@@ -70,7 +70,7 @@ def test_a_broker_that_rejoins_several_isrs_takes_one_row() -> None:
     joins = [changed(records.PartitionChange(partition=index, isr=isr)) for index in (0, 1)]
     (episode,) = draw(*(told(history, ("Broker:1", "AlterPartition", [join])) for join in joins))
     (row,) = episode["rows"]
-    assert (row["what"], len(row["changes"])) == ("broker 4 caught up", 2)
+    assert (row["what"], len(row["changes"])) == ("broker-4 caught up", 2)
 
 
 def test_repeated_config_changes_neither_push_out_a_failover_nor_prolong_it() -> None:
@@ -81,11 +81,11 @@ def test_repeated_config_changes_neither_push_out_a_failover_nor_prolong_it() ->
     episodes = draw(*History().decisions(decisions))
     assert [[row["what"] for row in episode["rows"]] for episode in episodes] == [
         [
-            "broker 2 disconnected",
+            "broker-2 disconnected",
             "alice altered the configs of a 200 times in 399.0 s",
             "alice altered the configs of b 200 times in 399.0 s",
         ],
-        ["broker 2 became ready"],
+        ["broker-2 became ready"],
     ]
 
 

@@ -164,7 +164,7 @@ def test_the_status_does_not_depend_on_who_responds_first(
         status = combine(Survey(ordered), known)
         assert status.state is state
         assert ", ".join(row.state for row in status.controllers) == controller_states
-        problem = wording.problem(status, status.names)
+        problem = wording.problem(status, status.name)
         assert bool(problem) == (state is not QuorumState.LEADER)
         assert ("no majority" in problem) == (state is QuorumState.NO_MAJORITY)
 
@@ -180,7 +180,7 @@ def test_a_controller_that_is_cut_off_gets_no_advice_about_the_quorum() -> None:
 
 def test_the_voter_that_would_restore_the_majority_is_named() -> None:
     status = combine(Survey((leaderless(2, 1, no_vote=NEW_DISK), leaderless(3, 1))))
-    assert wording.problem(status, status.names).startswith(
+    assert wording.problem(status, status.name).startswith(
         "the quorum has no majority: 2 of 3 voters are needed, but controller-2 has no vote, and "
         "controller-3 cannot reach controller-1 at c1:9093. Start them"
     )
@@ -189,7 +189,7 @@ def test_the_voter_that_would_restore_the_majority_is_named() -> None:
 def test_a_full_disk_is_named_as_the_cause_of_a_missing_majority() -> None:
     views = (leaderless(2, 1), leaderless(3, 1, no_vote=NoVoteReason.DISK_FULL))
     status = combine(Survey(views), local("down running running"))
-    assert wording.problem(status, status.names).endswith("c1 is down, and c3 has a full disk")
+    assert wording.problem(status, status.name).endswith("c1 is down, and c3 has a full disk")
 
 
 def test_the_leader_tells_a_removed_controller_from_a_new_one() -> None:
