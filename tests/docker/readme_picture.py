@@ -8,6 +8,8 @@ from `deploy/docker-compose.yml`, with its data.
 
 import re
 import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -15,7 +17,7 @@ from selenium import webdriver
 from selenium.webdriver.common.by import By
 
 from tests.deadline import until
-from tests.docker.engine import OLD_COMPOSE, ROOT, compose_command
+from tests.docker.engine import OLD_COMPOSE, ROOT, compose_command, docker
 from tests.process.browser import browser_at
 
 PICTURE = ROOT / "docs" / "console.png"
@@ -24,6 +26,9 @@ HEADING = "## Run a quorum with Docker Compose"
 STEP_TIMEOUT_S = 1_800
 WIDTH = 1_280
 """In pixels."""
+
+METADATA_CHANGES = 25
+"""The picture is taken after the check has made this many changes, well after the failovers."""
 
 EXPECTED = {
     "verdict": r"active controller is controller-[23]",
@@ -36,24 +41,44 @@ EXPECTED = {
 
 def main() -> None:
     section = (ROOT / "README.md").read_text().partition(HEADING)[2]
-    start, _verify, kill, *_ = re.findall(r"(?ms)^```\n(.*?)^```", section)
+    start, verify, kill, *_ = re.findall(r"(?ms)^```\n(.*?)^```", section)
     remove_cluster()
     try:
         run_step(start)
-        with TemporaryDirectory() as profile, browser_at(CONSOLE, Path(profile)) as page:
-            until(lambda: shows(page, {"topics": "orders"}), "the topic")
+        with (
+            TemporaryDirectory() as profile,
+            browser_at(CONSOLE, Path(profile)) as page,
+            running_check(verify),
+        ):
+            until(lambda: metadata_changes(page) > 0, "the check's metadata changes")
             run_step(kill)
             until(lambda: shows(page, EXPECTED), "both failovers")
+            until(lambda: metadata_changes(page) >= METADATA_CHANGES, "the check to continue")
             save_picture(page)
     finally:
         remove_cluster()
 
 
-def run_step(commands: str) -> None:
+def shell(commands: str) -> list[str]:
     prelude = "" if compose_command() == ["docker", "compose"] else OLD_COMPOSE
-    subprocess.run(
-        ["bash", "-ec", prelude + commands], cwd=ROOT, check=True, timeout=STEP_TIMEOUT_S
-    )
+    return ["bash", "-ec", prelude + commands]
+
+
+def run_step(commands: str) -> None:
+    subprocess.run(shell(commands), cwd=ROOT, check=True, timeout=STEP_TIMEOUT_S)
+
+
+@contextmanager
+def running_check(command: str) -> Iterator[None]:
+    """Run the README's `klamm verify` during the block."""
+    with subprocess.Popen(shell(command), cwd=ROOT, stdin=subprocess.DEVNULL):
+        try:
+            yield
+        finally:
+            one_off = "label=com.docker.compose.oneoff=True"
+            found = docker("ps", "-q", "--filter", one_off, "--filter", "network=klamm")
+            for container in found.split():
+                docker("kill", container)
 
 
 def remove_cluster() -> None:
@@ -65,6 +90,12 @@ def shows(page: webdriver.Chrome, patterns: dict[str, str]) -> bool:
         re.search(pattern, page.find_element(By.ID, name).text)
         for name, pattern in patterns.items()
     )
+
+
+def metadata_changes(page: webdriver.Chrome) -> int:
+    """How many of the check's config changes the history shows."""
+    timeline = page.find_element(By.ID, "timeline").text
+    return sum(map(int, re.findall(r"configs of klamm-verify\S+ (\d+) times", timeline)))
 
 
 def save_picture(page: webdriver.Chrome) -> None:
