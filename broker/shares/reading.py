@@ -99,7 +99,7 @@ class Originals:
             wanted = self._wanted_from(self.end)
             if wanted >= header.next_offset:
                 continue
-            for record in walk_records(batch, LOOKUP_BYTES_MAX):
+            for record in walk_records(batch, LOOKUP_BYTES_MAX, skip_headers=True):
                 decoded += 1
                 if decoded % PIECE_RECORDS == 0:
                     yield True

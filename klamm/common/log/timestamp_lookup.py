@@ -145,7 +145,7 @@ def youngest(batch: bytes, start: Offset = LOG_START) -> Iterator[FoundRecord | 
 def _records(batch: bytes) -> Iterator[Record]:
     header = peek_header(batch)
     try:
-        yield from walk_records(batch, LOOKUP_BYTES_MAX)
+        yield from walk_records(batch, LOOKUP_BYTES_MAX, skip_headers=True)
     except CorruptBatchError as error:
         raise UnreadableRecordsError(
             f"the records of the batch at offset {header.base_offset}: {error}"
