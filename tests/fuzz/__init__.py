@@ -15,5 +15,6 @@ odd_values.py         boundary values and odd spellings for config keys, strings
 stored_values.py      requests that put those values in every field, and a controller that uses them
 
 The targets are in controller_requests.py, kafka_codec.py, log_files.py, metadata_records.py,
-quorum_messages.py, record_batches.py, sasl_messages.py, small_files.py and snapshots.py.
+quorum_messages.py, record_batches.py, record_scans.py, sasl_messages.py, small_files.py and
+snapshots.py.
 """

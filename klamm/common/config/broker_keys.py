@@ -422,7 +422,7 @@ BROKER_KEYS: KeyTable = table(
     _broker.long(
         "log.cleaner.dedupe.buffer.size",
         134_217_728,
-        "The memory for the keys of a log that is being compacted, at 160 bytes per key. A log "
+        "The memory for the keys of a log that is being compacted, at 176 bytes per key. A log "
         "with more keys is compacted in several passes.",
         low=1,
     ),

@@ -26,6 +26,7 @@
     timestamp_lookup  finds records by timestamp
     record_batch      encodes and decodes batches
     records           encodes and decodes individual records
+    spans             finds the keys and positions of records, without decoding them
     timestamps        reads a batch's timestamps, and corrects its header
     compression       gzip, snappy, lz4 and zstd, with a limit on the decompressed size
     cleaner           the compaction algorithm

@@ -20,8 +20,8 @@ from klamm.common.log.cleaner import Cleaner
 from klamm.common.log.fillers import Filtered
 from klamm.common.log.log import LogConfig
 from klamm.common.log.record_batch import PURGED_HORIZON_MS, BatchHeader, with_records
-from klamm.common.log.records import Record
 from klamm.common.log.segment import Segment
+from klamm.common.log.spans import Span
 from klamm.common.log.timestamp_lookup import FoundRecord
 from tests.sim.planting import Mutant, Patch
 
@@ -68,9 +68,9 @@ def _any_jitter(config: TopicConfig) -> LogConfig:
     return replace(_log_config(config), segment_ms=min(segment_ms, _log_config(config).segment_ms))
 
 
-def _unsigned(header: BatchHeader, kept: list[Record], horizon_ms: int | None) -> bytes:
+def _unsigned(header: BatchHeader, data: bytes, kept: list[Span], horizon_ms: int | None) -> bytes:
     is_purge = bool(kept) and horizon_ms == PURGED_HORIZON_MS
-    return with_records(header, kept, None if is_purge else horizon_ms)
+    return with_records(header, data, kept, None if is_purge else horizon_ms)
 
 
 def _patches(*patches: Patch) -> Callable[[], list[Patch]]:

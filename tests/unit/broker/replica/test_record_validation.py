@@ -1,7 +1,8 @@
 """One rule decides which records are valid: the broker can read whatever validation accepts."""
 
 import struct
-from collections.abc import Awaitable, Sequence
+import tracemalloc
+from collections.abc import Awaitable, Callable, Sequence
 
 import pytest
 from crc32c import crc32c
@@ -10,13 +11,25 @@ from hypothesis import strategies as st
 
 from broker.api import produce
 from broker.api.context import ConnectionState
+from broker.replica.admission import InvalidRecordsError, prepare
+from broker.shares.reading import Originals
+from klamm.common.config.topic import TopicConfig
 from klamm.common.errors import ErrorCode
+from klamm.common.ids import Offset
+from klamm.common.log.cleaner import Cleaner, LatestOffsets
 from klamm.common.log.compression import Compression, compress
-from klamm.common.log.record_batch import HEADER_BYTES, peek_header, walk_records, with_records
+from klamm.common.log.record_batch import (
+    HEADER_BYTES,
+    peek_header,
+    scan_batch,
+    walk_records,
+    with_records,
+)
 from klamm.common.log.records import INT64_MAX, CorruptBatchError
 from klamm.common.log.timestamp_lookup import first_not_older
 from klamm.common.log.timestamps import timestamps_of
 from klamm.common.protocol.api import ApiKey
+from tests.fuzz.record_scans import compare, varint
 from tests.unit.broker.api.produce_and_fetch import request, row
 from tests.unit.broker.api.worlds import Replicas, batch, context, partition_image
 
@@ -32,14 +45,6 @@ TOPIC_CONFIGS = pytest.mark.parametrize(
     ],
     ids=lambda configs: "-".join(configs.values()),
 )
-
-
-def varint(number: int, padding: int = 0) -> bytes:
-    """Encode a number, using `padding` more bytes than necessary."""
-    zigzag = (number << 1) ^ (number >> 63)
-    groups = [zigzag >> shift & 0x7F for shift in range(0, zigzag.bit_length() or 1, 7)]
-    groups += [0] * padding
-    return bytes([*(group | 0x80 for group in groups[:-1]), groups[-1]])
 
 
 def field(data: bytes | None) -> bytes:
@@ -113,10 +118,66 @@ def test_validation_accepts_exactly_the_batches_that_can_be_read(
     records = list(walk_records(data))
     assert [record.offset for record in records] == list(range(len(encoded)))
     assert {record.timestamp_ms for record in records} - {-1} == timestamps
-    compacted = with_records(peek_header(data), records[-1:])
+    plain, spans = scan_batch(data, peek_header(data))
+    compacted = with_records(peek_header(data), plain, spans[-1:])
     assert list(walk_records(compacted)) == records[-1:]
     for timestamp_ms in timestamps:
         assert any(first_not_older(bytes(data), timestamp_ms))
+
+
+@pytest.mark.slow
+@settings(max_examples=200)
+@given(odd_records(), st.integers(-1, 1), st.integers(-1, 1), st.integers(-2, 2))
+def test_compaction_accepts_exactly_the_records_that_can_be_read(
+    encoded: list[bytes], extra_count: int, extra_offsets: int, base_timestamp_ms: int
+) -> None:
+    data = b"".join(encoded)
+    compare(data, len(encoded), len(encoded) - 1 + extra_offsets, base_timestamp_ms)
+    compare(data, len(encoded) + extra_count, len(encoded), 0)
+
+
+def _produce(data: memoryview) -> None:
+    prepare(data, TopicConfig.effective({"cleanup.policy": "compact"}), 0, is_exact=False)
+
+
+def _produce_too_early(data: memoryview) -> None:
+    with pytest.raises(InvalidRecordsError):
+        prepare(data, TopicConfig.effective({}), -(10**12), is_exact=False)
+
+
+def _compact(data: memoryview) -> None:
+    latest = LatestOffsets(Offset(0), 10)
+    latest.take(bytes(data))
+    cleaned = Cleaner(latest, now_ms=0, delete_retention_ms=1).clean(bytes(data))
+    assert peek_header(cleaned).delete_horizon_ms == 1
+
+
+def _look_up_timestamp(data: memoryview) -> None:
+    assert any(first_not_older(bytes(data), 0))
+
+
+def _read_for_dead_letter(data: memoryview) -> None:
+    originals = Originals([0], LIMIT_BYTES)
+    list(originals._decode(bytes(data)))
+    assert originals.found
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "read", [_produce, _produce_too_early, _compact, _look_up_timestamp, _read_for_dead_letter]
+)
+def test_many_headers_take_no_more_memory_than_their_bytes(
+    read: Callable[[memoryview], None],
+) -> None:
+    tombstone = raw_record(0, value=None, headers=[(b"", None)] * 20_000)
+    data = raw_batch([tombstone], Compression.ZSTD)
+    tracemalloc.start()
+    try:
+        read(data)
+        _, peak_bytes = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert peak_bytes < 6 * len(tombstone)
 
 
 async def error_code(replicas: Replicas, data: memoryview, *, is_exact: bool = False) -> int:
@@ -152,7 +213,8 @@ async def test_header_name_need_not_be_utf_8(replicas: Replicas, configs: dict[s
 
 def test_rewriting_a_batch_preserves_the_bytes_of_header_names() -> None:
     data = raw_batch([raw_record(0, headers=[LATIN_1_HEADER])])
-    assert with_records(peek_header(data), list(walk_records(data))) == data
+    header = peek_header(data)
+    assert with_records(header, *scan_batch(data, header)) == data
 
 
 @pytest.mark.parametrize("timestamp_type", ["CreateTime", "LogAppendTime"])

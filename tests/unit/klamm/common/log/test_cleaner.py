@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from klamm.common.ids import Epoch, Offset
-from klamm.common.log.cleaner import Cleaner, LatestOffsets, _never_aborted
+from klamm.common.log.cleaner import DIGEST_BYTES, Cleaner, LatestOffsets, _digest, _never_aborted
 from klamm.common.log.compression import Compression
 from klamm.common.log.record_batch import build_batch, iter_batches, read_records, verify_checksum
 from klamm.common.log.records import ControlType, NewRecord, Record, control_key
@@ -137,6 +137,46 @@ def test_records_without_a_key_are_deleted_and_unreadable_batches_stay() -> None
     cleaned = compacted([keyless(0), bytes(unreadable), batch(2, "a2")])
     assert [bytes(unreadable)] == cleaned[1:2]
     assert len(cleaned) == 3
+
+
+def test_an_unreadable_batch_supersedes_nothing() -> None:
+    unreadable = bytearray(batch(1, "a2 b2"))
+    unreadable[-1] = 2  # The second record claims a header.
+    batches = [batch(0, "a1"), bytes(unreadable), batch(3, "c1")]
+    assert compacted(batches) == batches
+
+
+@pytest.mark.parametrize("skipped", range(3))
+def test_a_batch_that_was_repaired_between_the_steps_keeps_its_records(skipped: int) -> None:
+    batches = log("a1", "b1", "c1")
+    latest = LatestOffsets(Offset(0), 1_000)
+    for offset, one_batch in enumerate(batches):
+        if offset == skipped:
+            latest.end = Offset(offset + 1)  # As a broker does with a damaged batch.
+        else:
+            latest.take(one_batch)
+    cleaner = Cleaner(latest, now_ms=NOW_MS, delete_retention_ms=DAY_MS)
+    assert cleaner.clean(b"".join(batches)) == b"".join(batches)
+
+
+@pytest.mark.parametrize("slices_max", [1, 2, 3, 5, 100])
+def test_a_log_with_more_offsets_than_slices_keeps_the_same_records(
+    monkeypatch: pytest.MonkeyPatch, slices_max: int
+) -> None:
+    monkeypatch.setattr("klamm.common.log.cleaner.SLICES_MAX", slices_max)
+    batches = log("a1 a2", "b1 a3", "a4", "a5 c1", "a6 a7 a8", "a9")
+    expected = ["0-1:", "2-3: 2b1", "4-4:", "5-6: 6c1", "7-9:", "10-10: 10a9"]
+    assert shown(compacted(batches)) == expected
+
+
+def test_long_keys_are_confused_neither_with_each_other_nor_with_their_digests() -> None:
+    keys = [b"k" * size for size in (0, DIGEST_BYTES - 1, DIGEST_BYTES, DIGEST_BYTES + 1, 1_000)]
+    keys += [_digest(key) for key in keys]
+    records = [NewRecord(key=key, value=value) for value in (b"old", b"new") for key in keys]
+    built = build_batch(records, base_offset=Offset(0), leader_epoch=Epoch(0), timestamp_ms=NOW_MS)
+    (cleaned,) = compacted([built])
+    kept = [(record.key, record.value) for record in read_records(cleaned)]
+    assert kept == [(key, b"new") for key in keys]
 
 
 def test_several_passes_compact_more_keys_than_fit_into_memory() -> None:

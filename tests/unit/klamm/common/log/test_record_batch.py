@@ -16,6 +16,7 @@ from klamm.common.log.record_batch import (
     iter_batches,
     read_header,
     read_records,
+    scan_batch,
     verify_checksum,
     with_records,
 )
@@ -240,6 +241,7 @@ def test_a_compacted_batch_can_be_read_whatever_its_timestamps(
     header = read_header(batch)
     assert header is not None
     last = read_records(batch)[-1]
-    (kept,) = read_records(with_records(header, [last], horizon_ms))
+    data, spans = scan_batch(batch, header)
+    (kept,) = read_records(with_records(header, data, spans[-1:], horizon_ms))
     assert (kept.offset, kept.value) == (1, b"2")
     assert kept.timestamp_ms == last.timestamp_ms or last.timestamp_ms < -1
