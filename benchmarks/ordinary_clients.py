@@ -89,6 +89,22 @@ class Clients:
         resource = ConfigResource(ConfigResource.Type.TOPIC, topic, incremental_configs=[change])
         _results(self._admin.incremental_alter_configs([resource]))
 
+    @contextmanager
+    def brokers_configured(self, key: str, value: str) -> Iterator[None]:
+        """Set a dynamic config for all brokers, and delete it at the end of the block."""
+
+        def alter(change: ConfigEntry) -> None:
+            for broker in BROKERS:
+                kind = ConfigResource.Type.BROKER
+                resource = ConfigResource(kind, str(broker), incremental_configs=[change])
+                _results(self._admin.incremental_alter_configs([resource]))
+
+        alter(ConfigEntry(key, value, incremental_operation=AlterConfigOpType.SET))
+        try:
+            yield
+        finally:
+            alter(ConfigEntry(key, None, incremental_operation=AlterConfigOpType.DELETE))
+
     def start(self, work: Callable[[], None]) -> None:
         """Run `work` in a thread."""
 
@@ -183,12 +199,12 @@ class Clients:
         self.start(send)
         self._wait_until(lambda: len(self.latencies_s) > 2 * len(BROKERS), "the first records")
 
-    def fill(self, topic: str, records: int, keys: int) -> None:
-        """Write small records in large batches."""
-        settings = {"queue.buffering.max.messages": records, "linger.ms": 100}
+    def fill(self, topic: str, keys: Sequence[bytes]) -> None:
+        """Write a small record for each of `keys`, in large batches."""
+        settings = {"queue.buffering.max.messages": len(keys), "linger.ms": 100}
         producer = Producer({**self.settings, **settings})
-        for number in range(records):
-            producer.produce(topic, b"a value of 20 bytes.", b"key-%d" % (number % keys))
+        for key in keys:
+            producer.produce(topic, b"a value of 20 bytes.", key)
         if producer.flush(DEADLINE_S):
             raise TimeoutError(f"{topic} was not filled within {DEADLINE_S} s")
 

@@ -5,8 +5,13 @@
 
 Most applications send single records, and their consumers mostly wait. The clients are librdkafka
 at its defaults, with acks=all and three replicas. Cores are the CPU time of all three brokers,
-divided by wall time; Kafka's leave out its JIT compiler threads. Each steady load runs until those
-threads are quiet before it is measured. `make compare` includes this benchmark.
+divided by wall time; Kafka's leave out its JIT compiler threads. Each steady load and each
+compaction runs until those threads are quiet before it is measured. `make compare` includes this
+benchmark.
+
+Each key of a compaction has four records on average. In `compaction`, the keys repeat in the same
+order, so that most batches are removed or kept whole. In `random-compaction`, they are drawn at
+random, so that nearly every batch has to be rewritten.
 """
 
 import statistics
@@ -16,6 +21,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
+from random import Random
 from typing import NamedTuple
 
 from benchmarks import command, systems
@@ -29,7 +35,8 @@ from benchmarks.nodes import (
 )
 from benchmarks.ordinary_clients import Clients, wait_until
 from benchmarks.results import Results, Row, Table, Unit, p99
-from benchmarks.warm_up import until_warm
+from benchmarks.warm_up import measure_warm, until_warm
+from klamm.common.log.checkpoint import CLEANER_CHECKPOINT
 
 TITLE = "Single records; CPU of all three brokers"
 PROPERTIES = {**NO_REBALANCE_DELAY, "log.cleaner.backoff.ms": "500"}
@@ -41,6 +48,10 @@ RECORDS = 400_000
 """The records of a compaction, or of a recompression."""
 COMPACTED_RECORDS_MIN = 100_000
 """Enough to fill several segments, since the active segment is never compacted."""
+RECORDS_PER_KEY = 4
+COMPACTION_POLL_MS = 10
+"""How often the brokers look for logs to compact while a compaction is measured, and how often the
+benchmark checks whether it has finished. Each adds up to this much to the figure."""
 
 
 class Steady(NamedTuple):
@@ -71,11 +82,11 @@ class Background(NamedTuple):
     latency: Row
 
     @classmethod
-    def named(cls, name: str) -> "Background":
+    def named(cls, name: str, detail: str = "") -> "Background":
         return cls(
-            Row(f"a {name} of {RECORDS:,} records, alone"),
-            Row(f"a {name} of {RECORDS:,} records, while single records are sent"),
-            Row(f"one record during a {name}: 99th percentile", Unit.MILLISECONDS),
+            Row(f"a {name} of {RECORDS:,} records{detail}, alone"),
+            Row(f"a {name} of {RECORDS:,} records{detail}, while single records are sent"),
+            Row(f"one record during a {name}{detail}: 99th percentile", Unit.MILLISECONDS),
         )
 
 
@@ -102,7 +113,11 @@ STEADY = {
 }
 SINGLE_CPU = Row("one record at a time: CPU time of each", Unit.MILLISECONDS)
 SINGLE_LATENCY = Row("one record at a time: median until it is read", Unit.MILLISECONDS)
-BACKGROUND = {name: Background.named(name) for name in ("compaction", "recompression")}
+BACKGROUND = {
+    "compaction": Background.named("compaction"),
+    "random-compaction": Background.named("compaction", " with random keys"),
+    "recompression": Background.named("recompression"),
+}
 LOADS = ("single", *STEADY, *BACKGROUND)
 """The loads with the most requests come first, because they warm up a JVM fastest."""
 
@@ -131,9 +146,11 @@ class Run:
                 self._steady(STEADY[load])
             elif load == "single":
                 self._single()
+            elif load == "recompression":
+                for row, value in self._background(BACKGROUND[load], self._recompress).items():
+                    self._results.note(row, value)
             else:
-                prepare = self._compact if load == "compaction" else self._recompress
-                self._background(BACKGROUND[load], prepare)
+                self._compactions(load)
 
     def _scaled(self, count: int) -> int:
         return max(1, count // SMALL_DIVISOR) if self._is_small else count
@@ -176,8 +193,9 @@ class Run:
 
     def _background(
         self, rows: Background, prepare: Callable[[Clients], Callable[[], None]]
-    ) -> None:
+    ) -> dict[Row, float]:
         """Time work that brokers do in a thread: alone, and while single records are sent."""
+        figures = {}
         for row in (rows.alone, rows.with_records):
             with Clients(self._nodes) as clients:
                 work = prepare(clients)
@@ -186,34 +204,67 @@ class Run:
                 first = len(clients.latencies_s)
                 began_s = time.monotonic()
                 work()
-                self._results.note(row, time.monotonic() - began_s)
+                figures[row] = time.monotonic() - began_s
                 latencies_s = clients.latencies_s[first:]
-        self._results.note(rows.latency, 1_000 * p99(latencies_s))
+        figures[rows.latency] = 1_000 * p99(latencies_s)
+        return figures
 
-    def _compact(self, clients: Clients) -> Callable[[], None]:
-        topic = clients.create_topic(1, {"segment.bytes": str(2**20)})
+    def _compactions(self, load: str) -> None:
         records = max(self._records, COMPACTED_RECORDS_MIN)
-        clients.fill(topic, records, self._records // 4)
+        count = self._records // RECORDS_PER_KEY
+        if load == "compaction":
+            keys = _keys_in_order(records, count)
+        else:
+            keys = _random_keys(records, count)
+        one_round = partial(self._background, BACKGROUND[load], partial(self._compact, keys))
+        with (
+            Clients(self._nodes) as clients,
+            clients.brokers_configured("log.cleaner.backoff.ms", str(COMPACTION_POLL_MS)),
+        ):
+            measure_warm(self._nodes, self._results, load, self._is_small, one_round)
+
+    def _compact(self, keys: Sequence[bytes], clients: Clients) -> Callable[[], None]:
+        topic = clients.create_topic(1, {"segment.bytes": str(2**20)})
+        clients.fill(topic, keys)
         logs = [self._nodes.data_directory(broker) / f"{topic}-0" for broker in BROKERS]
         full_bytes = max(map(_log_bytes, logs))
 
         def compact() -> None:
             clients.configure(topic, "cleanup.policy", "compact")
-            wait_until(lambda: max(map(_log_bytes, logs)) < full_bytes / 2, "the compaction")
+            for log in logs:
+                has_finished = partial(_is_compacted, log, topic)
+                wait_until(has_finished, "the compaction", COMPACTION_POLL_MS / 1_000)
+            if (left_bytes := max(map(_log_bytes, logs))) > full_bytes / 2:
+                raise RuntimeError(f"the compaction left {left_bytes} of {full_bytes} bytes")
 
         return compact
 
     def _recompress(self, clients: Clients) -> Callable[[], None]:
         topic = clients.create_topic(1, {"compression.type": "gzip"})
-        return partial(clients.fill, topic, self._records, self._records)
+        return partial(clients.fill, topic, _keys_in_order(self._records, self._records))
+
+
+def _keys_in_order(records: int, count: int) -> list[bytes]:
+    """A key for each record, repeating `count` short keys in order."""
+    return [b"key-%d" % (number % count) for number in range(records)]
+
+
+def _random_keys(records: int, count: int) -> list[bytes]:
+    """A key for each record, drawn from `count` keys that are as long as a UUID."""
+    random = Random(0)
+    return random.choices([random.randbytes(18).hex().encode() for _ in range(count)], k=records)
+
+
+def _is_compacted(log: Path, topic: str) -> bool:
+    """Whether a pass over the topic's only partition has finished, and written its checkpoint.
+    Klamm has one such file for each partition, and Kafka has one with a line for each."""
+    with suppress(FileNotFoundError):
+        return f"\n{topic} 0 " in (log.parent / CLEANER_CHECKPOINT).read_text()
+    return (log / CLEANER_CHECKPOINT).exists()
 
 
 def _log_bytes(directory: Path) -> int:
-    size_bytes = 0
-    for segment in directory.glob("*.log"):
-        with suppress(FileNotFoundError):  # A compaction has just replaced it.
-            size_bytes += segment.stat().st_size
-    return size_bytes
+    return sum(segment.stat().st_size for segment in directory.glob("*.log"))
 
 
 def measure(
