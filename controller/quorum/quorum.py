@@ -26,6 +26,7 @@ from controller.quorum.ports import (
     Transferred,
 )
 from controller.quorum.quorum_config import QuorumConfig
+from controller.quorum.shared_reads import SharedReads
 from controller.quorum.wire import probe
 from controller.quorum.wire.observers import Observers
 from controller.quorum.wire.peers import GrpcPeers
@@ -100,6 +101,7 @@ class Quorum:
         self._driver = driver
         self._clock = clock
         self._rng = rng
+        self._shared_reads = SharedReads(self._request_read_index)
         self._service = QuorumService(config.cluster_id, driver, store, observers, clock)
         self._service.add_endpoint = peers.add_endpoint
         self._service.links = peers.links
@@ -502,7 +504,7 @@ class Quorum:
         """Return the read index: the high watermark of a leader confirmed after this call started.
 
         A read is linearizable if it uses a state that includes the log up to this offset. A standby
-        gets the index from the leader.
+        gets the index from the leader, with one request for many concurrent reads.
 
         Raises:
             UnreachableError: No leader confirmed it in time.
@@ -548,11 +550,17 @@ class Quorum:
                 return await self._driver.calls.read_index()
             except (NotControllerError, OverloadedError):
                 return None
-        if self.leader == NO_NODE:
+        return await self._shared_reads.read_index(timeout_ms)
+
+    async def _request_read_index(self, timeout_ms: int) -> Offset | None:
+        """Ask the leader for the read index. Returns None if the read should be tried again."""
+        if self.leader in (NO_NODE, self.node_id):
             return None
         asked = asyncio.create_task(self._peers.read_index(self.leader, timeout_ms / 1_000))
         replaced = asyncio.create_task(self.wait_leader(self.epoch, timeout_ms))
-        try:  # Also watch for a new leader, since a dead machine never responds.
+        # Also watch for a new leader: a dead machine never responds, and later reads wait for this
+        # request to end.
+        try:
             await asyncio.wait((asked, replaced), return_when=asyncio.FIRST_COMPLETED)
             answer = asked.result() if asked.done() else None
         finally:

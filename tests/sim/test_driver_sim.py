@@ -19,6 +19,7 @@ from tests.sim.driver.registers import REGISTERS
 from tests.sim.driver.replay import _parser
 from tests.sim.driver.roll_calls import ROLL_CALLS
 from tests.sim.driver.scenario import Run, fail, run_seed, shrink
+from tests.sim.driver.shared_reads import SHARED_READS
 from tests.sim.driver.states import STATES
 from tests.sim.driver.world import DriverWorld, run
 from tests.sim.planting import planted
@@ -114,6 +115,10 @@ def test_a_leader_is_replaced_early_only_if_it_has_no_pings_and_is_silent() -> N
 @pytest.mark.parametrize("seed", [0, 3])
 def test_a_voter_is_removed_only_if_a_majority_of_the_new_set_is_left(seed: int) -> None:
     run_seed(seed, ROLL_CALLS)
+
+
+def test_shared_reads_are_linearizable_and_do_not_wait_for_a_frozen_leader() -> None:
+    run_seed(0, SHARED_READS)
 
 
 def test_a_failing_run_is_reduced_to_a_smaller_one() -> None:

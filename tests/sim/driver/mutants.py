@@ -37,6 +37,7 @@ from tests.sim.driver import (
     lost_sector_mutants,
     registers,
     roll_calls,
+    shared_reads,
     snapshot_mutants,
     turnover_mutants,
 )
@@ -374,6 +375,7 @@ MUTANTS = (
     *turnover_mutants.MUTANTS,
     *registers.MUTANTS,
     *roll_calls.MUTANTS,
+    *shared_reads.MUTANTS,
 )
 
 SLOW = Mutant(
