@@ -13,6 +13,7 @@ These modules are commands. README.md in this directory explains how to run them
     many_brokers.py     how many stub brokers the controllers can handle
     security.py         the cost of TLS and ACLs
     function_calls.py   the Python function calls that one record causes in the brokers
+    in_turns.py         two checkouts of Klamm, measured in short alternating turns
     longest_steps_grpc.py   how long one gRPC call can hold a controller's event loop
     longest_steps_kafka.py  how long one Kafka request can hold a broker's event loop
     yardstick/          which bugs of public projects the sweep finds
@@ -36,6 +37,7 @@ These modules support the benchmarks:
     records.py          producers and consumers of large batches
     groups.py           consumer groups that join and commit
     transactions.py     transactional producers
+    turn_loads.py       the clusters and loads of `in_turns.py`
     large_changes.py    large metadata changes, for `longest_steps_kafka.py`
     counted_broker.py   a broker that counts its function calls
 

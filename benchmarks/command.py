@@ -8,6 +8,7 @@ import shutil
 import signal
 import sys
 from collections.abc import Callable, Sequence
+from pathlib import Path
 
 from benchmarks import systems
 from benchmarks.results import Results, Table
@@ -15,6 +16,7 @@ from tests.evidence.running import describe_machine
 from tests.process.server import JARS
 
 ROUNDS = 3
+PACKAGES = ("klamm", "controller", "broker")
 
 
 def new_parser(description: str | None, *, with_kafka: bool = True) -> argparse.ArgumentParser:
@@ -66,10 +68,14 @@ def prepare(parser: argparse.ArgumentParser, missing: Sequence[str] = ()) -> arg
     # So that the nodes are stopped after SIGTERM, too.
     signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))
     signal.signal(signal.SIGINT, signal.default_int_handler)  # A background job ignores it.
-    # As pip does when it installs Klamm. Otherwise a start would include the compiler's time.
-    for package in ("klamm", "controller", "broker"):
-        compileall.compile_dir(systems.ROOT / package, quiet=2)
+    compile_checkout(systems.ROOT)
     return options
+
+
+def compile_checkout(directory: Path) -> None:
+    """Compile Klamm's code, as pip does. Otherwise a start would include the compiler's time."""
+    for package in PACKAGES:
+        compileall.compile_dir(directory / package, quiet=2)
 
 
 def measure_systems(

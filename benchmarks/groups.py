@@ -139,20 +139,25 @@ async def rebalance_s(where: str, count: int) -> float:
     return time.perf_counter() - began_s
 
 
+async def commit_repeatedly(connection: Connection, group: str, topic: str, commits: int) -> None:
+    """Let a group without members commit `commits` times, on a connection to its coordinator."""
+    row = OffsetCommitRequestPartition(partition_index=0, committed_offset=1)
+    request = OffsetCommitRequest(
+        group_id=group, topics=[OffsetCommitRequestTopic(name=topic, partitions=[row])]
+    )
+    frame = encoded(ApiKey.OFFSET_COMMIT, request)
+    for _ in range(commits):  # Already encoded, to measure only the broker.
+        answer = await connection.send(frame)
+    (told,) = decoded(ApiKey.OFFSET_COMMIT, answer).topics
+    assert told.partitions[0].error_code == ErrorCode.NONE, told
+
+
 async def commits_per_s(where: str, topic: str, group_count: int, commits: int) -> float:
     """Let groups without members commit `commits` times each. Return the total rate."""
 
     async def commit(connection: Connection, group: str) -> None:
-        row = OffsetCommitRequestPartition(partition_index=0, committed_offset=1)
-        request = OffsetCommitRequest(
-            group_id=group, topics=[OffsetCommitRequestTopic(name=topic, partitions=[row])]
-        )
-        frame = encoded(ApiKey.OFFSET_COMMIT, request)
-        for _ in range(commits):  # Already encoded, to measure only the broker.
-            answer = await connection.send(frame)
-        connection.close()
-        (told,) = decoded(ApiKey.OFFSET_COMMIT, answer).topics
-        assert told.partitions[0].error_code == ErrorCode.NONE, told
+        with closing(connection):
+            await commit_repeatedly(connection, group, topic, commits)
 
     groups = [uuid4().hex for _ in range(group_count)]
     async with asyncio.timeout(TIMEOUT_S):

@@ -23,6 +23,7 @@ import grpc
 from kio.serial import entity_reader, entity_writer
 
 from benchmarks import systems
+from benchmarks.nodes import Checkout, Machines
 from benchmarks.systems import HOST, free_ports
 from klamm.common.errors import ErrorCode
 from klamm.common.metadata.codec import features_to_proto
@@ -42,6 +43,7 @@ from tests.process.server import CLUSTER_ID, Server
 T = TypeVar("T")
 
 NODES = (1, 2, 3)
+SILENT_BROKERS = (11, 12, 13)
 CAUGHT_UP = 2**40
 """The offset up to which stub brokers claim to have applied the metadata."""
 KAFKA_HEAP_GB = 4
@@ -113,11 +115,21 @@ class Quorum(ABC):
     HEARTBEAT_S = 2.0
     SETTINGS = ""
 
-    def __init__(self, directory: Path, session_timeout_ms: int = LONG_SESSION_MS) -> None:
+    def __init__(
+        self,
+        directory: Path,
+        session_timeout_ms: int = LONG_SESSION_MS,
+        checkout: Checkout | None = None,
+    ) -> None:
         self.ports = dict(zip(NODES, free_ports(len(NODES)), strict=True))
-        self.servers = {node: Server(directory, str(node), self.SYSTEM.commands) for node in NODES}
+        machines = checkout or Machines()
+        self.servers = {
+            node: Server(directory, str(node), machines.commands(node, self.SYSTEM))
+            for node in NODES
+        }
         self.active = NODES[0]
         """The controller to which requests are sent."""
+        self._silent_brokers: list[Broker] = []
         voters = ",".join(f"{node}@{HOST}:{port}" for node, port in self.ports.items())
         for node, port in self.ports.items():
             text = PROPERTIES.format(
@@ -137,6 +149,8 @@ class Quorum(ABC):
             server.start()
 
     def kill_all(self) -> None:
+        for broker in self._silent_brokers:
+            broker.end()
         for server in self.servers.values():
             server.kill()
 
@@ -160,6 +174,14 @@ class Quorum(ABC):
             while not condition():
                 await asyncio.sleep(RETRY_S)
                 await self.ask(self.heartbeat, broker)
+
+    async def add_silent_brokers(self) -> None:
+        """Register three brokers, so that topics can be created. They send no more heartbeats
+        once they are unfenced, so the session timeout must outlast the benchmark."""
+        self._silent_brokers = list(map(Broker, SILENT_BROKERS))
+        for broker in self._silent_brokers:
+            await self.ask(self.register, broker)
+            await self.until(broker, lambda broker=broker: not broker.is_fenced)  # type: ignore[misc]
 
     async def fence(self, brokers: Sequence[Broker]) -> None:
         """Let brokers ask to be fenced, and wait until they are in no ISR any more."""
@@ -198,14 +220,20 @@ class Klamm(Quorum):
     SYSTEM = systems.KLAMM
     HEARTBEAT_S = liveness.HEARTBEAT_INTERVAL_MS / 1_000
 
-    def __init__(self, directory: Path, session_timeout_ms: int = LONG_SESSION_MS) -> None:
-        super().__init__(directory, session_timeout_ms)
+    def __init__(
+        self,
+        directory: Path,
+        session_timeout_ms: int = LONG_SESSION_MS,
+        checkout: Checkout | None = None,
+    ) -> None:
+        super().__init__(directory, session_timeout_ms, checkout)
         self.shares_connections = True
         """False gives each broker its own, as real ones have. One connection carries the streams
         of only about 250 brokers."""
-        self._channels = {node: self._connect(node) for node in NODES}
+        self._channels = {node: self.connect(node) for node in NODES}
 
-    def _connect(self, node: int) -> Any:
+    def connect(self, node: int) -> Any:
+        """Open a channel with its own connection to a controller."""
         options = [(f"grpc.{kind}_reconnect_backoff_ms", 100) for kind in ("initial", "max")]
         options.append(("grpc.use_local_subchannel_pool", 1))
         return grpc.aio.insecure_channel(f"{HOST}:{self.ports[node]}", options)
@@ -214,7 +242,7 @@ class Klamm(Quorum):
         if self.shares_connections:
             return self._channels[node]
         if node not in broker.channels:
-            broker.channels[node] = self._connect(node)
+            broker.channels[node] = self.connect(node)
         return broker.channels[node]
 
     async def register(self, node: int, broker: Broker) -> None:

@@ -4,6 +4,7 @@ import argparse
 import os
 import re
 import resource
+import time
 import urllib.request
 from contextlib import closing, suppress
 from dataclasses import dataclass, replace
@@ -125,8 +126,9 @@ def free_ports(count: int) -> list[int]:
 
 def cpu_s(pid: int) -> float:
     """The CPU time that a process has used since its start, in seconds."""
-    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+    # This is the clock that clock_getcpuclockid(3) returns on Linux. /proc counts only in ticks of
+    # 10 ms, which are too coarse for short turns.
+    return time.clock_gettime((~pid << 3) | 2)
 
 
 def compilers_s(pid: int) -> dict[int, float]:

@@ -4,6 +4,7 @@ import pytest
 
 from benchmarks import command, many_partitions, small_cluster
 from benchmarks.beside_kafka import Measured, failovers_part, partitions_part, summarize
+from benchmarks.in_turns import ratio_cell
 from benchmarks.results import Results, Row, Table
 from benchmarks.systems import TUNED
 
@@ -36,6 +37,12 @@ def test_the_tuned_kafka_has_only_the_failovers_and_a_failure_is_not_left_blank(
 
 def test_repeated_measurement_shows_median_and_range() -> None:
     assert Row("a start").cell([9.0, 1.5, 2.0]) == "2.0 s (1.5 to 9.0)"
+
+
+def test_ratios_within_pairs_of_turns_ignore_drift_and_an_outlier() -> None:
+    before = [100, 200, 300, 400, 500]
+    after = [110, 240, 390, 560, 50]
+    assert ratio_cell(before, after) == "1.20 (1.10 to 1.30)"
 
 
 def test_missing_figure_fails_the_benchmark(capsys: pytest.CaptureFixture[str]) -> None:
