@@ -5,6 +5,7 @@ These modules are commands. README.md in this directory explains how to run them
     beside_kafka.py     the README's table, and the detailed tables behind it
     small_requests.py   CPU use and latency with single records and waiting consumers
     throughput.py       batches, flushing, consumer groups, transactions and topic creation
+    quorum.py           the controllers' changes, reads and watches, also beside etcd
     queues.py           a share group with a backlog, and with a wide topic
     moves.py            how copying replicas over slow links affects a writer
     replays.py          how reading old records from a slow disk affects a writer
@@ -38,6 +39,8 @@ These modules support the benchmarks:
     groups.py           consumer groups that join and commit
     transactions.py     transactional producers
     turn_loads.py       the clusters and loads of `in_turns.py`
+    quorum_servers.py   the quorums of `quorum.py`, and their requests
+    load_generator/     the clients of `quorum.py`, in Go
     large_changes.py    large metadata changes, for `longest_steps_kafka.py`
     counted_broker.py   a broker that counts its function calls
 

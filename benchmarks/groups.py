@@ -36,6 +36,7 @@ VERSIONS = {
     ApiKey.SYNC_GROUP: 3,
     ApiKey.HEARTBEAT: 3,
     ApiKey.OFFSET_COMMIT: 7,
+    ApiKey.INCREMENTAL_ALTER_CONFIGS: 1,
 }
 
 

@@ -149,6 +149,11 @@ class Nodes:
     def pid(self, node: int) -> int:
         return self._servers[node].process.pid
 
+    @property
+    def pids(self) -> list[int]:
+        """The process ids of all nodes, which must be running."""
+        return list(map(self.pid, NODES))
+
     def cpu_s(self, nodes: Iterable[int]) -> float:
         """The CPU time that these nodes have used together."""
         return sum(cpu_s(self.pid(node)) for node in nodes)

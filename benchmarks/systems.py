@@ -158,8 +158,14 @@ def longest_step_s(log: str) -> float:
 
 def longest_step_at_s(port: int) -> float:
     """The CPU time of the longest step of the event loop, for the node with this metrics port."""
-    without_proxy = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-    with without_proxy.open(f"http://{HOST}:{port}/metrics", timeout=SCRAPE_TIMEOUT_S) as response:
-        page = response.read().decode()
+    page = scrape(port)
     (value,) = re.findall(r"^klamm_event_loop_longest_step_seconds (\S+)", page, re.MULTILINE)
     return float(value)
+
+
+def scrape(port: int) -> str:
+    """Fetch the Prometheus metrics from this port."""
+    without_proxy = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+    with without_proxy.open(f"http://{HOST}:{port}/metrics", timeout=SCRAPE_TIMEOUT_S) as response:
+        page: str = response.read().decode()
+    return page

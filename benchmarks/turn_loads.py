@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from benchmarks import groups, small_requests, systems, transactions
-from benchmarks.nodes import BROKERS, CONTROLLERS, Checkout, Nodes, started
+from benchmarks.nodes import BROKERS, Checkout, Nodes, started
 from benchmarks.ordinary_clients import Clients
 from benchmarks.records import PARTITIONS, TIMEOUT_S
 from benchmarks.scale_quorums import NODES, KlammWithoutPings
@@ -115,9 +115,7 @@ def _connect_to_coordinator(setup: Setup, nodes: Nodes, group: str) -> groups.Co
 
 
 def _of_brokers(nodes: Nodes, work: Callable[[float], int]) -> Cluster:
-    return Cluster(
-        work, list(map(nodes.pid, BROKERS)), list(map(nodes.pid, (*CONTROLLERS, *BROKERS)))
-    )
+    return Cluster(work, list(map(nodes.pid, BROKERS)), nodes.pids)
 
 
 @contextmanager

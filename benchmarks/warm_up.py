@@ -6,10 +6,11 @@ until the JIT compiler threads are quiet. Klamm has no such threads, and is warm
 """
 
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import Protocol
 
 from benchmarks import command, systems
-from benchmarks.nodes import NODES, Nodes
+from benchmarks.nodes import Nodes
 from benchmarks.results import Results, Row
 
 WINDOW_S = 10
@@ -19,7 +20,12 @@ WARM_UP_S_MAX = 600
 SMALL_WARM_UP_S = 1
 
 
-def until_warm(nodes: Nodes, results: Results, load: str, is_small: bool) -> Iterator[None]:
+class Processes(Protocol):
+    @property
+    def pids(self) -> Sequence[int]: ...
+
+
+def until_warm(nodes: Processes, results: Results, load: str, is_small: bool) -> Iterator[None]:
     """Yield until the cluster is warm. The body of the caller's loop applies the load.
 
     Args:
@@ -64,10 +70,8 @@ def measure_warm(
             results.note(row, value)
 
 
-def _compilers_s(nodes: Nodes) -> dict[int, float]:
+def _compilers_s(nodes: Processes) -> dict[int, float]:
     """Read the CPU times by thread, because a sum would drop when a JVM ends an idle compiler."""
     return {
-        thread: cpu_s
-        for node in NODES
-        for thread, cpu_s in systems.compilers_s(nodes.pid(node)).items()
+        thread: cpu_s for pid in nodes.pids for thread, cpu_s in systems.compilers_s(pid).items()
     }

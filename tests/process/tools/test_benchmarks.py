@@ -17,8 +17,8 @@ COMMANDS = sorted(
     if '__name__ == "__main__"' in path.read_text() and path.stem != "counted_broker"
 )
 """Found in the directory, so that a new benchmark cannot be left out."""
-NEED_ROOT = ("moves", "replays")
-"""These also need special tools. They are skipped if they report that something is missing."""
+NEED_TOOLS = ("moves", "quorum", "replays")
+"""These need special tools or root. They are skipped if they report that something is missing."""
 
 Table = list[list[str]]
 """The cells of each row, without the header."""
@@ -73,7 +73,7 @@ CHECKS: dict[str, Callable[[list[Table]], None]] = {
 def test_benchmark_prints_complete_tables(name: str) -> None:
     only_klamm = ["--only=klamm"] if "--only" in run(name, "--help").stdout else []
     done = run(name, "--small", *only_klamm)
-    if name in NEED_ROOT and done.stderr.startswith("This benchmark needs"):
+    if name in NEED_TOOLS and done.stderr.startswith("This benchmark needs"):
         pytest.skip(done.stderr.strip())
     assert done.returncode == 0, done.stderr
     print(done.stdout)
