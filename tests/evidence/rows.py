@@ -26,6 +26,7 @@ ROOT_USER = Need("root", 'test "$(id -u)" = 0')
 KAFKA = Need("Java and `make kafka-jars`", "java -version && test -d build/kafka-jars")
 CGROUP_V1 = Need("root and the blkio controller of cgroup v1", "test -w /sys/fs/cgroup/blkio")
 MAVEN = Need("Maven", "mvn --version")
+GO_AND_ETCD = Need("Go and etcd", "go version && etcd --version")
 NPM = Need("npm", "npm --version")
 DOCKER = Need("a Docker engine", "docker info")
 KUBERNETES = Need("Helm and a Kubernetes cluster", "helm version && kubectl get nodes")
@@ -153,6 +154,14 @@ BENCHMARKS = (
         80,
         "throughput",
         KAFKA,
+    ),
+    _benchmark(
+        "quorum",
+        "the quorum's changes and queries beside etcd and Apache Kafka",
+        45,
+        "quorum --etcd etcd",
+        KAFKA,
+        GO_AND_ETCD,
     ),
     _benchmark("queues", "the speed of share groups", 35, "queues", KAFKA),
     _benchmark(
