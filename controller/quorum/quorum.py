@@ -30,7 +30,7 @@ from controller.quorum.shared_reads import SharedReads
 from controller.quorum.wire import probe
 from controller.quorum.wire.observers import Observers
 from controller.quorum.wire.peers import GrpcPeers
-from controller.quorum.wire.service import QuorumService
+from controller.quorum.wire.service import READ_INDEX_MS, QuorumService
 from controller.raft import membership
 from controller.raft.effects import TransferRefusal
 from controller.raft.events import (
@@ -513,7 +513,7 @@ class Quorum:
         try:
             async with asyncio.timeout(timeout_ms / 1_000):
                 # Retry by hand, because tenacity's overhead exceeds the cost of the read itself.
-                while (found := await self._try_read_index(timeout_ms)) is None:
+                while (found := await self._try_read_index()) is None:
                     await asyncio.sleep(self._rng.uniform(0, pause_s))
                     pause_s = min(2 * pause_s, pause_s_max)
         except TimeoutError:
@@ -544,18 +544,19 @@ class Quorum:
         if self.epoch != epoch:
             raise NotControllerError(self.leader, self.epoch)
 
-    async def _try_read_index(self, timeout_ms: int) -> Offset | None:
+    async def _try_read_index(self) -> Offset | None:
         if self.leader == self.node_id:
             try:
                 return await self._driver.calls.read_index()
             except (NotControllerError, OverloadedError):
                 return None
-        return await self._shared_reads.read_index(timeout_ms)
+        return await self._shared_reads.read_index()
 
-    async def _request_read_index(self, timeout_ms: int) -> Offset | None:
+    async def _request_read_index(self) -> Offset | None:
         """Ask the leader for the read index. Returns None if the read should be tried again."""
         if self.leader in (NO_NODE, self.node_id):
             return None
+        timeout_ms = READ_INDEX_MS + self._config.request_timeout_ms
         asked = asyncio.create_task(self._peers.read_index(self.leader, timeout_ms / 1_000))
         replaced = asyncio.create_task(self.wait_leader(self.epoch, timeout_ms))
         # Also watch for a new leader: a dead machine never responds, and later reads wait for this

@@ -25,29 +25,25 @@ class SharedReads:
     for a read that has stopped waiting.
     """
 
-    def __init__(self, request: Callable[[int], Awaitable[Offset | None]]) -> None:
+    def __init__(self, request: Callable[[], Awaitable[Offset | None]]) -> None:
         """Create an instance without requests.
 
         Args:
-            request: Asks the leader for the read index, with a timeout in milliseconds, and returns
-                None if that fails. It must return as soon as the leader is replaced or the
-                connections are closed, because the next request waits for it.
+            request: Asks the leader for the read index, and returns None if that fails. The next
+                request waits for it, so it must have a short timeout, and must return as soon as
+                the leader is replaced or the connections are closed.
         """
         self._request = request
         self._current: asyncio.Task[Offset | None] | None = None
         self._next: asyncio.Task[Offset | None] | None = None
-        self._next_timeout_ms = 0
 
-    async def read_index(self, timeout_ms: int) -> Offset | None:
+    async def read_index(self) -> Offset | None:
         """Return the result of a request that begins after this call.
 
-        The request gets the longest timeout of the reads that share it, so the caller must enforce
-        its own. Cancelling this call does not affect other reads.
+        The caller must enforce its own timeout. Cancelling this call does not affect other reads.
         """
         if self._next is None:
             self._next = asyncio.create_task(self._send_next())
-            self._next_timeout_ms = 0
-        self._next_timeout_ms = max(self._next_timeout_ms, timeout_ms)
         return await asyncio.shield(self._next)
 
     async def _send_next(self) -> Offset | None:
@@ -56,6 +52,6 @@ class SharedReads:
         self._current = self._next
         self._next = None  # From now on, a read is too late for this request.
         try:
-            return await self._request(self._next_timeout_ms)
+            return await self._request()
         finally:
             self._current = None

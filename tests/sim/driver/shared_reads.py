@@ -127,10 +127,10 @@ def _agree_on_a_leader(nodes: list[Node]) -> bool:
 def _reads_join_the_current_request() -> list[Patch]:
     real = SharedReads.read_index
 
-    async def read_index(self: SharedReads, timeout_ms: int) -> Offset | None:
+    async def read_index(self: SharedReads) -> Offset | None:
         if self._current is not None:
             return await asyncio.shield(self._current)
-        return await real(self, timeout_ms)
+        return await real(self)
 
     return [(SharedReads, "read_index", read_index)]
 
@@ -138,9 +138,9 @@ def _reads_join_the_current_request() -> list[Patch]:
 def _requests_end_with_any_read() -> list[Patch]:
     real = SharedReads.read_index
 
-    async def read_index(self: SharedReads, timeout_ms: int) -> Offset | None:
+    async def read_index(self: SharedReads) -> Offset | None:
         try:
-            return await real(self, timeout_ms)
+            return await real(self)
         except asyncio.CancelledError:
             if self._current is not None:
                 self._current.cancel()

@@ -15,21 +15,19 @@ class Standby:
 
     def __init__(self) -> None:
         self.responses: list[asyncio.Future[Offset | None]] = []
-        self.timeouts_ms: list[int] = []
         self._shared = SharedReads(self._request)
 
-    def _request(self, timeout_ms: int) -> asyncio.Future[Offset | None]:
-        self.timeouts_ms.append(timeout_ms)
+    def _request(self) -> asyncio.Future[Offset | None]:
         self.responses.append(asyncio.get_running_loop().create_future())
         return self.responses[-1]
 
-    async def start_read(self, timeout_ms: int = 1_000) -> asyncio.Task[Offset | None]:
+    async def start_read(self) -> asyncio.Task[Offset | None]:
         """Return a read that has already joined a request."""
         started = asyncio.Event()
 
         async def read() -> Offset | None:
             started.set()
-            return await self._shared.read_index(timeout_ms)
+            return await self._shared.read_index()
 
         task = asyncio.create_task(read())
         await started.wait()
@@ -51,17 +49,6 @@ async def test_reads_that_arrive_during_a_request_share_the_next_one() -> None:
     (await standby.request(1)).set_result(Offset(11))
     assert await asyncio.gather(first, *later) == [10] + [11] * 10
     assert len(standby.responses) == 2
-
-
-async def test_a_request_gets_the_longest_timeout_of_its_own_reads() -> None:
-    standby = Standby()
-    reads = [await standby.start_read(9_000)]
-    response = await standby.request(0)
-    reads += [await standby.start_read(timeout_ms) for timeout_ms in (1, 5_000, 20)]
-    response.set_result(None)
-    (await standby.request(1)).set_result(None)
-    await asyncio.gather(*reads)
-    assert standby.timeouts_ms == [9_000, 5_000]
 
 
 async def test_cancelled_reads_do_not_affect_the_others() -> None:
