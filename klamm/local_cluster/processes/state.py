@@ -49,9 +49,14 @@ def remember(directory: Path) -> None:
         state_directory().mkdir(parents=True, exist_ok=True)
         with _only_writer():
             first = directory.absolute()
-            others = [path for path in _started() if path != first]
+            others = [path for path in _started() if not _is_same(path, first)]
             lines = "".join(f"{other}\n" for other in (first, *others))
             replace_file(state_directory() / _STARTED, lines)
+
+
+def _is_same(one: Path, other: Path) -> bool:
+    """A cluster that is listed under two spellings would count as two running clusters."""
+    return os.path.realpath(one) == os.path.realpath(other)
 
 
 def http_address(directory: Path) -> str | None:

@@ -187,6 +187,18 @@ def test_a_running_cluster_is_preferred_to_one_that_was_started_later(tmp_path: 
             assert state.running_directories() == (three, one)
 
 
+def test_a_cluster_that_was_started_under_several_paths_counts_once(tmp_path: Path) -> None:
+    directory = tmp_path / "cluster"
+    directory.mkdir()
+    cluster_file.write(layout(directory), {})
+    link = tmp_path / "link"
+    link.symlink_to(directory)
+    for path in (directory, directory / ".." / "cluster", link):
+        state.remember(path)
+    with _kept(directory):
+        assert state.running_directories() == (link,)
+
+
 @contextmanager
 def _kept(directory: Path) -> Iterator[None]:
     with (directory / state.LOCK_NAME).open("w") as lock:
