@@ -84,7 +84,9 @@ def add(
     """
     where = connection.target
     if id_ is None:
-        if where.directory is None or dry_run:
+        if dry_run:
+            raise typer.BadParameter("--dry-run needs the --id of a running controller")
+        if where.directory is None:
             raise typer.BadParameter(
                 "--id is required, except when adding a new controller to a local cluster"
             )
