@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import time
 from collections.abc import AsyncIterator
 from importlib import metadata, resources
 
@@ -115,16 +116,19 @@ async def _events(view: View, open_pages: set[object], *, is_read_only: bool) ->
     me = object()
     open_pages.add(me)
     version = -1
+    began_s = time.monotonic()
     try:
         while True:
             try:
                 async with asyncio.timeout(KEEP_ALIVE_S):
                     version = await view.wait_for_change(version)
             except TimeoutError:
-                yield "event: keep-alive\ndata: {}\n\n"  # Scripts do not see an SSE comment.
+                event = "event: keep-alive\ndata: {}"  # Scripts do not see an SSE comment.
             else:
                 state = {**view.now, "is_read_only": is_read_only}
-                yield f"data: {json.dumps(state)}\n\n"
+                event = f"data: {json.dumps(state)}"
+            # The id is the time of sending, from which the page can tell that it falls behind.
+            yield f"{event}\nid: {time.monotonic() - began_s:.3f}\n\n"
     finally:
         open_pages.discard(me)
 

@@ -94,7 +94,7 @@ function showOutOfDate() {
   if (latest?.verdict) showVerdict(Object.values(latest.verdict).map(({question}) => ({question, headline: "Unknown", detail: "", severity: "unknown"})));
   latest = null;
   showHistoryDisconnected();
-  tell("The web console's server is not responding, so this page is out of date. Reconnecting…");
+  tell("The web console's server is not responding in time, so this page is out of date. Reconnecting…");
   by("summary").textContent = "";
   by("send").hidden = true;
   showNetwork(null);

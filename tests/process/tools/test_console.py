@@ -8,6 +8,7 @@ import re
 import signal
 import subprocess
 import sys
+import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from itertools import islice
@@ -254,6 +255,10 @@ def test_a_read_only_console_offers_no_controls(page: webdriver.Chrome, director
         assert not page.find_elements(By.CSS_SELECTOR, "#nodes button")
 
 
+OUT_OF_DATE_S_MAX = 15
+"""The page promises five seconds. The rest allows for a busy machine."""
+
+
 def test_the_page_is_not_green_while_its_server_is_silent(
     page: webdriver.Chrome, directory: str
 ) -> None:
@@ -264,7 +269,9 @@ def test_the_page_is_not_green_while_its_server_is_silent(
         page.get(address)
         until(is_green, "a green answer")
         server.send_signal(signal.SIGSTOP)
+        stopped_s = time.monotonic()
         shows(page, "problem", "out of date")
+        assert time.monotonic() - stopped_s < OUT_OF_DATE_S_MAX
         assert not is_green()
         assert "last known" in text(page, "h-controllers")
 
@@ -274,6 +281,35 @@ def test_the_page_is_not_green_while_its_server_is_silent(
         assert "last known" not in text(page, "h-controllers")
         press(page, "records of shown")
         shows(page, "h-topic", "shown")
+
+
+class BusyView(View):
+    """Changes ten times per second, which makes a stream of about 100 KB per second."""
+
+    async def wait_for_change(self, version: int) -> int:
+        await asyncio.sleep(0.1)
+        return version + 1
+
+    async def run(self) -> None:
+        self.now = {"problem": "busy", "padding": "x" * 10_000}
+
+
+def test_a_page_that_falls_behind_on_a_slow_link_says_so(tmp_path: Path) -> None:
+    listener = listen(port=0)
+    with listener.socket, loop_in_thread() as loop, ExitStack() as cleanup:
+        server = serve(BusyView(Mock(), Mock(), None), APIRouter(), listener)
+        cleanup.callback(asyncio.run_coroutine_threadsafe(server, loop).cancel)
+        page = cleanup.enter_context(browser_at(listener.url, tmp_path))
+        shows(page, "problem", "busy")
+        page.set_network_conditions(latency=0, throughput=20_000)
+        # A new connection gets the slow link. Each state still arrives, but later and later.
+        page.execute_script("""
+            window.states = window.losses = 0;
+            import("/static/connection.js").then(
+                module => module.followEvents(() => states++, () => losses++));
+        """)
+        until(lambda: page.execute_script("return losses"), "the warning")
+        assert page.execute_script("return states") > 2
 
 
 class UnchangingView(View):
