@@ -150,11 +150,21 @@ class Invariants:
         if high_watermark > known or not node.world.faults.change_every_ms:
             # A disk may have acknowledged the record, and been wiped before a majority had it.
             first = high_watermark > known and not node.world.faults.wiped_disk
-            lost = 0 if first else self._disks_lost(node)
+            lost = self._copies_lost(node, high_watermark - 1) if first else self._disks_lost(node)
             self._durable_at_majority(node, high_watermark - 1, node.state.voters.ids, lost)
 
     def _disks_lost(self, node: "Node") -> int:
         return sum(voter.is_new_disk for voter in node.world.voters)
+
+    def _copies_lost(self, node: "Node", offset: int) -> int:
+        """How many voters had this record on a disk that has since been replaced. The leader may
+        count their acknowledgements, because it cannot know that."""
+        entry = self.committed[offset]
+        return sum(
+            any(_holds(disk, offset, entry) for disk in voter.former_disks)
+            for voter in node.world.voters
+            if voter.is_new_disk
+        )
 
     def changing(self, node: "Node", voters: VoterSet) -> None:
         """14. The leader has committed in its epoch, the last change is committed, and both sets

@@ -92,6 +92,7 @@ class Node:
         """The replica keys with which it lost its vote while it was not a voter according to its
         own log. Only for membership tests."""
         self.disk = Disk()
+        self.former_disks: list[Disk] = []
         self.is_new_disk = False
         """It has lost the disk that it began with."""
         if world.faults.wiped_disk:
@@ -191,6 +192,7 @@ class Node:
     def replace_disk(self) -> None:
         """Replace the disk by an empty one with another directory id."""
         assert self.state is None, "not while it runs"
+        self.former_disks.append(self.disk)
         self.disk = Disk()
         self.is_new_disk = True
         self._draw_id()
