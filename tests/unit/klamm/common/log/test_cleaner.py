@@ -1,5 +1,6 @@
 """Compaction keeps the last record of each key at its offset, and leaves no gap between batches."""
 
+import tracemalloc
 from random import Random
 from typing import Any
 
@@ -8,7 +9,14 @@ import pytest
 from klamm.common.ids import Epoch, Offset
 from klamm.common.log.cleaner import DIGEST_BYTES, Cleaner, LatestOffsets, _digest, _never_aborted
 from klamm.common.log.compression import Compression
-from klamm.common.log.record_batch import build_batch, iter_batches, read_records, verify_checksum
+from klamm.common.log.record_batch import (
+    build_batch,
+    iter_batches,
+    peek_header,
+    read_records,
+    verify_checksum,
+    with_records,
+)
 from klamm.common.log.records import ControlType, NewRecord, Record, control_key
 
 DAY_MS = 86_400_000
@@ -167,6 +175,26 @@ def test_a_log_with_more_offsets_than_slices_keeps_the_same_records(
     batches = log("a1 a2", "b1 a3", "a4", "a5 c1", "a6 a7 a8", "a9")
     expected = ["0-1:", "2-3: 2b1", "4-4:", "5-6: 6c1", "7-9:", "10-10: 10a9"]
     assert shown(compacted(batches)) == expected
+
+
+def test_only_batches_with_a_surviving_record_need_a_second_scan() -> None:
+    batches = log("a1 b1", "a2 c1", "a3 b2")
+    latest = LatestOffsets(Offset(0), 1_000)
+    latest.take(b"".join(batches))
+    needed = [latest.may_have_survivors(peek_header(one_batch)) for one_batch in batches]
+    assert needed == [False, True, True]
+
+
+def test_a_wide_gap_in_the_offsets_takes_little_memory() -> None:
+    first = peek_header(batch(0, "a1"))._replace(last_offset_delta=100_000_000)
+    batches = [with_records(first, b"", []), batch(first.next_offset, "a2")]
+    tracemalloc.start()
+    try:
+        compacted(batches)
+        _, peak_bytes = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert peak_bytes < 10_000_000
 
 
 def test_long_keys_are_confused_neither_with_each_other_nor_with_their_digests() -> None:
