@@ -24,7 +24,7 @@ pytestmark = pytest.mark.process
 
 MISSED = r"A linearizable read at (\S+) missed committed metadata"
 
-STALE_AFTER_AN_ELECTION = """
+PLANTER = """
 import sys
 import time
 
@@ -32,6 +32,11 @@ if "fork_server" in " ".join(sys.orig_argv):
     from controller.server.freshness import Freshness
 
     real_image = Freshness.image
+{bug}
+    Freshness.image = image
+"""
+
+STALE_STANDBY = """
     first_reads = {}
     led_epochs = set()
 
@@ -43,11 +48,17 @@ if "fork_server" in " ".join(sys.orig_argv):
             led_epochs.add(epoch)
         is_bystander = epoch > min(first_reads) and led_epochs.isdisjoint({epoch - 1, epoch})
         return stale if is_bystander and time.monotonic() - since_s < 1 else fresh
-
-    Freshness.image = image
 """
 """A planted bug: for one second after an election, a controller that is neither the old leader
 nor the new one answers all reads from the same image."""
+
+UNCONFIRMED_LEADER = """
+    async def image(self, consistency):
+        if self._quorum.leader == self._quorum.node_id and self._metadata.image.provenance.offset:
+            return self._metadata.image
+        return await real_image(self, consistency)
+"""
+"""A planted bug: a controller that believes that it leads does not ask a majority to confirm it."""
 
 FAILOVERS_MAX = 2
 """The bug usually shows in the first failover, but a busy machine can miss its one second."""
@@ -135,10 +146,10 @@ def test_a_controller_that_answers_from_the_past_serves_stale_reads(cluster: Clu
 
 
 @pytest.fixture
-def planted(tmp_path: Path) -> Iterator[str]:
-    """The directory of a cluster with STALE_AFTER_AN_ELECTION. It runs under `klamm up`, because
+def planted(tmp_path: Path, bug: str) -> Iterator[str]:
+    """The directory of a cluster with a planted bug. It runs under `klamm up`, because
     the clusters of this process share one fork server."""
-    (tmp_path / "sitecustomize.py").write_text(STALE_AFTER_AN_ELECTION)
+    (tmp_path / "sitecustomize.py").write_text(PLANTER.format(bug=bug))
     directory = str(tmp_path / "cluster")
     options = ("--detach", "--http", "--brokers", "1", "--base-port", "0", "--dir", directory)
     status, _, errors = klamm("up", *options, environment={"PYTHONPATH": str(tmp_path)})
@@ -148,7 +159,9 @@ def planted(tmp_path: Path) -> Iterator[str]:
 
 
 @pytest.mark.parametrize(
-    ("fault", "repair"), [("cut", ("cut", "--heal")), ("pause", ("resume",))], ids=["cut", "pause"]
+    ("bug", "fault", "repair"),
+    [(UNCONFIRMED_LEADER, "cut", ("cut", "--heal")), (STALE_STANDBY, "pause", ("resume",))],
+    ids=["cut", "pause"],
 )
 def test_reads_that_are_stale_only_just_after_an_election_are_found(
     planted: str, fault: str, repair: tuple[str, ...]
