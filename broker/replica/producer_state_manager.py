@@ -43,7 +43,7 @@ from broker.replica.producer_state import (
     expired,
     last_seen_before,
 )
-from klamm.common.errors import CorruptLogError
+from klamm.common.errors import CorruptLogError, LostRecordsError
 from klamm.common.ids import NO_EPOCH, Offset, OffsetAndEpoch
 from klamm.common.log.checksummed_text import join_with_checksum, verify_json
 from klamm.common.log.epochs import EpochChain
@@ -76,6 +76,9 @@ class ProducerStateManager:
     def __init__(self) -> None:
         self.table: Producers = NO_PRODUCERS
         self.aborted = AbortedTransactions()
+        self.first_skipped: Offset | None = None
+        """The first damaged batch that a replay has skipped, and that another replica may have. The
+        state lacks whatever that batch said about its producer."""
         self._unstable: deque[Offset] = deque()
         """First offsets of unstable transactions, in ascending order."""
         self._ended: dict[Offset, Offset] = {}
@@ -179,7 +182,10 @@ class ProducerStateManager:
         made.table = self.table
         made._saved_tables = self._saved_tables.copy()
         made.aborted = self.aborted.copy()
-        return made, made._go_back(offset, log)
+        start = made._go_back(offset, log)
+        if self.first_skipped is not None and self.first_skipped < start:
+            made.first_skipped = self.first_skipped
+        return made, start
 
     def is_near(self, offset: Offset, log: Log) -> bool:
         """Whether only a few records have to be replayed after a truncation to `offset`."""
@@ -241,7 +247,9 @@ class ProducerStateManager:
             before = at
             try:
                 data = log.read_verified(at, piece_bytes, up_to)
-            except CorruptLogError:
+            except CorruptLogError as error:
+                if self.first_skipped is None and not isinstance(error, LostRecordsError):
+                    self.first_skipped = at
                 at = log.skip_damage(at)
                 yield
                 continue

@@ -296,6 +296,44 @@ class TestDamage:
         assert await verification.verify_from(follower, Offset(1), 1) == 2
         assert other.losses.reported == []
 
+    async def with_a_producers_last_batch_damaged(
+        self, replicas: Replicas, *isr: NodeId
+    ) -> Replicas:
+        """The broker has started without a snapshot of its producers, and has skipped the batch
+        with the sequence number 1 when it replayed the log."""
+        replicas.publish(partition_image(isr=isr))
+        for sequence in range(2):
+            append(replicas, b"1", producer_id=7, producer_epoch=0, base_sequence=sequence)
+        append(replicas, b"3")
+        await replicas.manager.stop()
+        (replicas.directory / "orders-0" / "producers.snapshot").unlink()
+        (path,) = (replicas.directory / "orders-0").glob("*.log")
+        data = bytearray(path.read_bytes())
+        data[len(data) // 2 + 20] ^= 1
+        path.write_bytes(data)
+        again = await started(replicas)
+        again.publish(partition_image(isr=isr))
+        return again
+
+    @pytest.mark.parametrize("sequence", [1, 2], ids=["a retry", "the next batch"])
+    async def test_a_leader_with_incomplete_producer_state_leaves_producers_to_its_successor(
+        self, replicas: Replicas, sequence: int
+    ) -> None:
+        """It would store the retry a second time, and reject the next batch as out of order."""
+        again = await self.with_a_producers_last_batch_damaged(replicas, ME, TWO)
+        with pytest.raises(ApiError) as raised:
+            append(again, b"4", producer_id=7, producer_epoch=0, base_sequence=sequence)
+        assert raised.value.code is ErrorCode.NOT_LEADER_OR_FOLLOWER
+        again.partition().on_time_passed(0)
+        assert (0, None, False) in again.losses.reported
+
+    async def test_the_only_replica_in_sync_serves_producers_despite_incomplete_state(
+        self, replicas: Replicas
+    ) -> None:
+        again = await self.with_a_producers_last_batch_damaged(replicas, ME)
+        append(again, b"4", producer_id=8, producer_epoch=0, base_sequence=0)
+        assert again.partition().log.end_offset == 4
+
     async def test_damage_is_not_reported_while_there_is_no_leader(
         self, replicas: Replicas
     ) -> None:
