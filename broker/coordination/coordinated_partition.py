@@ -64,7 +64,7 @@ class Entry:
     """The state of one group or transactional id."""
 
     end: Offset = LOG_START
-    """The end offset of the last records that were written for this entry."""
+    """The end offset of the last records that responses about this entry must wait for."""
     failed_work: Work | None = None
     """The work that last failed with an unexpected error, so that its retries are not logged."""
 

@@ -468,3 +468,23 @@ async def test_a_verification_does_not_wait_for_a_record_that_cannot_be_committe
     async with asyncio.timeout(DEADLINE_S / 2):
         assert await errors(one, retry) == {code}
     uncommitted.cancel()
+
+
+async def test_the_next_transaction_is_committed_together_with_the_last_completion(
+    one: OneBroker,
+) -> None:
+    producer = ProducerEpoch(1_001, 1)
+    assert await steps.add(one, producer, 0) is ErrorCode.NONE
+    change_partitions(one, leader=ME)
+    before = records_written(one)
+    ending = asyncio.create_task(steps.ended(one, producer))
+    await wait_until(lambda: records_written(one) == before + 1)
+    await follow(one, TRANSACTIONS_TOPIC)
+    assert await ending is ErrorCode.NONE
+    await wait_until(lambda: records_written(one) == before + 2)  # CompleteCommit.
+    adding = asyncio.create_task(steps.add(one, producer, 0))
+    await wait_until(lambda: adding.done() or records_written(one) == before + 3)
+    # If the producer wrote now, the next coordinator could repeat the marker after its records.
+    assert not adding.done()
+    await follow(one, TRANSACTIONS_TOPIC)
+    assert await adding is ErrorCode.NONE
