@@ -32,8 +32,16 @@ held in memory."""
 Place = tuple[str, int]
 """Topic and partition."""
 
-Opened = dict[Place, memoryview | ApiError]
-"""For each partition, the batch to append in place of the original, or why it is rejected."""
+Errors = dict[Place, ApiError]
+"""For each partition whose batch must not be appended, the reason."""
+
+
+class Opened(NamedTuple):
+    """The outcome of opening some batches. Each partition is in one of the two fields."""
+
+    batches: dict[Place, memoryview]
+    """The valid batches, to be appended in place of the originals."""
+    errors: Errors
 
 
 class Work(NamedTuple):
@@ -75,18 +83,23 @@ def are_small(works: Mapping[Place, Work]) -> bool:
 
 
 def open_at_once(works: Mapping[Place, Work]) -> Opened:
-    return {place: _result(work.open) for place, work in works.items()}
+    opened = Opened({}, {})
+    for place, work in works.items():
+        _open(place, work, opened)
+    return opened
 
 
 async def open_in_thread(works: Mapping[Place, Work]) -> Opened:
     """Open batches until they have grown by GROWN_BYTES_MAX. Clients resend the rest."""
-    opened: Opened = {}
+    opened = Opened({}, {})
     left = deque(works.items())
     room_bytes = GROWN_BYTES_MAX
     while left and room_bytes > 0:
         room_bytes = await records_thread.run(_open_some, left, opened, room_bytes)
     why = f"compression.type adds over {GROWN_BYTES_MAX} bytes to the request's batches"
-    return opened | {place: ApiError(ErrorCode.REQUEST_TIMED_OUT, why) for place, _ in left}
+    for place, _ in left:
+        opened.errors[place] = ApiError(ErrorCode.REQUEST_TIMED_OUT, why)
+    return opened
 
 
 def _open_some(left: deque[tuple[Place, Work]], opened: Opened, room_bytes: int) -> int:
@@ -95,20 +108,20 @@ def _open_some(left: deque[tuple[Place, Work]], opened: Opened, room_bytes: int)
     deadline_s = time.thread_time() + TRIP_S
     while left and room_bytes > 0:
         place, work = left.popleft()
-        batch = _result(work.open)
-        opened[place] = batch
-        if isinstance(batch, memoryview):
-            room_bytes -= len(batch) - work.size_bytes
+        _open(place, work, opened)
+        if place in opened.batches:
+            room_bytes -= len(opened.batches[place]) - work.size_bytes
         if time.thread_time() >= deadline_s:
             break
     return room_bytes
 
 
-def _result(work: Callable[[], memoryview]) -> memoryview | ApiError:
+def _open(place: Place, work: Work, opened: Opened) -> None:
+    """Open one batch, and add it or its error to `opened`."""
     try:
-        return work()
+        opened.batches[place] = work.open()
     except ApiError as error:
         # Its traceback, and that of its cause, would keep the decompressed records in memory.
         error.__cause__ = None
         error.__context__ = None
-        return error.with_traceback(None)
+        opened.errors[place] = error.with_traceback(None)

@@ -7,7 +7,6 @@ import pytest
 
 from broker import records_thread
 from broker.api import opening
-from klamm.common.errors import ApiError
 from tests.deadline import DEADLINE_S
 
 
@@ -43,5 +42,5 @@ async def test_no_batch_is_opened_once_the_others_have_grown_by_exactly_the_limi
     work = opening.Work(1, 0, lambda: memoryview(bytes(10)))
     async with asyncio.timeout(DEADLINE_S):
         opened = await opening.open_in_thread({("a", 0): work, ("a", 1): work})
-    assert isinstance(opened["a", 0], memoryview)
-    assert isinstance(opened["a", 1], ApiError)
+    assert list(opened.batches) == [("a", 0)]
+    assert list(opened.errors) == [("a", 1)]
