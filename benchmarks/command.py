@@ -16,7 +16,7 @@ from tests.evidence.running import describe_machine
 from tests.process.server import JARS
 
 ROUNDS = 3
-PACKAGES = ("klamm", "controller", "broker")
+PACKAGES = ("klamm", "klamm_tools", "controller", "broker")
 
 
 def new_parser(description: str | None, *, with_kafka: bool = True) -> argparse.ArgumentParser:

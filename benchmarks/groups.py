@@ -16,17 +16,17 @@ from confluent_kafka.admin import AdminClient
 
 from benchmarks.records import PARTITIONS, TIMEOUT_S, flush
 from klamm.common.errors import ErrorCode
-from klamm.common.protocol import codec, header
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.find_coordinator import FindCoordinatorRequest
-from klamm.common.protocol.messages.heartbeat import HeartbeatRequest
-from klamm.common.protocol.messages.join_group import JoinGroupRequest, JoinGroupRequestProtocol
-from klamm.common.protocol.messages.offset_commit import (
+from klamm.protocol import codec, header
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages.find_coordinator import FindCoordinatorRequest
+from klamm.protocol.messages.heartbeat import HeartbeatRequest
+from klamm.protocol.messages.join_group import JoinGroupRequest, JoinGroupRequestProtocol
+from klamm.protocol.messages.offset_commit import (
     OffsetCommitRequest,
     OffsetCommitRequestPartition,
     OffsetCommitRequestTopic,
 )
-from klamm.common.protocol.messages.sync_group import SyncGroupRequest, SyncGroupRequestAssignment
+from klamm.protocol.messages.sync_group import SyncGroupRequest, SyncGroupRequestAssignment
 
 HEARTBEAT_S = 0.1
 

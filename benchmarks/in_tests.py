@@ -23,8 +23,8 @@ from confluent_kafka.admin import AdminClient, NewTopic
 
 from benchmarks import command, systems
 from benchmarks.results import Results, Row, Table, Unit
-from klamm.local_cluster.processes import cluster_file
-from klamm.testing import Cluster
+from klamm_tools.local_cluster.processes import cluster_file
+from klamm_tools.testing import Cluster
 from tests.process.server import Server, kafka_commands
 
 START = Row("start", is_cold=True)

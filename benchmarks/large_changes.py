@@ -6,12 +6,12 @@ from typing import Any, NamedTuple
 
 from benchmarks.results import Results, Row, Table, Unit
 from benchmarks.systems import longest_step_at_s
-from klamm.common.metadata.access import AclOperation, AclResourceType, PatternType, Permission
-from klamm.common.metadata.records import ResourceType
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.results import error_finder
-from klamm.common.security.principals import ANONYMOUS
-from klamm.testing import Cluster
+from klamm.metadata.access import AclOperation, AclResourceType, PatternType, Permission
+from klamm.metadata.records import ResourceType
+from klamm.protocol.api import ApiKey
+from klamm.protocol.results import error_finder
+from klamm.security.principals import ANONYMOUS
+from klamm_tools.testing import Cluster
 from tests.deadline import DEADLINE_MS
 from tests.unit.broker.api.asking import message
 from tests.unit.broker.api.large_state import AUTHORIZER, group_name, topic_name, user_name

@@ -26,8 +26,8 @@ from benchmarks import command, large_changes
 from benchmarks.results import Results, Row, Table, Unit
 from broker.collisions import salt_uuids
 from klamm.common import collector, event_loop
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.reader import ELEMENTS_MAX
+from klamm.protocol.api import ApiKey
+from klamm.protocol.reader import ELEMENTS_MAX
 from tests.costs import quick_collections
 from tests.unit.broker.api import floods
 from tests.unit.broker.api.large_state import State, large_broker, set_privileged

@@ -30,10 +30,10 @@ from benchmarks.nodes import BROKERS, NODES, Machines, Nodes, run_with_nodes
 from benchmarks.results import Results, Row, Table, Unit, p99
 from benchmarks.warm_up import until_warm
 from benchmarks.wire_client import DEADLINE_S, Partition, does_without, is_in_sync
-from klamm.admin_client import reassignments, topics
-from klamm.admin_client.kafka_client import KafkaClient
-from klamm.common.config.security import PLAIN_TEXT
 from klamm.common.ids import TopicPartition
+from klamm.config.security import PLAIN_TEXT
+from klamm_tools.admin_client import reassignments, topics
+from klamm_tools.admin_client.kafka_client import KafkaClient
 from tests.process.namespaces.network import SWITCH, Network, network
 
 Answer = TypeVar("Answer")

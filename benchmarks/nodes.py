@@ -16,7 +16,7 @@ from pathlib import Path
 
 from benchmarks.systems import HOST, System, cpu_s, memory_mb
 from benchmarks.wire_client import DEADLINE_S, Client
-from klamm.local_cluster.processes.ports import PortLocks, choose_ports
+from klamm_tools.local_cluster.processes.ports import PortLocks, choose_ports
 from tests.process.server import Commands, Server
 
 BROKERS = (1, 2, 3)

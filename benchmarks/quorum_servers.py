@@ -18,9 +18,9 @@ from benchmarks import groups, scale_quorums, systems
 from benchmarks.ordinary_clients import DEADLINE_S, wait_until
 from benchmarks.systems import HOST
 from klamm.common.errors import ErrorCode
-from klamm.common.metadata.records import ResourceType
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages import incremental_alter_configs as kafka_configs
+from klamm.metadata.records import ResourceType
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages import incremental_alter_configs as kafka_configs
 from klamm.v1 import admin_pb2, metadata_pb2, records_pb2
 from tests.process.server import LOG_TAIL_CHARACTERS
 

@@ -15,9 +15,9 @@ from uuid import uuid4
 from confluent_kafka import OFFSET_BEGINNING, Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
-from klamm.common.log.record_batch import iter_batches
-from klamm.common.net.kafka_link import KafkaLink
-from klamm.common.protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic
+from klamm.net.kafka_link import KafkaLink
+from klamm.protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic
+from klamm.storage.record_batch import iter_batches
 
 Settings = Mapping[str, str]
 

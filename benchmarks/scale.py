@@ -19,7 +19,7 @@ from typing import NamedTuple
 from benchmarks import command, systems
 from benchmarks.results import Results, Row, Unit, longest_steps
 from benchmarks.scale_quorums import RETRY_S, Broker, Kafka, Klamm, KlammWithoutPings, Quorum
-from klamm.common.log.record_batch import iter_batches
+from klamm.storage.record_batch import iter_batches
 
 PARTITIONS_OF_A_TOPIC = 100
 TOPICS_OF_A_REQUEST = 50

@@ -26,9 +26,9 @@ from benchmarks import systems
 from benchmarks.nodes import Checkout, Machines
 from benchmarks.systems import HOST, free_ports
 from klamm.common.errors import ErrorCode
-from klamm.common.metadata.codec import features_to_proto
-from klamm.common.metadata.features import supported
-from klamm.common.rpc import liveness
+from klamm.metadata.codec import features_to_proto
+from klamm.metadata.features import supported
+from klamm.rpc import liveness
 from klamm.v1 import (
     admin_pb2,
     admin_pb2_grpc,

@@ -10,7 +10,7 @@ import sys
 
 from benchmarks import command, records
 from benchmarks.results import Results, Row, Table, Unit
-from klamm.testing import Cluster
+from klamm_tools.testing import Cluster
 
 RECORD_BYTES = 1_000
 PRODUCE = Row("throughput of a producer", Unit.PERCENT)

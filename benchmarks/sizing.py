@@ -31,9 +31,9 @@ from benchmarks.nodes import BROKERS, CONTROLLERS, NODES, Nodes, run_with_nodes
 from benchmarks.systems import HOST
 from benchmarks.wire_client import REQUEST_TIMEOUT_MS, Partition, is_in_sync
 from klamm.client import connect
-from klamm.common.net.kafka_link import KafkaLink
-from klamm.common.protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic
-from klamm.common.protocol.messages.metadata import MetadataRequest
+from klamm.net.kafka_link import KafkaLink
+from klamm.protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic
+from klamm.protocol.messages.metadata import MetadataRequest
 from tests.process.server import NodeFailedError
 
 PARTITIONS_PER_TOPIC = 100

@@ -36,7 +36,7 @@ from benchmarks.nodes import (
 from benchmarks.ordinary_clients import Clients, wait_until
 from benchmarks.results import Results, Row, Table, Unit, p99
 from benchmarks.warm_up import measure_warm, until_warm
-from klamm.common.log.checkpoint import CLEANER_CHECKPOINT
+from klamm.storage.checkpoint import CLEANER_CHECKPOINT
 
 TITLE = "Single records; CPU of all three brokers"
 PROPERTIES = {**NO_REBALANCE_DELAY, "log.cleaner.backoff.ms": "500"}

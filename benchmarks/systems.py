@@ -10,7 +10,7 @@ from contextlib import closing, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from klamm.local_cluster.processes.ports import PortLocks, choose_ports
+from klamm_tools.local_cluster.processes.ports import PortLocks, choose_ports
 from tests.process.server import JARS, KLAMM_COMMANDS, Commands, kafka_commands
 
 ROOT = Path(__file__).parent.parent

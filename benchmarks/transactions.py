@@ -9,8 +9,8 @@ from uuid import uuid4
 from confluent_kafka import KafkaException, Producer
 
 from benchmarks.records import TIMEOUT_S
-from klamm.admin_client.kafka_client import CoordinatorType, KafkaClient
-from klamm.common.config.security import PLAIN_TEXT
+from klamm.config.security import PLAIN_TEXT
+from klamm_tools.admin_client.kafka_client import CoordinatorType, KafkaClient
 
 
 def new_producer(servers: str, transactional_id: str) -> Producer:

@@ -12,26 +12,26 @@ from collections.abc import AsyncIterator, Callable, Collection, Iterable, Mappi
 from contextlib import asynccontextmanager
 from typing import NamedTuple, Self, TypeVar
 
-from klamm.admin_client.kafka_client import DESCRIBE_QUORUM
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import Epoch, Offset
-from klamm.common.log.record_batch import build_batch
-from klamm.common.log.records import NewRecord
-from klamm.common.net.kafka_link import KafkaLink
-from klamm.common.protocol.api import ApiKey, Request, Response
-from klamm.common.protocol.messages.create_topics import CreatableTopic, CreateTopicsRequest
-from klamm.common.protocol.messages.describe_quorum import PartitionData
-from klamm.common.protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic
-from klamm.common.protocol.messages.metadata import (
+from klamm.net.kafka_link import KafkaLink
+from klamm.protocol.api import ApiKey, Request, Response
+from klamm.protocol.messages.create_topics import CreatableTopic, CreateTopicsRequest
+from klamm.protocol.messages.describe_quorum import PartitionData
+from klamm.protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic
+from klamm.protocol.messages.metadata import (
     MetadataRequest,
     MetadataRequestTopic,
     MetadataResponsePartition,
 )
-from klamm.common.protocol.messages.produce import (
+from klamm.protocol.messages.produce import (
     PartitionProduceData,
     ProduceRequest,
     TopicProduceData,
 )
+from klamm.storage.record_batch import build_batch
+from klamm.storage.records import NewRecord
+from klamm_tools.admin_client.kafka_client import DESCRIBE_QUORUM
 
 T = TypeVar("T")
 

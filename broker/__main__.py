@@ -1,4 +1,4 @@
-"""Runs a broker until SIGTERM. Started by `klamm.server` through `klamm.run_node`."""
+"""Runs a broker until SIGTERM. Started by `klamm_tools.server` through `klamm.run_node`."""
 
 import os
 import sys
@@ -13,8 +13,9 @@ def main() -> int:
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")
     from broker.app import serve
     from broker.collisions import salt_uuids
-    from klamm.common import event_loop, node
-    from klamm.common.config.load import load_broker
+    from klamm import node
+    from klamm.common import event_loop
+    from klamm.config.load import load_broker
 
     salt_uuids()
     event_loop.prefer_event_loop()

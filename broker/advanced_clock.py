@@ -1,7 +1,7 @@
-"""The coordinators' clock, which a test can advance (see `klamm.common.faults.added_time`)."""
+"""The coordinators' clock, which a test can advance (see `klamm.faults.added_time`)."""
 
 from klamm.common.clock import Clock
-from klamm.common.faults.added_time import AddedTime
+from klamm.faults.added_time import AddedTime
 
 
 class AdvancedClock:

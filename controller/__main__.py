@@ -1,4 +1,4 @@
-"""Runs a controller until SIGTERM. Started by `klamm.server` through `klamm.run_node`."""
+"""Runs a controller until SIGTERM. Started by `klamm_tools.server` through `klamm.run_node`."""
 
 import os
 import sys
@@ -12,8 +12,9 @@ def main() -> int:
     # gRPC reads this when it is first imported. Its own log lines do not help users.
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")
     from controller.app import serve
-    from klamm.common import event_loop, node
-    from klamm.common.config.load import load_controller
+    from klamm import node
+    from klamm.common import event_loop
+    from klamm.config.load import load_controller
 
     event_loop.prefer_event_loop()
     return node.main("controller", sys.argv[1:], load_controller, serve)

@@ -28,12 +28,12 @@ from pathlib import Path
 
 from controller.quorum.disk.startup_recovery import METADATA_LOG, mark_new_disk
 from controller.quorum.wire import probe
-from klamm.common.config.controller import ControllerConfig
-from klamm.common.directory import QUORUM_BOUNDS, DataDirectory, is_formatted, is_new
 from klamm.common.errors import StartError
-from klamm.common.log.files import Files
-from klamm.common.rpc.transport import Transport
-from klamm.common.telemetry.logs import logger
+from klamm.config.controller import ControllerConfig
+from klamm.directory import QUORUM_BOUNDS, DataDirectory, is_formatted, is_new
+from klamm.rpc.transport import Transport
+from klamm.storage.files import Files
+from klamm.telemetry.logs import logger
 
 _log = logger(__name__)
 

@@ -6,7 +6,7 @@
 #   docker run --rm klamm klamm --help
 #
 # Configuration is by KAFKA_* variables, as in Apache's image, or by a file mounted at
-# /mnt/shared/config/server.properties, or both. klamm/container/plan.py decides what runs.
+# /mnt/shared/config/server.properties, or both. klamm_tools/container/plan.py decides what runs.
 
 FROM python:3.11-slim-bookworm AS build
 WORKDIR /src
@@ -23,6 +23,7 @@ RUN python -c 'import sys, tomllib; print(*tomllib.load(sys.stdin.buffer)["proje
  && /opt/build/bin/pip install --constraint constraints.txt hatchling
 COPY README.md LICENSE NOTICE ./
 COPY klamm klamm
+COPY klamm_tools klamm_tools
 COPY controller controller
 COPY broker broker
 COPY docs docs

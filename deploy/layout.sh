@@ -23,7 +23,7 @@ for program in /opt/klamm/bin/kafka-* /opt/klamm/bin/z[ko]* /opt/klamm/bin/cub; 
 done
 
 # A new named volume gets the owner of the directory at which it is mounted.
-data=$(/opt/klamm/bin/python -c 'from klamm.container import ensemble, plan; print(*ensemble.VOLUMES, *plan.VOLUMES)')
+data=$(/opt/klamm/bin/python -c 'from klamm_tools.container import ensemble, plan; print(*ensemble.VOLUMES, *plan.VOLUMES)')
 mkdir -p $data /var/lib/klamm /etc/kafka/secrets /mnt/shared/config /opt/kafka/config /opt/bitnami/kafka/config
 cp /opt/klamm/share/server.properties /opt/kafka/config
 # The group root is for `user: 1001`, as in Bitnami's images.

@@ -3,7 +3,7 @@
 from pathlib import Path
 
 from docgen import chart, client, command_line, http, kafka_commands, metrics, testing
-from klamm.common.config import reference as configuration
+from klamm.config import reference as configuration
 
 REFERENCE = Path(__file__).parents[1] / "docs" / "reference"
 

@@ -7,8 +7,8 @@ or an invalid value.
 import json
 from typing import assert_never
 
-from klamm.common.config.keys import INT_MAX, ConfigKey, Kind
-from klamm.common.config.settings import ALL_KEYS
+from klamm.config.keys import INT_MAX, ConfigKey, Kind
+from klamm.config.settings import ALL_KEYS
 
 Schema = dict[str, object]
 

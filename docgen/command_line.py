@@ -5,8 +5,8 @@ from typing import Any, get_args
 
 from typer.main import get_command
 
-from klamm.cli.app import app
-from klamm.cli.options import (
+from klamm_tools.cli.app import app
+from klamm_tools.cli.options import (
     BootstrapOption,
     CommandConfigOption,
     ControllerOption,
@@ -32,7 +32,7 @@ _HEAD = """\
 # The command line
 
 `klamm COMMAND --help` shows the same descriptions. Results go to standard output, and messages to
-standard error. This page is generated from `klamm/cli` by `make docs`.
+standard error. This page is generated from `klamm_tools/cli` by `make docs`.
 
 Use [Kafka's commands](kafka-commands.md) for everything else:
 groups, configs, ACLs, quotas, transactions.

@@ -4,11 +4,11 @@ from typing import Any, cast
 
 from fastapi import FastAPI
 
-from klamm.admin_client.controllers import ControllerApi
-from klamm.http import rest
-from klamm.http.cluster_api import cluster_routes
-from klamm.http.history_api import history_routes
-from klamm.local_cluster.harness import Harness
+from klamm_tools.admin_client.controllers import ControllerApi
+from klamm_tools.http import rest
+from klamm_tools.http.cluster_api import cluster_routes
+from klamm_tools.http.history_api import history_routes
+from klamm_tools.local_cluster.harness import Harness
 
 _HEAD = """\
 # The HTTP API
@@ -24,7 +24,7 @@ The API accepts requests only from this machine, unless `--http-listen` specifie
 Then `KLAMM_HTTP_TOKEN` must be set, and requests need the header `Authorization: Bearer TOKEN`. In
 a browser, open `/?token=TOKEN`.
 
-This page is generated from `klamm/http` by `make docs`.
+This page is generated from `klamm_tools/http` by `make docs`.
 """
 
 TITLES = {

@@ -6,7 +6,7 @@ from contextlib import suppress
 from importlib.metadata import EntryPoint, entry_points
 from unittest.mock import patch
 
-from klamm.kafka_cli.options import KAFKA_VERSION
+from klamm_tools.kafka_cli.options import KAFKA_VERSION
 
 _HEAD = f"""\
 # Kafka's commands
@@ -53,7 +53,7 @@ With `-daemon` it runs in the background, and appends its output to `kafkaServer
 directory of the environment variable `LOG_DIR`, or else in `logs` of the Python environment. Klamm
 does not rotate that file.
 
-This page is generated from `klamm/kafka_cli` by `make docs`.
+This page is generated from `klamm_tools/kafka_cli` by `make docs`.
 """
 
 _SHARED = {
@@ -71,7 +71,7 @@ def reference_markdown() -> str:
     tools = [
         entry
         for entry in entry_points(group="console_scripts")
-        if entry.value.startswith("klamm.kafka_cli.")
+        if entry.value.startswith("klamm_tools.kafka_cli.")
     ]
     return "\n".join([_HEAD, *map(_section, sorted(tools, key=lambda entry: entry.name))])
 

@@ -1,6 +1,6 @@
 """Generates docs/reference/metrics.md from the table of metrics."""
 
-from klamm.common.telemetry.metrics import TABLE, Row
+from klamm.telemetry.metrics import TABLE, Row
 
 _HEAD = """\
 # Metrics
@@ -18,7 +18,7 @@ Most metrics are also exposed under the names that Strimzi's dashboards and aler
 each topic (`kafka_server_brokertopicmetrics_bytesin_total` …) and the size of each partition
 (`kafka_log_log_size`).
 
-This page is generated from `klamm/common/telemetry/metrics.py` by `make docs`.
+This page is generated from `klamm/telemetry/metrics.py` by `make docs`.
 """
 
 _SECTIONS = (("All nodes", "all"), ("Controllers", "controllers"), ("Brokers", "brokers"))

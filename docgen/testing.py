@@ -4,15 +4,15 @@ import inspect
 from collections.abc import Callable
 
 from docgen import docstrings
-from klamm.testing.application import Application
-from klamm.testing.cluster import Cluster
-from klamm.testing.faults import RequestFault
+from klamm_tools.testing.application import Application
+from klamm_tools.testing.cluster import Cluster
+from klamm_tools.testing.faults import RequestFault
 
 _HEAD = """\
 # The `kafka` fixture
 
-Everything that the `kafka` pytest fixture can do, and `klamm.testing.Cluster` without pytest. [Test
-your application with pytest](../how-to/test-with-pytest.md) has examples. `async_kafka` and
+Everything that the `kafka` pytest fixture can do, and `klamm_tools.testing.Cluster` without pytest.
+[Test your application with pytest](../how-to/test-with-pytest.md) has examples. `async_kafka` and
 `AsyncCluster` have the same methods for coroutines. `kafka_module` and `kafka_session` are
 the same as `kafka`, but their topics outlive a test.
 
@@ -26,7 +26,7 @@ Every method has a timeout, and can raise the following errors. Klamm's own erro
 - `TimeoutError`: A node did not complete the operation in time.
 - `TypeError`: An argument has the wrong type. The message names it.
 
-This page is generated from `klamm/testing` and `klamm/local_cluster` by `make docs`.
+This page is generated from `klamm_tools/testing` and `klamm_tools/local_cluster` by `make docs`.
 """
 
 _CLASSES = {"": Cluster, "fault": RequestFault, "application": Application}

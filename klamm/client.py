@@ -10,11 +10,6 @@ messages in `klamm.v1`.
 
 from pathlib import Path
 
-from klamm.common.config.client import client_security
-from klamm.common.config.listeners import parse_address
-from klamm.common.controller_client.client import ControllerClient
-from klamm.common.controller_client.item_errors import ItemError, RefusedItemsError, check_items
-from klamm.common.controller_client.paging import pages
 from klamm.common.errors import (
     ApiError,
     CommitUnknownError,
@@ -31,8 +26,13 @@ from klamm.common.errors import (
     WrongClusterError,
 )
 from klamm.common.identity import ANY_CLUSTER, Identity
-from klamm.common.rpc.status import BadRequestError, CompactedError
-from klamm.common.rpc.transport import Transport
+from klamm.config.client import client_security
+from klamm.config.listeners import parse_address
+from klamm.controller_client.client import ControllerClient
+from klamm.controller_client.item_errors import ItemError, RefusedItemsError, check_items
+from klamm.controller_client.paging import pages
+from klamm.rpc.status import BadRequestError, CompactedError
+from klamm.rpc.transport import Transport
 
 __all__ = [
     "ApiError",

@@ -9,8 +9,8 @@ import pytest
 from hypothesis import settings
 
 from klamm.common.collector import YOUNG_OBJECTS_MAX
-from klamm.common.net import descriptors
-from klamm.pytest_fixtures import SHARED
+from klamm.net import descriptors
+from klamm_tools.pytest_fixtures import SHARED
 from tests.coordinator_errors import no_coordinator_errors  # noqa: F401 - a fixture of all tests.
 from tests.required_tools import pytest_runtest_makereport  # noqa: F401 - pytest calls this hook.
 

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from klamm.common.telemetry import metrics
+from klamm.telemetry import metrics
 
 
 def count_coordinator_errors() -> int:

@@ -18,7 +18,7 @@ from pathlib import Path
 
 import pytest
 
-from klamm.sweep.fixture_names import CLUSTER
+from klamm_tools.sweep.fixture_names import CLUSTER
 
 LOG_BYTES_MAX = 4_000_000
 """Only the end of a longer log is kept."""

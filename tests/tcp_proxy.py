@@ -5,7 +5,7 @@ import itertools
 from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager, closing, suppress
 
-from klamm.common.config.listeners import parse_address
+from klamm.config.listeners import parse_address
 
 
 @asynccontextmanager

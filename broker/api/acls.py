@@ -15,7 +15,8 @@ from broker.api.changes import change, request_id
 from broker.api.context import BrokerServices, RequestContext
 from broker.api.declaration import ALTER, DESCRIBE, Api, Limit, Rule, on_cluster
 from klamm.common.errors import ApiError, ErrorCode
-from klamm.common.metadata.access import (
+from klamm.common.request_limits import ACLS_MAX
+from klamm.metadata.access import (
     AccessControlEntry,
     AclFilter,
     AclOperation,
@@ -24,27 +25,26 @@ from klamm.common.metadata.access import (
     Permission,
     matches_filter,
 )
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.create_acls import (
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages.create_acls import (
     AclCreation,
     AclCreationResult,
     CreateAclsRequest,
     CreateAclsResponse,
 )
-from klamm.common.protocol.messages.delete_acls import (
+from klamm.protocol.messages.delete_acls import (
     DeleteAclsFilter,
     DeleteAclsFilterResult,
     DeleteAclsMatchingAcl,
     DeleteAclsRequest,
     DeleteAclsResponse,
 )
-from klamm.common.protocol.messages.describe_acls import (
+from klamm.protocol.messages.describe_acls import (
     AclDescription,
     DescribeAclsRequest,
     DescribeAclsResource,
     DescribeAclsResponse,
 )
-from klamm.common.request_limits import ACLS_MAX
 from klamm.v1 import admin_pb2 as pb
 from klamm.v1 import records_pb2
 

@@ -14,10 +14,10 @@ from broker.api.context import BrokerServices, RequestContext
 from broker.api.declaration import Api, Rule
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import NO_NODE
-from klamm.common.metadata.features import ALWAYS_ON, advertised
-from klamm.common.metadata.image import MetadataImage
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.api_versions import (
+from klamm.metadata.features import ALWAYS_ON, advertised
+from klamm.metadata.image import MetadataImage
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages.api_versions import (
     ApiVersion,
     ApiVersionsRequest,
     ApiVersionsResponse,

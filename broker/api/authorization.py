@@ -17,9 +17,9 @@ from broker.api.context import Answer, BrokerServices, RequestContext
 from broker.api.declaration import DESCRIBE, Api, Caller, Rule
 from broker.api.error_responses import error_response
 from klamm.common.errors import ApiError, ErrorCode
-from klamm.common.metadata.access import CLUSTER, OPERATIONS, AclOperation, AclResourceType
-from klamm.common.protocol.results import results_of
-from klamm.common.security.acls import Authorizer
+from klamm.metadata.access import CLUSTER, OPERATIONS, AclOperation, AclResourceType
+from klamm.protocol.results import results_of
+from klamm.security.acls import Authorizer
 
 _EVERYTHING = {
     kind: sum(1 << operation for operation in allowed) for kind, allowed in OPERATIONS.items()

@@ -16,12 +16,12 @@ from broker.api.changes import charge
 from broker.api.context import BrokerServices, RequestContext
 from broker.groups.coordinator import OFFSETS_TOPIC
 from broker.transactions.coordinator import TRANSACTIONS_TOPIC
-from klamm.common.config.broker import BrokerConfig
 from klamm.common.errors import ErrorCode, KlammError
 from klamm.common.ids import Offset
-from klamm.common.protocol.api import ApiKey
-from klamm.common.security.principals import ANONYMOUS
-from klamm.common.telemetry.logs import RateLimitedLogger, logger
+from klamm.config.broker import BrokerConfig
+from klamm.protocol.api import ApiKey
+from klamm.security.principals import ANONYMOUS
+from klamm.telemetry.logs import RateLimitedLogger, logger
 from klamm.v1 import admin_pb2 as pb
 
 _failures = RateLimitedLogger(logger(__name__))

@@ -22,7 +22,7 @@ from klamm.common.errors import (
 )
 from klamm.common.ids import Offset
 from klamm.common.request_limits import PARTITIONS_MAX, TIMEOUT_MS_MAX, TOPICS_MAX
-from klamm.common.rpc.status import BadRequestError
+from klamm.rpc.status import BadRequestError
 from klamm.v1 import admin_pb2 as pb
 
 NEW_PARTITIONS_LIMITS = (

@@ -9,17 +9,18 @@ from broker.api.changes import change, request_id
 from broker.api.context import BrokerServices, RequestContext, in_thread
 from broker.api.declaration import ALTER_CONFIGS, DESCRIBE_CONFIGS, Api, Limit, Rule, on_cluster
 from klamm.common.errors import ApiError, ErrorCode
-from klamm.common.metadata.image import MetadataImage
-from klamm.common.metadata.quotas import CLIENT_ID, DEFAULT, IP, USER
-from klamm.common.metadata.records import QuotaEntity
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages import alter_client_quotas as altering
-from klamm.common.protocol.messages.alter_client_quotas import (
+from klamm.common.request_limits import RESOURCES_MAX
+from klamm.metadata.image import MetadataImage
+from klamm.metadata.quotas import CLIENT_ID, DEFAULT, IP, USER
+from klamm.metadata.records import QuotaEntity
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages import alter_client_quotas as altering
+from klamm.protocol.messages.alter_client_quotas import (
     AlterClientQuotasRequest,
     AlterClientQuotasResponse,
     RequestEntryData,
 )
-from klamm.common.protocol.messages.describe_client_quotas import (
+from klamm.protocol.messages.describe_client_quotas import (
     ComponentData,
     DescribeClientQuotasRequest,
     DescribeClientQuotasResponse,
@@ -27,7 +28,6 @@ from klamm.common.protocol.messages.describe_client_quotas import (
     EntryData,
     ValueData,
 )
-from klamm.common.request_limits import RESOURCES_MAX
 from klamm.v1 import admin_pb2 as pb
 from klamm.v1 import records_pb2
 

@@ -5,8 +5,8 @@ from broker.api.context import BrokerServices, RequestContext
 from broker.api.declaration import Api, Rule
 from broker.api.metadata_rows import controller_of
 from klamm.common.errors import ErrorCode
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.describe_cluster import (
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages.describe_cluster import (
     DescribeClusterBroker,
     DescribeClusterRequest,
     DescribeClusterResponse,

@@ -25,33 +25,33 @@ from broker.api.declaration import (
 )
 from broker.groups.configs import beyond_limits
 from klamm.common.errors import ApiError, ErrorCode
-from klamm.common.metadata import topic_names
-from klamm.common.metadata.image import MetadataImage
-from klamm.common.metadata.records import ResourceType
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.alter_configs import AlterConfigsRequest, AlterConfigsResponse
-from klamm.common.protocol.messages.alter_configs import (
+from klamm.common.request_limits import RESOURCES_MAX, TOTAL_CONFIGS_MAX
+from klamm.metadata import topic_names
+from klamm.metadata.image import MetadataImage
+from klamm.metadata.records import ResourceType
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages.alter_configs import AlterConfigsRequest, AlterConfigsResponse
+from klamm.protocol.messages.alter_configs import (
     AlterConfigsResourceResponse as ReplacedConfigs,
 )
-from klamm.common.protocol.messages.describe_configs import (
+from klamm.protocol.messages.describe_configs import (
     DescribeConfigsRequest,
     DescribeConfigsResource,
     DescribeConfigsResponse,
     DescribeConfigsResult,
 )
-from klamm.common.protocol.messages.incremental_alter_configs import (
+from klamm.protocol.messages.incremental_alter_configs import (
     AlterableConfig,
     AlterConfigsResource,
     AlterConfigsResourceResponse,
     IncrementalAlterConfigsRequest,
     IncrementalAlterConfigsResponse,
 )
-from klamm.common.protocol.messages.list_config_resources import (
+from klamm.protocol.messages.list_config_resources import (
     ConfigResource,
     ListConfigResourcesRequest,
     ListConfigResourcesResponse,
 )
-from klamm.common.request_limits import RESOURCES_MAX, TOTAL_CONFIGS_MAX
 from klamm.v1 import admin_pb2 as pb
 from klamm.v1 import records_pb2
 

@@ -18,9 +18,9 @@ from broker.coordination.led_partitions import partition_of
 from broker.groups.coordinator import OFFSETS_TOPIC
 from broker.transactions.coordinator import TRANSACTIONS_TOPIC
 from klamm.common.errors import ErrorCode
-from klamm.common.metadata.access import AclResourceType
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.find_coordinator import (
+from klamm.metadata.access import AclResourceType
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages.find_coordinator import (
     Coordinator,
     FindCoordinatorRequest,
     FindCoordinatorResponse,

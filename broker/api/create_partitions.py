@@ -3,8 +3,8 @@
 from broker.api.changes import NEW_PARTITIONS_LIMITS, change, charge, request_id
 from broker.api.context import BrokerServices, RequestContext
 from broker.api.declaration import ALTER, Api, Rule, on_topic
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.create_partitions import (
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages.create_partitions import (
     CreatePartitionsRequest,
     CreatePartitionsResponse,
     CreatePartitionsTopicResult,

@@ -13,11 +13,11 @@ from typing import Any
 from broker.api.context import BrokerServices, Handler
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import TopicId
-from klamm.common.metadata.access import CLUSTER, AclOperation, AclResourceType
-from klamm.common.metadata.records import ResourceType
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.schema import ZERO_UUID
-from klamm.common.security.acls import Authorizer, Requester
+from klamm.metadata.access import CLUSTER, AclOperation, AclResourceType
+from klamm.metadata.records import ResourceType
+from klamm.protocol.api import ApiKey
+from klamm.protocol.schema import ZERO_UUID
+from klamm.security.acls import Authorizer, Requester
 
 ELEMENTS_AT_ONCE = 1_000
 """Handlers need up to 20 microseconds for an element."""

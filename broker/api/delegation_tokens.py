@@ -8,7 +8,7 @@ assume Kafka 1.0. Source: KIP-48.
 from broker.api.context import BrokerServices, RequestContext
 from broker.api.declaration import Api, Rule
 from klamm.common.errors import ApiError, ErrorCode
-from klamm.common.protocol.api import ApiKey
+from klamm.protocol.api import ApiKey
 
 
 def refuse(services: BrokerServices, context: RequestContext, request: object) -> None:

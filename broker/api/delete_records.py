@@ -13,8 +13,8 @@ from broker.api.declaration import DELETE, SLOW_ELEMENTS_AT_ONCE, Api, Role, Rul
 from broker.replica.partition import Partition
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import Offset, TopicPartition
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.delete_records import (
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages.delete_records import (
     DeleteRecordsPartition,
     DeleteRecordsPartitionResult,
     DeleteRecordsRequest,

@@ -10,10 +10,10 @@ from broker.api.declaration import Api, Rule
 from broker.api.metadata_rows import INTERNAL_TOPICS, TopicRows
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import NodeId
-from klamm.common.metadata.access import AclOperation, AclResourceType
-from klamm.common.metadata.image import MetadataImage, PartitionImage
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.describe_topic_partitions import (
+from klamm.metadata.access import AclOperation, AclResourceType
+from klamm.metadata.image import MetadataImage, PartitionImage
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages.describe_topic_partitions import (
     Cursor,
     DescribeTopicPartitionsRequest,
     DescribeTopicPartitionsResponse,

@@ -7,14 +7,14 @@ from broker.api.changes import change, request_id
 from broker.api.context import BrokerServices, RequestContext
 from broker.api.declaration import ALTER, Api, Limit, Rule, on_cluster
 from klamm.common.errors import ApiError, ErrorCode
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.elect_leaders import (
+from klamm.common.request_limits import PARTITIONS_MAX
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages.elect_leaders import (
     ElectLeadersRequest,
     ElectLeadersResponse,
     PartitionResult,
     ReplicaElectionResult,
 )
-from klamm.common.request_limits import PARTITIONS_MAX
 from klamm.v1 import admin_pb2 as pb
 
 _TYPES = {0: pb.ELECTION_TYPE_PREFERRED, 1: pb.ELECTION_TYPE_UNCLEAN}

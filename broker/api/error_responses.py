@@ -21,26 +21,26 @@ from klamm.common.errors import (
     UnreachableError,
     lacks_descriptor,
 )
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.codec import RESPONSE, message_layout
-from klamm.common.protocol.layout import StructLayout
-from klamm.common.protocol.messages.alter_replica_log_dirs import (
+from klamm.protocol.api import ApiKey
+from klamm.protocol.codec import RESPONSE, message_layout
+from klamm.protocol.layout import StructLayout
+from klamm.protocol.messages.alter_replica_log_dirs import (
     AlterReplicaLogDirPartitionResult,
     AlterReplicaLogDirsRequest,
     AlterReplicaLogDirsResponse,
     AlterReplicaLogDirTopicResult,
 )
-from klamm.common.protocol.messages.alter_user_scram_credentials import (
+from klamm.protocol.messages.alter_user_scram_credentials import (
     AlterUserScramCredentialsRequest,
     AlterUserScramCredentialsResponse,
     AlterUserScramCredentialsResult,
 )
-from klamm.common.protocol.messages.offset_fetch import (
+from klamm.protocol.messages.offset_fetch import (
     OffsetFetchRequest,
     OffsetFetchResponse,
     OffsetFetchResponseGroup,
 )
-from klamm.common.protocol.results import Results, results_of
+from klamm.protocol.results import Results, results_of
 
 IDENTITY = frozenset(
     {

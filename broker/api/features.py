@@ -8,8 +8,8 @@ from broker.api.changes import change, request_id
 from broker.api.context import BrokerServices, RequestContext
 from broker.api.declaration import ALTER, Api, Limit, Rule, on_cluster
 from klamm.common.errors import ApiError, ErrorCode
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.update_features import (
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages.update_features import (
     FeatureUpdateKey,
     UpdatableFeatureResult,
     UpdateFeaturesRequest,

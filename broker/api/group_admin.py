@@ -28,45 +28,45 @@ from broker.groups.group import GroupState
 from broker.groups.share import ShareGroup
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import TopicId
-from klamm.common.metadata.access import AclResourceType
-from klamm.common.metadata.image import TopicsImage
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.consumer_group_describe import (
+from klamm.metadata.access import AclResourceType
+from klamm.metadata.image import TopicsImage
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages.consumer_group_describe import (
     Assignment,
     ConsumerGroupDescribeRequest,
     ConsumerGroupDescribeResponse,
     TopicPartitions,
 )
-from klamm.common.protocol.messages.consumer_group_describe import (
+from klamm.protocol.messages.consumer_group_describe import (
     DescribedGroup as DescribedConsumerGroup,
 )
-from klamm.common.protocol.messages.consumer_group_describe import Member as DescribedConsumer
-from klamm.common.protocol.messages.delete_groups import (
+from klamm.protocol.messages.consumer_group_describe import Member as DescribedConsumer
+from klamm.protocol.messages.delete_groups import (
     DeletableGroupResult,
     DeleteGroupsRequest,
     DeleteGroupsResponse,
 )
-from klamm.common.protocol.messages.describe_groups import (
+from klamm.protocol.messages.describe_groups import (
     DescribedGroup,
     DescribedGroupMember,
     DescribeGroupsRequest,
     DescribeGroupsResponse,
 )
-from klamm.common.protocol.messages.list_groups import (
+from klamm.protocol.messages.list_groups import (
     ListedGroup,
     ListGroupsRequest,
     ListGroupsResponse,
 )
-from klamm.common.protocol.messages.share_group_describe import Assignment as ShareAssignment
-from klamm.common.protocol.messages.share_group_describe import (
+from klamm.protocol.messages.share_group_describe import Assignment as ShareAssignment
+from klamm.protocol.messages.share_group_describe import (
     DescribedGroup as DescribedShareGroup,
 )
-from klamm.common.protocol.messages.share_group_describe import Member as DescribedShareMember
-from klamm.common.protocol.messages.share_group_describe import (
+from klamm.protocol.messages.share_group_describe import Member as DescribedShareMember
+from klamm.protocol.messages.share_group_describe import (
     ShareGroupDescribeRequest,
     ShareGroupDescribeResponse,
 )
-from klamm.common.protocol.messages.share_group_describe import (
+from klamm.protocol.messages.share_group_describe import (
     TopicPartitions as ShareTopicPartitions,
 )
 

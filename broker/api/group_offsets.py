@@ -30,24 +30,24 @@ from broker.groups.classic import ClassicGroup
 from broker.groups.group_partition import GroupEntry, GroupPartition, offsets_bytes
 from broker.groups.group_records import NO_EXPIRY, Committed, SeenTopic
 from broker.groups.share import ShareGroup
-from klamm.common.config.keys import LONG_MAX
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import LOG_START, TopicId
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.offset_commit import (
+from klamm.config.keys import LONG_MAX
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages.offset_commit import (
     OffsetCommitRequest,
     OffsetCommitRequestPartition,
     OffsetCommitResponse,
     OffsetCommitResponsePartition,
     OffsetCommitResponseTopic,
 )
-from klamm.common.protocol.messages.offset_delete import (
+from klamm.protocol.messages.offset_delete import (
     OffsetDeleteRequest,
     OffsetDeleteResponse,
     OffsetDeleteResponsePartition,
     OffsetDeleteResponseTopic,
 )
-from klamm.common.protocol.messages.offset_fetch import (
+from klamm.protocol.messages.offset_fetch import (
     OffsetFetchRequest,
     OffsetFetchRequestGroup,
     OffsetFetchResponse,
@@ -57,11 +57,11 @@ from klamm.common.protocol.messages.offset_fetch import (
     OffsetFetchResponseTopic,
     OffsetFetchResponseTopics,
 )
-from klamm.common.protocol.messages.txn_offset_commit import (
+from klamm.protocol.messages.txn_offset_commit import (
     TxnOffsetCommitRequest,
     TxnOffsetCommitRequestPartition,
 )
-from klamm.common.protocol.schema import ZERO_UUID
+from klamm.protocol.schema import ZERO_UUID
 
 NOTHING_COMMITTED = -1
 

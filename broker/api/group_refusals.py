@@ -9,7 +9,7 @@ from broker.api.context import Answer, BrokerServices, Handler, RequestContext
 from broker.coordination.refusals import FINAL_FOR_GROUPS
 from broker.groups.group_partition import GroupPartition
 from klamm.common.errors import ApiError, ErrorCode
-from klamm.common.protocol.results import error_finder
+from klamm.protocol.results import error_finder
 
 
 def confirming(handle: Handler, also_final: frozenset[ErrorCode] = frozenset()) -> Handler:

@@ -12,9 +12,9 @@ from broker.api.context import BrokerServices, RequestContext
 from broker.api.declaration import TOPIC, TRANSACTIONAL_ID, WRITE, Api, Caller, Role, Rule
 from broker.replica.producer_state import ProducerEpoch
 from klamm.common.errors import ApiError, ErrorCode, KlammError
-from klamm.common.metadata.access import AclOperation
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.init_producer_id import (
+from klamm.metadata.access import AclOperation
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages.init_producer_id import (
     InitProducerIdRequest,
     InitProducerIdResponse,
 )

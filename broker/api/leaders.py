@@ -6,7 +6,7 @@ This saves the client a Metadata request.
 from dataclasses import dataclass
 
 from klamm.common.ids import NO_EPOCH, NO_NODE, Epoch, NodeId
-from klamm.common.metadata.image import MetadataImage
+from klamm.metadata.image import MetadataImage
 
 
 @dataclass(frozen=True, slots=True)

@@ -12,21 +12,21 @@ from broker.replica.partition import Partition
 from broker.replica.producer_state import Producers
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import NO_EPOCH, TopicPartition
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.alter_replica_log_dirs import (
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages.alter_replica_log_dirs import (
     AlterReplicaLogDirPartitionResult,
     AlterReplicaLogDirsRequest,
     AlterReplicaLogDirsResponse,
     AlterReplicaLogDirTopicResult,
 )
-from klamm.common.protocol.messages.describe_log_dirs import (
+from klamm.protocol.messages.describe_log_dirs import (
     DescribeLogDirsPartition,
     DescribeLogDirsRequest,
     DescribeLogDirsResponse,
     DescribeLogDirsResult,
     DescribeLogDirsTopic,
 )
-from klamm.common.protocol.messages.describe_producers import (
+from klamm.protocol.messages.describe_producers import (
     DescribeProducersRequest,
     DescribeProducersResponse,
     PartitionResponse,

@@ -7,9 +7,9 @@ from collections.abc import Iterable
 
 from broker.api.config_entries import Entries, Source
 from klamm.common.errors import ApiError, ErrorCode
-from klamm.common.protocol.messages.describe_configs import DescribeConfigsResourceResult
-from klamm.common.protocol.messages.incremental_alter_configs import AlterableConfig
-from klamm.common.telemetry.logs import LEVELS, ROOT, levels, set_level
+from klamm.protocol.messages.describe_configs import DescribeConfigsResourceResult
+from klamm.protocol.messages.incremental_alter_configs import AlterableConfig
+from klamm.telemetry.logs import LEVELS, ROOT, levels, set_level
 
 BROKER_LOGGER = 8
 """Kafka's config resource type."""

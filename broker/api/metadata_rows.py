@@ -2,8 +2,8 @@
 
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import NO_NODE, NodeId
-from klamm.common.metadata.image import MetadataImage, PartitionImage, TopicImage
-from klamm.common.protocol.messages.metadata import (
+from klamm.metadata.image import MetadataImage, PartitionImage, TopicImage
+from klamm.protocol.messages.metadata import (
     MetadataResponseBroker,
     MetadataResponsePartition,
     MetadataResponseTopic,

@@ -8,8 +8,8 @@ from broker.api.declaration import CLUSTER_ACTION, DESCRIBE, TOPIC, Api, Caller,
 from broker.replica.manager import ReplicaManager
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import Epoch, TopicPartition
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.offset_for_leader_epoch import (
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages.offset_for_leader_epoch import (
     EpochEndOffset,
     OffsetForLeaderEpochRequest,
     OffsetForLeaderEpochResponse,

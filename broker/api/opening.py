@@ -15,7 +15,7 @@ from broker import records_thread
 from broker.api.context import BrokerServices, ConnectionState
 from broker.replica import admission
 from klamm.common.errors import ApiError, ErrorCode
-from klamm.common.protocol.messages.produce import ProduceRequest
+from klamm.protocol.messages.produce import ProduceRequest
 
 AT_ONCE_BYTES = 32 * 1024
 """The maximum total `admission.opening_cost` of batches that are opened inline. That takes up to a

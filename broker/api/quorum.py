@@ -8,27 +8,27 @@ from broker.api.changes import change, request_id
 from broker.api.context import BrokerServices, RequestContext
 from broker.api.declaration import ALTER, DESCRIBE, Api, Limit, Rule, on_cluster
 from broker.api.error_responses import code_of
-from klamm.common.controller_client import kafka_quorum
 from klamm.common.errors import ApiError, ErrorCode, KlammError
-from klamm.common.metadata.topic_names import METADATA_TOPIC
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.add_raft_voter import AddRaftVoterRequest, AddRaftVoterResponse
-from klamm.common.protocol.messages.describe_quorum import (
+from klamm.common.request_limits import PARTITIONS_MAX
+from klamm.controller_client import kafka_quorum
+from klamm.metadata.topic_names import METADATA_TOPIC
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages.add_raft_voter import AddRaftVoterRequest, AddRaftVoterResponse
+from klamm.protocol.messages.describe_quorum import (
     DescribeQuorumRequest,
     DescribeQuorumResponse,
     PartitionData,
     RequestTopicData,
     TopicData,
 )
-from klamm.common.protocol.messages.remove_raft_voter import (
+from klamm.protocol.messages.remove_raft_voter import (
     RemoveRaftVoterRequest,
     RemoveRaftVoterResponse,
 )
-from klamm.common.protocol.messages.unregister_broker import (
+from klamm.protocol.messages.unregister_broker import (
     UnregisterBrokerRequest,
     UnregisterBrokerResponse,
 )
-from klamm.common.request_limits import PARTITIONS_MAX
 from klamm.v1 import admin_pb2 as pb
 
 LISTENERS_MAX = 1_000

@@ -10,15 +10,15 @@ from broker import collisions
 from broker.api.changes import change, request_id
 from broker.api.context import BrokerServices, RequestContext, in_thread
 from broker.api.declaration import ALTER, DESCRIBE, Api, Rule, on_cluster
-from klamm.common.metadata.image import MetadataImage, PartitionImage, TopicImage
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.alter_partition_reassignments import (
+from klamm.metadata.image import MetadataImage, PartitionImage, TopicImage
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages.alter_partition_reassignments import (
     AlterPartitionReassignmentsRequest,
     AlterPartitionReassignmentsResponse,
     ReassignablePartitionResponse,
     ReassignableTopicResponse,
 )
-from klamm.common.protocol.messages.list_partition_reassignments import (
+from klamm.protocol.messages.list_partition_reassignments import (
     ListPartitionReassignmentsRequest,
     ListPartitionReassignmentsResponse,
     OngoingPartitionReassignment,

@@ -13,12 +13,12 @@ import asyncio
 from broker.api.context import Authentication, BrokerServices, LastAnswerError, RequestContext
 from broker.api.declaration import Api, Rule
 from klamm.common.errors import ApiError, ErrorCode, KlammError
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.sasl_authenticate import (
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages.sasl_authenticate import (
     SaslAuthenticateRequest,
     SaslAuthenticateResponse,
 )
-from klamm.common.protocol.messages.sasl_handshake import (
+from klamm.protocol.messages.sasl_handshake import (
     SaslHandshakeRequest,
     SaslHandshakeResponse,
 )

@@ -11,22 +11,22 @@ from broker.api.changes import change, request_id
 from broker.api.context import BrokerServices, RequestContext, in_thread
 from broker.api.declaration import ALTER, DESCRIBE, Api, Limit, Rule, on_cluster
 from klamm.common.errors import API_MESSAGE_CHARACTERS_MAX, ErrorCode
-from klamm.common.metadata.access import ScramMechanism
-from klamm.common.metadata.image import MetadataImage
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.alter_user_scram_credentials import (
+from klamm.common.request_limits import ACLS_MAX
+from klamm.metadata.access import ScramMechanism
+from klamm.metadata.image import MetadataImage
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages.alter_user_scram_credentials import (
     AlterUserScramCredentialsRequest,
     AlterUserScramCredentialsResponse,
     AlterUserScramCredentialsResult,
 )
-from klamm.common.protocol.messages.describe_user_scram_credentials import (
+from klamm.protocol.messages.describe_user_scram_credentials import (
     CredentialInfo,
     DescribeUserScramCredentialsRequest,
     DescribeUserScramCredentialsResponse,
     DescribeUserScramCredentialsResult,
 )
-from klamm.common.request_limits import ACLS_MAX
-from klamm.common.security import scram
+from klamm.security import scram
 from klamm.v1 import admin_pb2 as pb
 from klamm.v1 import records_pb2
 

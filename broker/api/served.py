@@ -7,7 +7,7 @@ from pkgutil import iter_modules
 import broker.api
 from broker.api.authorization import authorized
 from broker.api.declaration import Api
-from klamm.common.security.acls import Authorizer
+from klamm.security.acls import Authorizer
 
 _FILES = [
     import_module(f"broker.api.{file.name}")

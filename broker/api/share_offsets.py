@@ -30,11 +30,11 @@ from broker.groups.share_records import NOT_BEGUN, DeliveriesValue
 from broker.shares.deliveries import FINISHED
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import TopicId
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages import alter_share_group_offsets as altering
-from klamm.common.protocol.messages import delete_share_group_offsets as deleting
-from klamm.common.protocol.messages import describe_share_group_offsets as describing
 from klamm.common.request_limits import PARTITIONS_MAX
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages import alter_share_group_offsets as altering
+from klamm.protocol.messages import delete_share_group_offsets as deleting
+from klamm.protocol.messages import describe_share_group_offsets as describing
 
 UNKNOWN_LAG = -1
 

@@ -20,9 +20,9 @@ from broker.groups.share import ShareGroup
 from broker.groups.share_records import DeliveriesValue
 from broker.shares.stored_state import PARTITIONS_MAX
 from klamm.common.errors import ApiError
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages import read_share_group_state as reading
-from klamm.common.protocol.messages import write_share_group_state as writing
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages import read_share_group_state as reading
+from klamm.protocol.messages import write_share_group_state as writing
 
 ROWS_MAX = 2_000
 """Limit for the topics and partitions of one request. Brokers send at most PARTITIONS_MAX each."""

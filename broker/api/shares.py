@@ -34,10 +34,10 @@ from broker.shares.sessions import (
 from broker.shares.share_partition import SharePartition
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import TopicId
-from klamm.common.metadata.quotas import CONSUMER_BYTE_RATE, client_of
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages import share_acknowledge as acknowledging
-from klamm.common.protocol.messages import share_fetch as fetching
+from klamm.metadata.quotas import CONSUMER_BYTE_RATE, client_of
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages import share_acknowledge as acknowledging
+from klamm.protocol.messages import share_fetch as fetching
 
 RENEW_VERSION = 2
 """From this version on, members can renew their locks."""

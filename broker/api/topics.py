@@ -23,24 +23,24 @@ from broker.api.declaration import (
 )
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import TopicId
-from klamm.common.metadata import topic_names
-from klamm.common.metadata.records import ResourceType
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.create_topics import (
+from klamm.common.request_limits import TOPICS_MAX, TOTAL_CONFIGS_MAX
+from klamm.metadata import topic_names
+from klamm.metadata.records import ResourceType
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages.create_topics import (
     CreatableTopic,
     CreatableTopicConfigs,
     CreatableTopicResult,
     CreateTopicsRequest,
     CreateTopicsResponse,
 )
-from klamm.common.protocol.messages.delete_topics import (
+from klamm.protocol.messages.delete_topics import (
     DeletableTopicResult,
     DeleteTopicsRequest,
     DeleteTopicsResponse,
     DeleteTopicState,
 )
-from klamm.common.protocol.schema import ZERO_UUID
-from klamm.common.request_limits import TOPICS_MAX, TOTAL_CONFIGS_MAX
+from klamm.protocol.schema import ZERO_UUID
 from klamm.v1 import admin_pb2 as pb
 
 DESCRIBED_VERSION = 5

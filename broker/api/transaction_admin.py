@@ -20,14 +20,14 @@ from broker.api.declaration import (
 from broker.groups.topic_patterns import STEPS_AT_ONCE, checked, match_some
 from broker.transactions.state import Status, by_topic
 from klamm.common.errors import ApiError, ErrorCode
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages import describe_transactions, list_transactions
-from klamm.common.protocol.messages.describe_transactions import (
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages import describe_transactions, list_transactions
+from klamm.protocol.messages.describe_transactions import (
     DescribeTransactionsRequest,
     DescribeTransactionsResponse,
     TopicData,
 )
-from klamm.common.protocol.messages.list_transactions import (
+from klamm.protocol.messages.list_transactions import (
     ListTransactionsRequest,
     ListTransactionsResponse,
 )

@@ -19,7 +19,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 
 from klamm.common.errors import ApiError, ErrorCode
-from klamm.common.protocol.messages.produce import ProduceRequest
+from klamm.protocol.messages.produce import ProduceRequest
 
 
 @dataclass(slots=True)

@@ -1,7 +1,7 @@
 """Stops the broker if the controllers recognize neither its log directory nor any of its topics.
 
 This happens when the controllers have lost their data and started over. The rule is defined in
-`klamm/common/metadata/strays.py`, and applied in three places:
+`klamm/metadata/strays.py`, and applied in three places:
 
 - `register` lists the partitions on disk in the registration request. The controllers store nothing
   when they reject it, so the next start is rejected too.
@@ -20,13 +20,13 @@ from contextlib import suppress
 from typing import Protocol
 from uuid import UUID
 
-from klamm.common.controller_client.client import ControllerClient
-from klamm.common.directory import DataDirectory
 from klamm.common.errors import KlammError, StartError
 from klamm.common.ids import Offset, TopicId, TopicPartition
-from klamm.common.metadata.delta import MetadataDelta
-from klamm.common.metadata.image import MetadataImage
-from klamm.common.metadata.strays import is_foreign, summarize_by_topic
+from klamm.controller_client.client import ControllerClient
+from klamm.directory import DataDirectory
+from klamm.metadata.delta import MetadataDelta
+from klamm.metadata.image import MetadataImage
+from klamm.metadata.strays import is_foreign, summarize_by_topic
 from klamm.v1 import controller_pb2 as pb
 
 CHECK_INTERVAL_MS = 2_000

@@ -1,11 +1,11 @@
 """Applies dynamic broker configs (KIP-226) from the metadata to this running broker."""
 
-from klamm.common.config.broker import BrokerConfig
-from klamm.common.config.dynamic_keys import has_effect
-from klamm.common.metadata.delta import MetadataDelta
-from klamm.common.metadata.image import MetadataImage
-from klamm.common.metadata.records import ResourceType
-from klamm.common.telemetry.logs import logger
+from klamm.config.broker import BrokerConfig
+from klamm.config.dynamic_keys import has_effect
+from klamm.metadata.delta import MetadataDelta
+from klamm.metadata.image import MetadataImage
+from klamm.metadata.records import ResourceType
+from klamm.telemetry.logs import logger
 
 _log = logger(__name__)
 

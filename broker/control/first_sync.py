@@ -6,8 +6,8 @@ replica. The broker does not wait for partitions that have no leader.
 """
 
 from klamm.common.ids import NO_NODE, NodeId
-from klamm.common.metadata.image import TopicsImage
 from klamm.common.not_ready import Awaited, NotReady
+from klamm.metadata.image import TopicsImage
 
 
 class FirstSync:

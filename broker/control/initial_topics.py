@@ -13,11 +13,11 @@ import asyncio
 from collections.abc import Sequence
 from typing import Protocol
 
-from klamm.common.config.initial_topics import KEY, MIN_BROKERS_KEY, InitialTopic
 from klamm.common.errors import ErrorCode, KlammError, StartError
 from klamm.common.ids import Offset
-from klamm.common.metadata.image import MetadataImage
-from klamm.common.telemetry.logs import logger
+from klamm.config.initial_topics import KEY, MIN_BROKERS_KEY, InitialTopic
+from klamm.metadata.image import MetadataImage
+from klamm.telemetry.logs import logger
 from klamm.v1 import admin_pb2 as pb
 
 RETRY_S = 0.05

@@ -17,8 +17,8 @@ from tenacity import AsyncRetrying, retry_if_exception_type, wait_random
 from broker.replica.isr import IsrAnswer, IsrChange
 from klamm.common.errors import ErrorCode, KlammError
 from klamm.common.ids import Epoch, NodeId, Offset, TopicId, TopicPartition
-from klamm.common.telemetry.logs import RetryLog, log_for_each, logger
 from klamm.common.turns import Turns
+from klamm.telemetry.logs import RetryLog, log_for_each, logger
 from klamm.v1 import controller_pb2 as pb
 
 ROWS_MAX = 1_000

@@ -18,7 +18,7 @@ clock, so a lease expires even while the process is paused.
 """
 
 from klamm.common.ids import Offset
-from klamm.common.rpc.liveness import LEASE_MS, LEASE_WANTED_MS, SESSION_GRACE_MS
+from klamm.rpc.liveness import LEASE_MS, LEASE_WANTED_MS, SESSION_GRACE_MS
 
 _NEVER_MS = 1 << 62
 

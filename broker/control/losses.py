@@ -17,9 +17,9 @@ from tenacity import AsyncRetrying, retry_if_exception_type, wait_random
 from broker.control.isr import ATTEMPT_MS_MAX, RETRY_PAUSE_S, ROWS_MAX, BrokerEpochSource
 from klamm.common.errors import KlammError
 from klamm.common.ids import NO_EPOCH, Epoch, NodeId, TopicId
-from klamm.common.metadata.codec import log_end_to_proto
-from klamm.common.metadata.records import LogEnd
-from klamm.common.telemetry.logs import RetryLog, logger
+from klamm.metadata.codec import log_end_to_proto
+from klamm.metadata.records import LogEnd
+from klamm.telemetry.logs import RetryLog, logger
 from klamm.v1 import controller_pb2 as pb
 from klamm.v1 import records_pb2
 

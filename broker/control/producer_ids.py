@@ -12,7 +12,7 @@ from typing import Protocol
 
 from klamm.common.errors import KlammError, UnreachableError
 from klamm.common.ids import NodeId, Offset
-from klamm.common.telemetry import logs
+from klamm.telemetry import logs
 from klamm.v1 import controller_pb2 as pb
 
 _log = logs.logger(__name__)

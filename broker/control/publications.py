@@ -17,9 +17,9 @@ from collections.abc import Iterator
 from itertools import islice
 
 from klamm.common.ids import Offset
-from klamm.common.metadata.image import MetadataImage
-from klamm.common.metadata.loader import MetadataLoader
 from klamm.common.turns import Turns
+from klamm.metadata.image import MetadataImage
+from klamm.metadata.loader import MetadataLoader
 
 STEPS_AT_ONCE = 250
 """A change with fewer steps than this is complete when `add` returns."""

@@ -12,16 +12,16 @@ import asyncio
 from collections.abc import Callable
 
 from klamm.common.clock import Clock, SystemClock
-from klamm.common.controller_client.node_channel import Node
 from klamm.common.errors import OverloadedError
 from klamm.common.ids import Epoch, OffsetAndEpoch
-from klamm.common.log.record_batch import HEADER_BYTES, peek_header
-from klamm.common.log.records import CorruptBatchError
-from klamm.common.log.snapshot import CorruptSnapshotError, format_name
-from klamm.common.metadata.snapshot_batches import SnapshotReader
-from klamm.common.rpc.status import ConnectionLostError
-from klamm.common.rpc.stream import MessageStream
 from klamm.common.turns import Turns
+from klamm.controller_client.node_channel import Node
+from klamm.metadata.snapshot_batches import SnapshotReader
+from klamm.rpc.status import ConnectionLostError
+from klamm.rpc.stream import MessageStream
+from klamm.storage.record_batch import HEADER_BYTES, peek_header
+from klamm.storage.records import CorruptBatchError
+from klamm.storage.snapshot import CorruptSnapshotError, format_name
 from klamm.v1 import quorum_pb2 as pb
 
 CHUNK_BYTES_FIRST = 64 * 1024

@@ -32,10 +32,10 @@ from broker.replica.purgatory import Purgatory
 from klamm.common.clock import Clock
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import LOG_START, Epoch, Offset
-from klamm.common.log.record_batch import BatchHeader, iter_batches, read_records
-from klamm.common.log.records import CorruptBatchError, NewRecord, Record
-from klamm.common.telemetry import metrics
-from klamm.common.telemetry.logs import logger
+from klamm.storage.record_batch import BatchHeader, iter_batches, read_records
+from klamm.storage.records import CorruptBatchError, NewRecord, Record
+from klamm.telemetry import metrics
+from klamm.telemetry.logs import logger
 
 _log = logger(__name__)
 

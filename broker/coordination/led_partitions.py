@@ -16,7 +16,7 @@ from broker.replica.manager import ReplicaManager
 from broker.replica.partition import Partition
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import NO_NODE, NodeId
-from klamm.common.metadata.image import MetadataImage
+from klamm.metadata.image import MetadataImage
 
 # Load the codec now, or Python would open its file during a client's first request.
 codecs.lookup("utf-16-be")

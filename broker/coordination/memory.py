@@ -21,11 +21,11 @@ from enum import Enum
 from itertools import islice
 from typing import Literal
 
-from klamm.common.config.dynamic_keys import DynamicConfig
 from klamm.common.errors import ApiError, ErrorCode
-from klamm.common.telemetry import metrics
-from klamm.common.telemetry.logs import RateLimitedLogger, logger
 from klamm.common.turns import Turns
+from klamm.config.dynamic_keys import DynamicConfig
+from klamm.telemetry import metrics
+from klamm.telemetry.logs import RateLimitedLogger, logger
 
 LARGE_BYTES = 16 * 1024
 """A request that adds more than this must leave an eighth of the limit free, so that a few huge

@@ -17,8 +17,8 @@ from broker.replica.purgatory import ParkedProduce, Purgatory
 from klamm.common.clock import Clock
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import Epoch, Offset
-from klamm.common.log.record_batch import NO_PRODUCER_EPOCH, NO_PRODUCER_ID, build_batch
-from klamm.common.log.records import NewRecord
+from klamm.storage.record_batch import NO_PRODUCER_EPOCH, NO_PRODUCER_ID, build_batch
+from klamm.storage.records import NewRecord
 
 COMMIT_MS_MAX = 3_600_000
 """How long to keep waiting for an appended record, which may still be committed."""

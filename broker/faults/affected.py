@@ -8,12 +8,12 @@ from functools import partial
 from typing import Any
 
 from broker.api.context import BrokerServices, RequestContext
-from klamm.common.faults.matching import Place
-from klamm.common.faults.recorded import AffectedPartition
 from klamm.common.ids import TopicId
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.fetch import FetchResponse
-from klamm.common.protocol.schema import ZERO_UUID
+from klamm.faults.matching import Place
+from klamm.faults.recorded import AffectedPartition
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages.fetch import FetchResponse
+from klamm.protocol.schema import ZERO_UUID
 
 RECORDS_BYTES_MAX = 64 * 1024
 """The size limit for a reported batch. Larger batches are not reported."""

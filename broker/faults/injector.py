@@ -1,4 +1,4 @@
-"""Injects faults into client requests, for tests (see `klamm.common.faults`).
+"""Injects faults into client requests, for tests (see `klamm.faults`).
 
     request ─▶ cut off? ─▶ authorized? ─▶ faults of the request ─▶ handler ─▶ faults of the response
                  waits                      error, lost, held, late              lost, held, late
@@ -31,7 +31,8 @@ from broker.fetch.session import FINAL_EPOCH, INITIAL_EPOCH
 from broker.listener.dispatch import ConnectionFault
 from broker.peers import sending_broker
 from klamm.common.errors import ApiError, ErrorCode
-from klamm.common.faults.fault import (
+from klamm.common.ids import TopicId
+from klamm.faults.fault import (
     APPLICATION_KILLED,
     OBSERVER,
     OF_LOGS,
@@ -40,16 +41,15 @@ from klamm.common.faults.fault import (
     RESPONSE_LOST,
     Fault,
 )
-from klamm.common.faults.matching import SELECTORS, Affects, Place, divided
-from klamm.common.faults.messages import SetFaults
-from klamm.common.faults.recorded import AffectedPartition, RecordedRequest
-from klamm.common.ids import TopicId
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.codec import decode_response
-from klamm.common.protocol.messages.fetch import FetchRequest, FetchResponse
-from klamm.common.protocol.messages.produce import ProduceRequest
-from klamm.common.protocol.results import results_of
-from klamm.common.telemetry.logs import logger
+from klamm.faults.matching import SELECTORS, Affects, Place, divided
+from klamm.faults.messages import SetFaults
+from klamm.faults.recorded import AffectedPartition, RecordedRequest
+from klamm.protocol.api import ApiKey
+from klamm.protocol.codec import decode_response
+from klamm.protocol.messages.fetch import FetchRequest, FetchResponse
+from klamm.protocol.messages.produce import ProduceRequest
+from klamm.protocol.results import results_of
+from klamm.telemetry.logs import logger
 
 log = logger(__name__)
 

@@ -5,8 +5,8 @@ from collections.abc import Awaitable, Callable, Iterable
 from itertools import count
 from typing import assert_never
 
-from klamm.common.faults import messages
-from klamm.common.faults.messages import (
+from klamm.faults import messages
+from klamm.faults.messages import (
     LINE_BYTES_MAX,
     AdvanceTime,
     Done,
@@ -16,7 +16,7 @@ from klamm.common.faults.messages import (
     Rebalance,
     SetFaults,
 )
-from klamm.common.faults.recorded import AffectedPartition, SharedRecords
+from klamm.faults.recorded import AffectedPartition, SharedRecords
 
 CONNECT_TIMEOUT_S = 10.0
 

@@ -19,7 +19,8 @@ from broker.replica import admission
 from broker.replica.partition import Partition
 from broker.replica.producer_state import Marker
 from klamm.common.errors import ApiError
-from klamm.common.faults.fault import (
+from klamm.common.ids import Epoch, Offset
+from klamm.faults.fault import (
     NO_KEY,
     PRODUCTION_LOG,
     PRODUCTION_LOG_START,
@@ -27,11 +28,10 @@ from klamm.common.faults.fault import (
     TOMBSTONE,
     UNDECODABLE,
 )
-from klamm.common.faults.matching import Place
-from klamm.common.ids import Epoch, Offset
-from klamm.common.log.record_batch import build_batch, empty_batch, peek_header, read_records
-from klamm.common.log.records import CorruptBatchError, NewRecord
-from klamm.common.protocol.api import ApiKey
+from klamm.faults.matching import Place
+from klamm.protocol.api import ApiKey
+from klamm.storage.record_batch import build_batch, empty_batch, peek_header, read_records
+from klamm.storage.records import CorruptBatchError, NewRecord
 
 APIS = (ApiKey.PRODUCE, ApiKey.LIST_OFFSETS, ApiKey.FETCH)
 """The requests through which a client can see a log's offsets."""

@@ -9,7 +9,7 @@ from weakref import WeakKeyDictionary
 
 from broker.api.context import Answer, BrokerServices, ConnectionState, Handler, RequestContext
 from broker.faults.affected import topic_name
-from klamm.common.faults.recorded import ReadStart
+from klamm.faults.recorded import ReadStart
 
 POSITIONS_MAX = 10_000
 """How many fetch offsets are remembered per connection. For any further partitions, every fetch is

@@ -4,7 +4,7 @@ from dataclasses import fields, is_dataclass
 from typing import Any
 
 from broker.listener.pieces import is_same
-from klamm.common.protocol.results import Results
+from klamm.protocol.results import Results
 
 
 def merge(results: Results, response: Any, more: Any) -> None:

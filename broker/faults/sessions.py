@@ -15,9 +15,9 @@ from broker.groups.classic import Member
 from broker.groups.group_partition import GroupEntry, GroupPartition
 from broker.groups.share import ShareGroup
 from klamm.common.errors import KlammError
-from klamm.common.faults.fault import TEST_PRODUCER
-from klamm.common.faults.messages import MOMENT_S, EndSessions, Rebalance
-from klamm.common.protocol.api import ApiKey
+from klamm.faults.fault import TEST_PRODUCER
+from klamm.faults.messages import MOMENT_S, EndSessions, Rebalance
+from klamm.protocol.api import ApiKey
 
 GROUP_APIS = (
     *(ApiKey.JOIN_GROUP, ApiKey.SYNC_GROUP),

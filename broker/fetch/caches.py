@@ -8,8 +8,8 @@ from broker.fetch.incremental import FollowerSession, IncrementalSession
 from broker.fetch.session import EPOCH_MAX, FINAL_EPOCH, INITIAL_EPOCH, FetchSession
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import NodeId
-from klamm.common.metadata.topic_names import NAME_CHARACTERS_MAX
-from klamm.common.protocol.messages.fetch import FetchRequest
+from klamm.metadata.topic_names import NAME_CHARACTERS_MAX
+from klamm.protocol.messages.fetch import FetchRequest
 
 EVICTION_MS = 120_000
 """A session may be evicted once it has been unused for this long. Most clients never end theirs."""

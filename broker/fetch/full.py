@@ -15,7 +15,7 @@ from broker.fetch.session import (
     WatchedPartition,
 )
 from klamm.common.ids import NO_NODE, NodeId
-from klamm.common.protocol.messages.fetch import FetchRequest, PartitionData
+from klamm.protocol.messages.fetch import FetchRequest, PartitionData
 
 
 class OneShotSession(FetchSession):

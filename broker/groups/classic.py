@@ -24,13 +24,13 @@ from broker.coordination.result import Answers, CoordinatorResult, Ticket
 from broker.groups.group import NEVER_MS, Client, Group, GroupKey, GroupRecord, GroupState, Now
 from broker.groups.group_records import CLASSIC_GROUP, ClassicGroupValue, ClassicMemberValue
 from klamm.common.errors import ApiError, ErrorCode
-from klamm.common.protocol.consumer_protocol import assignment, encode_assignment, subscribed_topics
-from klamm.common.protocol.messages.join_group import (
+from klamm.protocol.consumer_protocol import assignment, encode_assignment, subscribed_topics
+from klamm.protocol.messages.join_group import (
     JoinGroupRequest,
     JoinGroupResponse,
     JoinGroupResponseMember,
 )
-from klamm.common.protocol.messages.sync_group import SyncGroupRequest, SyncGroupResponse
+from klamm.protocol.messages.sync_group import SyncGroupRequest, SyncGroupResponse
 
 ID_REQUIRED_VERSION = 4
 """The first JoinGroup version in which a new member must rejoin with an assigned id (KIP-394).

@@ -4,8 +4,8 @@ from collections.abc import Mapping
 from typing import NamedTuple
 
 from broker.groups.group import GroupLimits
-from klamm.common.config.broker import BrokerConfig
-from klamm.common.config.group_keys import (
+from klamm.config.broker import BrokerConfig
+from klamm.config.group_keys import (
     GROUP_KEYS,
     HEARTBEAT_INTERVAL,
     SESSION_TIMEOUT,

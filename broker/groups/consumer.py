@@ -61,16 +61,16 @@ from broker.groups.target_assignment import AssignmentInputs, Subscription, Targ
 from broker.groups.topic_patterns import EVERYTHING, TopicPatterns, VisibleTopics
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import TopicId
-from klamm.common.metadata.image import TopicsImage
-from klamm.common.protocol import consumer_protocol
-from klamm.common.protocol.messages.consumer_group_heartbeat import (
+from klamm.metadata.image import TopicsImage
+from klamm.protocol import consumer_protocol
+from klamm.protocol.messages.consumer_group_heartbeat import (
     Assignment,
     ConsumerGroupHeartbeatRequest,
     ConsumerGroupHeartbeatResponse,
     TopicPartitions,
 )
-from klamm.common.protocol.messages.join_group import JoinGroupRequest, JoinGroupResponse
-from klamm.common.protocol.messages.sync_group import SyncGroupRequest, SyncGroupResponse
+from klamm.protocol.messages.join_group import JoinGroupRequest, JoinGroupResponse
+from klamm.protocol.messages.sync_group import SyncGroupRequest, SyncGroupResponse
 
 JOIN_EPOCH = 0
 STATIC_LEAVE_EPOCH = -2

@@ -18,8 +18,8 @@ from typing import Any, NamedTuple
 from uuid import UUID
 
 from broker.groups.assignors import NOTHING, Partition, Partitions, by_topic
-from klamm.common.protocol.embedded import Embedded
-from klamm.common.protocol.schema import (
+from klamm.protocol.embedded import Embedded
+from klamm.protocol.schema import (
     ZERO_UUID,
     Bytes,
     Int8,

@@ -20,7 +20,7 @@ from broker.groups.consumer_records import (
 )
 from broker.groups.group import FIRST_EPOCH, Client, GroupKey, GroupRecord, Now
 from klamm.common.errors import ApiError, ErrorCode
-from klamm.common.protocol.consumer_protocol import (
+from klamm.protocol.consumer_protocol import (
     PROTOCOL_TYPE,
     assignment,
     has_user_data,

@@ -24,7 +24,7 @@ from broker.coordination.result import Answers, CoordinatorResult
 from broker.groups.assignors import Partition
 from broker.groups.topic_patterns import EVERYTHING, VisibleTopics
 from klamm.common.errors import ApiError, ErrorCode
-from klamm.common.metadata.image import TopicsImage
+from klamm.metadata.image import TopicsImage
 
 FIRST_EPOCH = 1
 """The epoch of a new consumer group or share group, as in Kafka. Its first member gets epoch 2."""

@@ -36,11 +36,11 @@ from broker.replica.producer_state import Marker, ProducerEpoch
 from klamm.common.clock import Clock
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import LOG_START, Offset
-from klamm.common.log.record_batch import BatchHeader, read_records
-from klamm.common.log.records import NewRecord, Record
-from klamm.common.metadata.image import MetadataImage
-from klamm.common.telemetry.logs import logger
 from klamm.common.turns import Turns
+from klamm.metadata.image import MetadataImage
+from klamm.storage.record_batch import BatchHeader, read_records
+from klamm.storage.records import NewRecord, Record
+from klamm.telemetry.logs import logger
 
 _log = logger(__name__)
 

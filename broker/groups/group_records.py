@@ -25,11 +25,11 @@ from uuid import UUID
 from broker.groups import consumer_records, share_records
 from broker.groups.group import GroupKey, GroupRecord
 from klamm.common.ids import Offset, TopicId
-from klamm.common.log.records import Header, NewRecord
-from klamm.common.metadata.image import MetadataImage
-from klamm.common.protocol.embedded import Embedded
-from klamm.common.protocol.errors import MalformedFrameError
-from klamm.common.protocol.schema import Bytes, Int32, Int64, String, array, wire
+from klamm.metadata.image import MetadataImage
+from klamm.protocol.embedded import Embedded
+from klamm.protocol.errors import MalformedFrameError
+from klamm.protocol.schema import Bytes, Int32, Int64, String, array, wire
+from klamm.storage.records import Header, NewRecord
 
 OFFSET_KEYS = (0, 1)
 CLASSIC_GROUP = 2

@@ -12,20 +12,20 @@ from broker.groups.group_partition import GroupPartition
 from broker.groups.offset_topics import Place
 from broker.peers import Connect, Link
 from broker.replica.manager import ReplicaManager
-from klamm.common.config.broker import BrokerConfig
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import NO_NODE, NodeId
-from klamm.common.metadata.image import MetadataImage
-from klamm.common.protocol.messages.list_offsets import (
+from klamm.common.turns import Turns
+from klamm.config.broker import BrokerConfig
+from klamm.metadata.image import MetadataImage
+from klamm.protocol.messages.list_offsets import (
     EARLIEST,
     LATEST,
     ListOffsetsPartition,
     ListOffsetsRequest,
     ListOffsetsTopic,
 )
-from klamm.common.telemetry import metrics
-from klamm.common.telemetry.logs import RateLimitedLogger, logger
-from klamm.common.turns import Turns
+from klamm.telemetry import metrics
+from klamm.telemetry.logs import RateLimitedLogger, logger
 
 _log = logger(__name__)
 _failures = RateLimitedLogger(_log)

@@ -13,7 +13,7 @@ from collections.abc import Iterable, Mapping
 
 from broker.groups.group_records import Committed
 from klamm.common.errors import ApiError, ErrorCode
-from klamm.common.metadata.image import MetadataImage
+from klamm.metadata.image import MetadataImage
 
 Place = tuple[str, int]
 """A topic and a partition."""

@@ -48,8 +48,8 @@ from broker.groups.share_records import (
 )
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import TopicId
-from klamm.common.metadata.image import TopicsImage
-from klamm.common.protocol.messages.share_group_heartbeat import (
+from klamm.metadata.image import TopicsImage
+from klamm.protocol.messages.share_group_heartbeat import (
     Assignment,
     ShareGroupHeartbeatRequest,
     ShareGroupHeartbeatResponse,

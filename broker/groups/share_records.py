@@ -13,9 +13,9 @@ Kafka's record types 12 to 15 are not needed, because assignments are computed f
 from uuid import UUID
 
 from broker.groups.assignors import Partition
-from klamm.common.protocol.embedded import Embedded
-from klamm.common.protocol.messages.write_share_group_state import StateBatch
-from klamm.common.protocol.schema import Int32, Int64, String, array, message
+from klamm.protocol.embedded import Embedded
+from klamm.protocol.messages.write_share_group_state import StateBatch
+from klamm.protocol.schema import Int32, Int64, String, array, message
 
 MEMBER = 10
 GROUP = 11

@@ -20,16 +20,16 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 
 from klamm.common.clock import Clock
-from klamm.common.config.security import ListenerSecurity, SaslConfig
 from klamm.common.errors import ApiError, ErrorCode, KlammError
-from klamm.common.metadata.access import ScramCredential, ScramMechanism, ScramUser
-from klamm.common.protocol.api import ApiKey
-from klamm.common.security import scram
-from klamm.common.security.principals import USER
-from klamm.common.security.scram import ScramError
-from klamm.common.security.tokens import TokenError, TokenVerifier, token_of
-from klamm.common.telemetry.logs import RateLimitedLogger, logger
 from klamm.common.turns import Turns
+from klamm.config.security import ListenerSecurity, SaslConfig
+from klamm.metadata.access import ScramCredential, ScramMechanism, ScramUser
+from klamm.protocol.api import ApiKey
+from klamm.security import scram
+from klamm.security.principals import USER
+from klamm.security.scram import ScramError
+from klamm.security.tokens import TokenError, TokenVerifier, token_of
+from klamm.telemetry.logs import RateLimitedLogger, logger
 
 OPEN_APIS = frozenset({ApiKey.API_VERSIONS, ApiKey.SASL_HANDSHAKE, ApiKey.SASL_AUTHENTICATE})
 """APIs that are answered before authentication."""

@@ -19,7 +19,7 @@ login may be held for a while: the response to a wrong password is delayed, for 
 import struct
 
 from broker.listener.queued import Lease
-from klamm.common.protocol.errors import MalformedFrameError
+from klamm.protocol.errors import MalformedFrameError
 
 SCRATCH_BYTES = 64 * 1024
 

@@ -23,15 +23,15 @@ from broker.listener.queued import QueuedRequests
 from broker.peers import sending_broker
 from broker.quotas.connections import ConnectionQuotas
 from klamm.common.clock import Clock, SystemClock
-from klamm.common.config.broker import BrokerConfig
 from klamm.common.errors import RAISE_LIMIT
-from klamm.common.metadata.access import ScramCredential, ScramUser
-from klamm.common.net import descriptors
-from klamm.common.net.listening import listening
-from klamm.common.net.strangers import Strangers, TlsServerProtocol
-from klamm.common.net.turns import ConnectionTurns
-from klamm.common.telemetry.logs import RateLimitedLogger, logger
-from klamm.common.telemetry.metrics import BROKER_CONNECTIONS, BROKER_CONNECTIONS_REFUSED
+from klamm.config.broker import BrokerConfig
+from klamm.metadata.access import ScramCredential, ScramUser
+from klamm.net import descriptors
+from klamm.net.listening import listening
+from klamm.net.strangers import Strangers, TlsServerProtocol
+from klamm.net.turns import ConnectionTurns
+from klamm.telemetry.logs import RateLimitedLogger, logger
+from klamm.telemetry.metrics import BROKER_CONNECTIONS, BROKER_CONNECTIONS_REFUSED
 
 log = logger(__name__)
 

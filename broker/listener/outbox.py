@@ -14,8 +14,8 @@ from collections import deque
 from collections.abc import Iterable
 from typing import Protocol
 
-from klamm.common.log.files import FileSlice
-from klamm.common.protocol.schema import Buffer, Outgoing
+from klamm.protocol.schema import Buffer, Outgoing
+from klamm.storage.files import FileSlice
 
 JOINED_BYTES_MAX = 64 * 1024
 """Small buffers are joined up to this size, to save system calls."""

@@ -10,7 +10,7 @@ from dataclasses import fields, replace
 from typing import Any
 
 from broker import collisions
-from klamm.common.protocol.results import Results
+from klamm.protocol.results import Results
 
 PIECE_ELEMENTS_MAX = 1_000
 

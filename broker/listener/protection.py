@@ -16,11 +16,11 @@ from broker.listener.connection import Identify
 from broker.listener.dispatch import Client, ConnectionFault
 from broker.listener.frames import FrameReader
 from klamm.common.clock import Clock
-from klamm.common.config.security import ListenerSecurity, SaslConfig
 from klamm.common.errors import ApiError, StartError
-from klamm.common.metadata.access import ScramCredential, ScramUser
-from klamm.common.security import certificates
-from klamm.common.security.principals import PrincipalRules
+from klamm.config.security import ListenerSecurity, SaslConfig
+from klamm.metadata.access import ScramCredential, ScramUser
+from klamm.security import certificates
+from klamm.security.principals import PrincipalRules
 
 
 @dataclass(frozen=True, slots=True)

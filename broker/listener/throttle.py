@@ -14,7 +14,7 @@ from typing import Any
 
 from broker.api.context import Answer, BrokerServices, RequestContext
 from broker.api.fetch import is_follower
-from klamm.common.metadata.quotas import (
+from klamm.metadata.quotas import (
     CONSUMER_BYTE_RATE,
     CONTROLLER_MUTATION_RATE,
     PRODUCER_BYTE_RATE,
@@ -22,8 +22,8 @@ from klamm.common.metadata.quotas import (
     Client,
     client_of,
 )
-from klamm.common.protocol.api import ApiKey
-from klamm.common.telemetry.metrics import BROKER_THROTTLED
+from klamm.protocol.api import ApiKey
+from klamm.telemetry.metrics import BROKER_THROTTLED
 
 NAMED_MAX = 100
 """How many clients get their own metrics. The others are counted together."""

@@ -9,6 +9,6 @@ for that long.
     connections.py  rates of new connections, per address and in total
     replication.py  how fast replicas are copied (KIP-73); see `broker/replica/throttles.py`
 
-`broker/listener/throttle.py` enforces client quotas, and `klamm/common/metadata/quotas.py` looks up
+`broker/listener/throttle.py` enforces client quotas, and `klamm/metadata/quotas.py` looks up
 which quota applies to a client.
 """

@@ -7,17 +7,17 @@ from collections.abc import Mapping
 from math import inf
 
 from broker.quotas.rate import Rates, Windows
-from klamm.common.metadata.delta import MetadataDelta
-from klamm.common.metadata.image import MetadataImage
-from klamm.common.metadata.quotas import (
+from klamm.common.persistent_map import Map
+from klamm.metadata.delta import MetadataDelta
+from klamm.metadata.image import MetadataImage
+from klamm.metadata.quotas import (
     CLIENT_QUOTAS,
     REQUEST_PERCENTAGE,
     Client,
     Limit,
     limit_of,
 )
-from klamm.common.metadata.records import QuotaEntity
-from klamm.common.persistent_map import Map
+from klamm.metadata.records import QuotaEntity
 
 CLIENTS_MAX = 10_000
 """How many clients have their limits cached."""

@@ -8,10 +8,10 @@
 from collections.abc import Mapping
 
 from broker.quotas.rate import Rate, Rates, Windows
-from klamm.common.config.listeners import normal_address
-from klamm.common.metadata.delta import MetadataDelta
-from klamm.common.metadata.image import MetadataImage
-from klamm.common.metadata.quotas import CONNECTION_CREATION_RATE, DEFAULT, IP
+from klamm.config.listeners import normal_address
+from klamm.metadata.delta import MetadataDelta
+from klamm.metadata.image import MetadataImage
+from klamm.metadata.quotas import CONNECTION_CREATION_RATE, DEFAULT, IP
 
 
 class ConnectionQuotas:

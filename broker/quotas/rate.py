@@ -10,7 +10,7 @@ ten seconds' worth of its quota in one burst.
 from collections import deque
 from typing import Generic, NamedTuple, TypeVar
 
-from klamm.common.metadata.quotas import throttle_ms
+from klamm.metadata.quotas import throttle_ms
 
 RATES_MAX = 10_000
 """Number of clients whose rates are kept."""

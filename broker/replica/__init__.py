@@ -1,6 +1,6 @@
 """Manages a broker's partition replicas, each of which is a leader or a follower.
 
-    metadata ──delta──▶ manager ──▶ Partition ── PartitionLog ── Log (klamm/common/log)
+    metadata ──delta──▶ manager ──▶ Partition ── PartitionLog ── Log (klamm/storage)
                           │             │
               fetcher ◀───┤         role: leader | follower          pure:
       one for each leader │             │        leader, follower, producer_state, admission

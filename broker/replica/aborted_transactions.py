@@ -15,7 +15,7 @@ from itertools import chain
 from typing import NamedTuple
 
 from klamm.common.ids import Offset
-from klamm.common.log.record_batch import BatchHeader
+from klamm.storage.record_batch import BatchHeader
 
 ENCODE_TRANSACTIONS = 1_000
 DECODE_BYTES = 64 * 1024

@@ -4,7 +4,7 @@
                                                         │ misses    ▲       everything again, and
                                                         └─▶ load ───┘       reads as usual
 
-A *rehearsal* performs the read and discards the result (`klamm/common/log/page_cache.py`). Each
+A *rehearsal* performs the read and discards the result (`klamm/storage/page_cache.py`). Each
 rehearsal finds the next uncached range: first in the indexes, then the batch headers, then the
 records. Rehearsals run on the event loop, so they always see the log's current state.
 
@@ -24,12 +24,12 @@ from contextlib import suppress
 from enum import Enum
 from functools import partial
 
-from klamm.common import node
+from klamm import node
 from klamm.common.clock import Clock
 from klamm.common.errors import ApiError, StorageError
-from klamm.common.log.page_cache import NotCachedError, cached_only
-from klamm.common.log.records import CorruptBatchError
-from klamm.common.telemetry.logs import logger
+from klamm.storage.page_cache import NotCachedError, cached_only
+from klamm.storage.records import CorruptBatchError
+from klamm.telemetry.logs import logger
 
 _log = logger(__name__)
 

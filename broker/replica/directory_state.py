@@ -44,7 +44,7 @@ from enum import Enum, auto
 from typing import NamedTuple
 
 from klamm.common.ids import LOG_START, NO_EPOCH, NO_NODE, Epoch, NodeId, Offset, TopicId
-from klamm.common.metadata.image import PartitionImage
+from klamm.metadata.image import PartitionImage
 
 
 class State(Enum):

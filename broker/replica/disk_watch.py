@@ -19,7 +19,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from klamm.common.errors import StartError
-from klamm.common.log.files import Files
+from klamm.storage.files import Files
 
 PROBE_INTERVAL_S = 1.0
 

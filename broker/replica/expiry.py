@@ -11,11 +11,11 @@ from broker.replica.compaction import Compaction, save_producers_up_to
 from broker.replica.context import ReplicaContext
 from broker.replica.partition import Partition
 from broker.replica.producer_state import adapted_limit
-from klamm.common.config.broker import BrokerConfig
 from klamm.common.errors import StorageError, UnflushedError, lacks_descriptor
-from klamm.common.log.segment import Segment
-from klamm.common.telemetry.logs import logger
 from klamm.common.turns import Turns
+from klamm.config.broker import BrokerConfig
+from klamm.storage.segment import Segment
+from klamm.telemetry.logs import logger
 
 _log = logger(__name__)
 

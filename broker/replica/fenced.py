@@ -6,7 +6,7 @@ kafka-python's admin client fails if it picks a listed broker that is gone.
 
 from klamm.common.clock import Clock
 from klamm.common.ids import NodeId
-from klamm.common.metadata.image import MetadataImage
+from klamm.metadata.image import MetadataImage
 
 JUST_FENCED_MS = 3_000
 """How long Metadata responses still include a fenced broker."""

@@ -7,11 +7,11 @@ from broker.replica.fetcher import Fetcher, FollowedPartition
 from broker.replica.link import Connect
 from broker.replica.throttles import FollowerThrottle
 from klamm.common.clock import Clock
-from klamm.common.config.broker import BrokerConfig
 from klamm.common.ids import NO_NODE, NodeId, TopicId
-from klamm.common.metadata.image import MetadataImage
-from klamm.common.metadata.records import Endpoint
-from klamm.common.telemetry.logs import logger
+from klamm.config.broker import BrokerConfig
+from klamm.metadata.image import MetadataImage
+from klamm.metadata.records import Endpoint
+from klamm.telemetry.logs import logger
 
 _log = logger(__name__)
 

@@ -5,7 +5,7 @@ By default, neither setting triggers a flush, and the broker flushes its logs on
 `FlushQueue` does in background threads.
 
 A flush that fails with a NoRoomError, such as too many open files, does not take the partition
-offline (see `klamm/common/log/disk_errors.py`). It is retried with the next record or at the next
+offline (see `klamm/storage/disk_errors.py`). It is retried with the next record or at the next
 periodic check.
 """
 
@@ -14,11 +14,11 @@ import time
 from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
-from klamm.common.config.keys import LONG_MAX
-from klamm.common.config.topic import TopicConfig
 from klamm.common.errors import StorageError, UnflushedError
-from klamm.common.log.files import FSYNC_THREADS
-from klamm.common.log.log import Log
+from klamm.config.keys import LONG_MAX
+from klamm.config.topic import TopicConfig
+from klamm.storage.files import FSYNC_THREADS
+from klamm.storage.log import Log
 
 FLUSHES_AT_ONCE = 6
 """Logs that `FlushQueue` flushes in parallel. That leaves two of FSYNC_THREADS for other work."""

@@ -10,7 +10,7 @@ from prometheus_client import Metric
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 
 from broker.replica.partition import Partition
-from klamm.common.telemetry import metrics
+from klamm.telemetry import metrics
 
 _COUNTERS = (
     metrics.BROKER_BYTES_IN,

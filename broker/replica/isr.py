@@ -14,7 +14,7 @@ from typing import Protocol
 
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import NO_EPOCH, Epoch, NodeId, TopicId
-from klamm.common.metadata.records import LogEnd
+from klamm.metadata.records import LogEnd
 
 BROKER_EPOCH_UNKNOWN = -1
 """Stands in for a member's broker epoch, and tells the controller not to check it."""

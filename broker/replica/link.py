@@ -3,9 +3,9 @@
 from collections.abc import Awaitable, Callable
 from typing import Protocol
 
-from klamm.common.config.security import LinkSecurity
-from klamm.common.net.kafka_link import KafkaLink
-from klamm.common.protocol.messages.fetch import FetchRequest, FetchResponse
+from klamm.config.security import LinkSecurity
+from klamm.net.kafka_link import KafkaLink
+from klamm.protocol.messages.fetch import FetchRequest, FetchResponse
 
 FETCH_VERSION = 17
 """This version has topic ids (13), the replica's broker epoch (15), and Klamm's

@@ -88,7 +88,7 @@ from typing import NamedTuple, Self
 
 from broker.replica.directory_state import NOT_CREATED, OFFLINE, UNCHECKED, State
 from klamm.common.ids import LOG_START, NO_NODE, NodeId, Offset
-from klamm.common.metadata.image import PartitionImage
+from klamm.metadata.image import PartitionImage
 
 
 class LossVerdict(Enum):

@@ -10,8 +10,8 @@ import struct
 
 from broker.replica.producer_state import Marker
 from klamm.common.ids import Epoch, Offset
-from klamm.common.log.record_batch import BatchHeader, build_batch, walk_records
-from klamm.common.log.records import (
+from klamm.storage.record_batch import BatchHeader, build_batch, walk_records
+from klamm.storage.records import (
     ControlType,
     CorruptBatchError,
     NewRecord,

@@ -15,8 +15,8 @@ from typing import TypeVar
 from broker.replica.cold_reads import ColdReads, Lane, Rehearsal, miss_of
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import TopicPartition
-from klamm.common.log.log import Log
-from klamm.common.log.page_cache import NotCachedError, cached_only
+from klamm.storage.log import Log
+from klamm.storage.page_cache import NotCachedError, cached_only
 
 DISK_WAIT_S_MAX = 30.0
 """How long a lookup or an append waits for old data. Clients have given up by then."""

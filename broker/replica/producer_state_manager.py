@@ -45,10 +45,10 @@ from broker.replica.producer_state import (
 )
 from klamm.common.errors import CorruptLogError, LostRecordsError
 from klamm.common.ids import NO_EPOCH, Offset, OffsetAndEpoch
-from klamm.common.log.checksummed_text import join_with_checksum, verify_json
-from klamm.common.log.epochs import EpochChain
-from klamm.common.log.log import Log
-from klamm.common.log.record_batch import BatchHeader, iter_batches
+from klamm.storage.checksummed_text import join_with_checksum, verify_json
+from klamm.storage.epochs import EpochChain
+from klamm.storage.log import Log
+from klamm.storage.record_batch import BatchHeader, iter_batches
 
 SAVE_INTERVAL_BATCHES = 512
 """Number of producers' batches between two saved tables."""

@@ -7,9 +7,9 @@ from broker.replica.disk.log_directory import LogDirectory, Stored, producers_sa
 from broker.replica.partition import Partition
 from klamm.common.errors import StorageError
 from klamm.common.ids import Offset
-from klamm.common.log.disk_errors import Operation, classify
-from klamm.common.telemetry.logs import RepeatedFailures, logger
 from klamm.common.turns import Turns
+from klamm.storage.disk_errors import Operation, classify
+from klamm.telemetry.logs import RepeatedFailures, logger
 
 _log = logger(__name__)
 

@@ -24,7 +24,7 @@ from dataclasses import dataclass, replace
 from broker.replica.producer_state import SEQUENCE_MAX, Incoming
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import TopicId, TopicPartition
-from klamm.common.metadata.topic_names import NAME_CHARACTERS_MAX
+from klamm.metadata.topic_names import NAME_CHARACTERS_MAX
 
 GIVEN_UP_MS = 5_000
 """Several times the longest retry backoff that common clients use by default."""

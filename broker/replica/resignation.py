@@ -8,10 +8,10 @@ from collections.abc import Iterable
 from broker.replica.context import ReplicaContext
 from broker.replica.leader import SUCCESSORS_MIN
 from broker.replica.partition import Partition
-from klamm.common.config.broker import BrokerConfig
-from klamm.common.rpc.liveness import FOLLOWER_SILENCE_MS
-from klamm.common.telemetry.logs import logger
 from klamm.common.turns import Turns
+from klamm.config.broker import BrokerConfig
+from klamm.rpc.liveness import FOLLOWER_SILENCE_MS
+from klamm.telemetry.logs import logger
 
 _log = logger(__name__)
 

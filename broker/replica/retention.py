@@ -16,13 +16,13 @@ from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 from broker.replica import upkeep
-from klamm.common.config.topic import TopicConfig
 from klamm.common.errors import CorruptLogError, NoSpaceError
 from klamm.common.ids import NodeId, Offset
-from klamm.common.log.index import NO_TIMESTAMP
-from klamm.common.log.log import Log
-from klamm.common.log.segment import Segment, reading
-from klamm.common.log.segment_reader import SegmentReader
+from klamm.config.topic import TopicConfig
+from klamm.storage.index import NO_TIMESTAMP
+from klamm.storage.log import Log
+from klamm.storage.segment import Segment, reading
+from klamm.storage.segment_reader import SegmentReader
 
 
 class SegmentSummary(NamedTuple):

@@ -19,13 +19,13 @@ from broker.quotas.replication import ReplicationQuota
 from broker.replica.context import FetchedRow, FetchRow
 from broker.replica.partition import Partition
 from klamm.common.clock import Clock
-from klamm.common.config import throttles
-from klamm.common.config.keys import INT_MAX
-from klamm.common.config.throttles import Side, ThrottledReplicas
 from klamm.common.ids import NodeId, TopicPartition
-from klamm.common.metadata import image as images
-from klamm.common.metadata.records import ResourceType
-from klamm.common.telemetry import metrics
+from klamm.config import throttles
+from klamm.config.keys import INT_MAX
+from klamm.config.throttles import Side, ThrottledReplicas
+from klamm.metadata import image as images
+from klamm.metadata.records import ResourceType
+from klamm.telemetry import metrics
 
 SHORT_LIST_CHARACTERS_MAX = 128
 """A list of throttled replicas up to this length is parsed as soon as a fetch needs it. The longest

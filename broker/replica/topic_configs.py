@@ -2,12 +2,12 @@
 
 from collections.abc import Collection
 
-from klamm.common.config import dynamic_keys
-from klamm.common.config.topic import TopicConfig
 from klamm.common.ids import NodeId
-from klamm.common.metadata.image import MetadataImage
-from klamm.common.metadata.records import ResourceType
 from klamm.common.persistent_map import Map
+from klamm.config import dynamic_keys
+from klamm.config.topic import TopicConfig
+from klamm.metadata.image import MetadataImage
+from klamm.metadata.records import ResourceType
 
 SHARED_MAX = 1_000
 """How many configs are cached, for topics that are created or changed later."""

@@ -13,7 +13,7 @@ from typing import Literal, Protocol
 
 from klamm.common.errors import StorageError
 from klamm.common.ids import TopicPartition
-from klamm.common.telemetry.logs import logger
+from klamm.telemetry.logs import logger
 
 _log = logger(__name__)
 

@@ -5,8 +5,8 @@ from typing import NamedTuple
 
 from broker.groups.configs import values_of
 from broker.shares.deliveries import Limits
-from klamm.common.config.broker import BrokerConfig
-from klamm.common.config.group_keys import (
+from klamm.config.broker import BrokerConfig
+from klamm.config.group_keys import (
     DEAD_LETTER_COPY,
     DEAD_LETTER_TOPIC,
     GROUP_KEYS,
@@ -18,7 +18,7 @@ from klamm.common.config.group_keys import (
     SHARE_RENEW,
     offset_reset,
 )
-from klamm.common.protocol.messages.list_offsets import EARLIEST, LATEST
+from klamm.protocol.messages.list_offsets import EARLIEST, LATEST
 
 
 class ShareConfigs(NamedTuple):
@@ -26,7 +26,7 @@ class ShareConfigs(NamedTuple):
     is_committed_only: bool
     """Whether records of open and aborted transactions are left out."""
     offset_reset: str | int
-    """See `klamm.common.config.group_keys.offset_reset`."""
+    """See `klamm.config.group_keys.offset_reset`."""
     dead_letters_topic: str
     """Empty if there is none."""
     copies_dead_letters: bool

@@ -21,22 +21,22 @@ from broker.shares.configs import ShareConfigs
 from broker.shares.deliveries import Run
 from broker.shares.reading import Originals
 from klamm.common.clock import Clock
-from klamm.common.config.broker import BrokerConfig
 from klamm.common.errors import ApiError, ErrorCode, NoRoomError, StorageError
 from klamm.common.ids import NO_EPOCH, Offset
-from klamm.common.log.record_batch import HEADER_BYTES, build_batch
-from klamm.common.log.records import CorruptBatchError, Header, NewRecord
-from klamm.common.protocol.messages.create_topics import (
+from klamm.config.broker import BrokerConfig
+from klamm.protocol.messages.create_topics import (
     CreatableTopic,
     CreatableTopicConfig,
     CreateTopicsRequest,
 )
-from klamm.common.protocol.messages.produce import (
+from klamm.protocol.messages.produce import (
     PartitionProduceData,
     ProduceRequest,
     TopicProduceData,
 )
-from klamm.common.telemetry.logs import RetryLog, logger
+from klamm.storage.record_batch import HEADER_BYTES, build_batch
+from klamm.storage.records import CorruptBatchError, Header, NewRecord
+from klamm.telemetry.logs import RetryLog, logger
 
 _log = logger(__name__)
 

@@ -14,12 +14,12 @@ from broker.shares.sessions import Partition as Place
 from broker.shares.share_partition import Services, SharePartition
 from broker.shares.stored_state import StoredState, runs_of
 from klamm.common.clock import Clock
-from klamm.common.config.broker import BrokerConfig
 from klamm.common.errors import ApiError, ErrorCode
-from klamm.common.faults.recorded import SharedRecords
 from klamm.common.ids import Offset, TopicId, TopicPartition
-from klamm.common.metadata.records import ResourceType
 from klamm.common.turns import Turns
+from klamm.config.broker import BrokerConfig
+from klamm.faults.recorded import SharedRecords
+from klamm.metadata.records import ResourceType
 
 FindOffset = Callable[[Partition, int, bool], Awaitable[Offset | None]]
 """Looks up a timestamp in a log of this broker; see `list_offsets.offset_for_consumer`."""

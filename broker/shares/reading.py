@@ -12,9 +12,9 @@ from broker.replica.partition import Partition
 from broker.shares.selection import Piece, Selection
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import Offset
-from klamm.common.log.record_batch import iter_batches, walk_records
-from klamm.common.log.records import CorruptBatchError, NewRecord, Record
-from klamm.common.log.timestamp_lookup import LOOKUP_BYTES_MAX, PIECE_RECORDS
+from klamm.storage.record_batch import iter_batches, walk_records
+from klamm.storage.records import CorruptBatchError, NewRecord, Record
+from klamm.storage.timestamp_lookup import LOOKUP_BYTES_MAX, PIECE_RECORDS
 
 READ_BYTES_MAX = 1024 * 1024
 """Limit for one read of original records; one batch can be larger."""

@@ -12,9 +12,9 @@ from typing import NamedTuple
 
 from broker.shares.deliveries import Acquired, Batch
 from klamm.common.ids import Offset
-from klamm.common.log.record_batch import BatchHeader, iter_batches
-from klamm.common.log.records import CorruptBatchError
-from klamm.common.log.verify import find_damage
+from klamm.storage.record_batch import BatchHeader, iter_batches
+from klamm.storage.records import CorruptBatchError
+from klamm.storage.verify import find_damage
 
 RECORD_BYTES_GUESS = 128
 """The first read fetches this many bytes per wanted record."""

@@ -37,7 +37,7 @@ from broker.shares.selection import Room, Selection
 from klamm.common.clock import Clock
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import NO_NODE, Offset
-from klamm.common.telemetry.logs import RetryLog, logger
+from klamm.telemetry.logs import RetryLog, logger
 
 _log = logger(__name__)
 

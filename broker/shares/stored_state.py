@@ -20,9 +20,9 @@ from broker.replica.partition import Partition
 from broker.shares.deliveries import Run, State
 from broker.shares.share_partition import Stored
 from klamm.common.errors import ApiError, ErrorCode
-from klamm.common.protocol.api import ApiKey, Request, Response
-from klamm.common.protocol.messages import read_share_group_state as reading
-from klamm.common.protocol.messages import write_share_group_state as writing
+from klamm.protocol.api import ApiKey, Request, Response
+from klamm.protocol.messages import read_share_group_state as reading
+from klamm.protocol.messages import write_share_group_state as writing
 
 PARTITIONS_MAX = 100
 """The maximum number of partitions per request, since the coordinator writes them in one step."""

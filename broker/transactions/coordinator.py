@@ -23,12 +23,12 @@ from broker.transactions import state
 from broker.transactions.markers import MarkerSender
 from broker.transactions.state import Status, Transaction
 from broker.transactions.transaction_partition import TransactionEntry, TransactionPartition
-from klamm.common.config.broker import BrokerConfig
 from klamm.common.errors import ApiError, ErrorCode, KlammError
 from klamm.common.ids import TopicPartition
-from klamm.common.metadata.image import MetadataImage
-from klamm.common.telemetry.logs import logger
 from klamm.common.turns import Turns
+from klamm.config.broker import BrokerConfig
+from klamm.metadata.image import MetadataImage
+from klamm.telemetry.logs import logger
 
 _log = logger(__name__)
 

@@ -16,13 +16,13 @@ from broker.transactions.marker_log import MarkerLog, Outcomes
 from broker.transactions.state import by_topic
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import NO_NODE, NodeId, TopicPartition
-from klamm.common.protocol.messages.write_txn_markers import (
+from klamm.protocol.messages.write_txn_markers import (
     WritableTxnMarker,
     WritableTxnMarkerResult,
     WritableTxnMarkerTopic,
     WriteTxnMarkersRequest,
 )
-from klamm.common.telemetry.logs import RetryLog, logger
+from klamm.telemetry.logs import RetryLog, logger
 
 _log = logger(__name__)
 

@@ -11,10 +11,10 @@ from dataclasses import dataclass
 
 from broker.transactions.state import NO_ID, Status, Transaction, by_topic
 from klamm.common.ids import TopicPartition
-from klamm.common.log.records import NewRecord
-from klamm.common.protocol.embedded import Embedded
-from klamm.common.protocol.errors import MalformedFrameError
-from klamm.common.protocol.schema import Int8, Int16, Int32, Int64, String, array, wire
+from klamm.protocol.embedded import Embedded
+from klamm.protocol.errors import MalformedFrameError
+from klamm.protocol.schema import Int8, Int16, Int32, Int64, String, array, wire
+from klamm.storage.records import NewRecord
 
 _KEY = struct.Struct(">hh")
 

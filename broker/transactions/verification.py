@@ -16,10 +16,10 @@ from broker.replica.manager import ReplicaManager
 from broker.replica.producer_state import ProducerEpoch, in_transaction, last_end
 from broker.transactions.coordinator import TRANSACTIONS_TOPIC, TransactionCoordinator
 from broker.transactions.state import by_topic
-from klamm.common.config.broker import BrokerConfig
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import NodeId, Offset, TopicPartition
-from klamm.common.protocol.messages.add_partitions_to_txn import (
+from klamm.config.broker import BrokerConfig
+from klamm.protocol.messages.add_partitions_to_txn import (
     AddPartitionsToTxnRequest,
     AddPartitionsToTxnTopic,
     AddPartitionsToTxnTransaction,

@@ -8,8 +8,8 @@ from broker.transactions.coordinator import ProducerIdSource, TransactionCoordin
 from broker.transactions.marker_log import MarkerLog
 from broker.transactions.markers import MarkerSender
 from broker.transactions.verification import Verification
-from klamm.common.config.broker import BrokerConfig
-from klamm.common.metadata.image import MetadataImage
+from klamm.config.broker import BrokerConfig
+from klamm.metadata.image import MetadataImage
 
 
 class Transactions:

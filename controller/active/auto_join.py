@@ -18,12 +18,12 @@ from controller.quorum.control_records import voter_to_wire
 from controller.quorum.quorum import Quorum
 from controller.quorum.quorum_config import QuorumConfig
 from controller.raft.voters import Voter
-from klamm.common.controller_client.client import ControllerClient
 from klamm.common.errors import KlammError
 from klamm.common.ids import NO_EPOCH, NO_NODE, Epoch
-from klamm.common.quorum.reasons import NoVote, NoVoteReason
-from klamm.common.rpc.transport import Transport
-from klamm.common.telemetry import logs
+from klamm.controller_client.client import ControllerClient
+from klamm.quorum_status.reasons import NoVote, NoVoteReason
+from klamm.rpc.transport import Transport
+from klamm.telemetry import logs
 from klamm.v1.admin_pb2 import ChangeVotersRequest
 from klamm.v1.quorum_pb2 import DescribeQuorumResponse
 

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 
-from klamm.common.metadata.image import MetadataImage
+from klamm.metadata.image import MetadataImage
 
 CheckRights = Callable[[MetadataImage], None]
 """A function that raises ApiError unless the ACLs in an image allow a call."""

@@ -18,9 +18,9 @@ from controller.quorum.quorum import Quorum
 from klamm.common.clock import Clock
 from klamm.common.errors import ApiError, NotControllerError
 from klamm.common.ids import NodeId, Offset
-from klamm.common.metadata.features import Supported, supported
-from klamm.common.metadata.records import Cause
-from klamm.common.telemetry.logs import logger
+from klamm.metadata.features import Supported, supported
+from klamm.metadata.records import Cause
+from klamm.telemetry.logs import logger
 
 _log = logger(__name__)
 

@@ -8,7 +8,7 @@ FENCED ──UNFENCE──▶ ACTIVE ──BEGIN_SHUTDOWN──▶ CONTROLLED SH
 
 from enum import Enum, auto
 
-from klamm.common.metadata.image import BrokerImage
+from klamm.metadata.image import BrokerImage
 
 
 class Transition(Enum):

@@ -19,7 +19,7 @@ from collections.abc import Container, Mapping
 from dataclasses import dataclass
 
 from klamm.common.ids import LOG_START, NodeId, Offset
-from klamm.common.metadata.image import BrokerImage
+from klamm.metadata.image import BrokerImage
 
 STUCK_MS = 3_000
 """How long a broker that is behind may go without progress."""

@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from klamm.common.clock import Clock
 from klamm.common.errors import ApiError, ErrorCode
-from klamm.common.metadata.quotas import (
+from klamm.metadata.quotas import (
     CONTROLLER_MUTATION_RATE,
     Client,
     Limit,

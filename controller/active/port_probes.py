@@ -13,9 +13,9 @@ from contextlib import contextmanager
 from controller.active.failure_detector import FailureDetector
 from klamm.common.clock import Clock
 from klamm.common.ids import Offset
-from klamm.common.metadata.image import BrokerImage
-from klamm.common.net import names
-from klamm.common.rpc.liveness import PROBE_PAUSES_MS, PROBE_TIMEOUT_MS
+from klamm.metadata.image import BrokerImage
+from klamm.net import names
+from klamm.rpc.liveness import PROBE_PAUSES_MS, PROBE_TIMEOUT_MS
 
 
 class PortProbes:

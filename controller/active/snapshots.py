@@ -28,15 +28,15 @@ from controller.plan.retention import (
 from controller.quorum.control_records import snapshot_pieces
 from controller.quorum.quorum import Quorum
 from klamm.common.clock import Clock
-from klamm.common.config.controller import ControllerConfig
 from klamm.common.errors import KlammError
 from klamm.common.ids import Offset, OffsetAndEpoch
-from klamm.common.log.disk_errors import NO_SPACE
-from klamm.common.log.records import CorruptBatchError
-from klamm.common.log.snapshot import CorruptSnapshotError, PartFile, format_name
-from klamm.common.metadata.snapshot_batches import last_timestamp_ms, read_first_batch
-from klamm.common.telemetry import metrics
-from klamm.common.telemetry.logs import RepeatedFailures, logger
+from klamm.config.controller import ControllerConfig
+from klamm.metadata.snapshot_batches import last_timestamp_ms, read_first_batch
+from klamm.storage.disk_errors import NO_SPACE
+from klamm.storage.records import CorruptBatchError
+from klamm.storage.snapshot import CorruptSnapshotError, PartFile, format_name
+from klamm.telemetry import metrics
+from klamm.telemetry.logs import RepeatedFailures, logger
 
 _log = logger(__name__)
 

@@ -16,8 +16,8 @@ from controller.raft.voters import Voter
 from klamm.common.clock import Clock
 from klamm.common.errors import KlammError
 from klamm.common.ids import NodeId
-from klamm.common.metadata.records import Endpoint
-from klamm.common.telemetry import logs
+from klamm.metadata.records import Endpoint
+from klamm.telemetry import logs
 
 _log = logs.logger("controller.active.voter_updater")
 

@@ -26,6 +26,6 @@
     producer_ids     allocates blocks of producer ids
     retention        when to write and delete snapshots
 
-Making a decision has no side effects. The metadata changes only when `klamm.common.metadata.delta`
+Making a decision has no side effects. The metadata changes only when `klamm.metadata.delta`
 applies the records. The time and random numbers are passed in as arguments.
 """

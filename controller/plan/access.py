@@ -13,7 +13,7 @@ from typing import NamedTuple
 from controller.plan.decision import Decision
 from controller.plan.view import View
 from klamm.common.errors import ApiError, ErrorCode
-from klamm.common.metadata.access import (
+from klamm.metadata.access import (
     CLUSTER,
     AccessControlEntry,
     AclFilter,
@@ -23,8 +23,8 @@ from klamm.common.metadata.access import (
     ScramUser,
     matches_filter,
 )
-from klamm.common.metadata.records import AccessControlEntryRecord, UserScramCredentialRecord
-from klamm.common.security.acls import Acls
+from klamm.metadata.records import AccessControlEntryRecord, UserScramCredentialRecord
+from klamm.security.acls import Acls
 
 STORED_ACLS_MAX = 50_000
 """Maximum number of stored ACLs. Every node indexes them all again whenever one changes."""

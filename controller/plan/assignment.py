@@ -11,7 +11,7 @@ from collections.abc import Collection
 from typing import NamedTuple
 
 from klamm.common.ids import NodeId
-from klamm.common.metadata.image import PartitionImage
+from klamm.metadata.image import PartitionImage
 
 Nodes = tuple[NodeId, ...]
 

@@ -10,7 +10,7 @@ See docs/decisions/073-compare-and-set.md.
 from controller.plan.view import View
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import Offset
-from klamm.common.metadata.records import TopicsAlteredRecord
+from klamm.metadata.records import TopicsAlteredRecord
 
 
 def check_in_log(if_unchanged_since: Offset, log_end_offset: Offset) -> None:

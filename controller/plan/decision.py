@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from typing import Generic, NamedTuple, TypeVar
 
-from klamm.common.metadata.records import MetadataRecord
+from klamm.metadata.records import MetadataRecord
 
 Result = TypeVar("Result")
 

@@ -46,7 +46,7 @@ from typing import NamedTuple
 from controller.plan import unclean_recovery
 from controller.plan.unclean_recovery import Brokers
 from klamm.common.ids import NO_NODE, NodeId
-from klamm.common.metadata.image import PartitionImage
+from klamm.metadata.image import PartitionImage
 
 MayLead = Callable[[NodeId], bool]
 

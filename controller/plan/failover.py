@@ -23,9 +23,9 @@ from controller.plan.partition_leaders import Changes, Update, active_brokers
 from controller.plan.unclean_recovery import is_trusted_last_leader
 from controller.plan.view import View
 from klamm.common.ids import NO_NODE, NodeId, TopicId
-from klamm.common.metadata.image import EMPTY, BrokerImage, PartitionImage
-from klamm.common.metadata.records import MetadataRecord
 from klamm.common.persistent_map import Map
+from klamm.metadata.image import EMPTY, BrokerImage, PartitionImage
+from klamm.metadata.records import MetadataRecord
 
 CHANGES_MAX = 2_500
 """Maximum number of partitions changed in one part of a failover, to keep each part short."""

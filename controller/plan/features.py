@@ -15,13 +15,13 @@ from controller.plan.view import View
 from klamm.common.data_format import FORMAT_KEY
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import NodeId
-from klamm.common.metadata.features import (
+from klamm.metadata.features import (
     ALWAYS_ON,
     METADATA_VERSION,
     Supported,
     lacking,
 )
-from klamm.common.metadata.records import FeatureLevelRecord
+from klamm.metadata.records import FeatureLevelRecord
 
 
 class UpgradeType(IntEnum):

@@ -17,8 +17,8 @@ from controller.plan.decision import Decision
 from controller.plan.view import View
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import NO_NODE, NodeId
-from klamm.common.metadata.image import PartitionImage
 from klamm.common.request_limits import PARTITIONS_MAX
+from klamm.metadata.image import PartitionImage
 
 MOVED_AT_ONCE_MAX = 1_000
 """Maximum number of leaders that `balance` moves in one decision. Kafka uses the same value."""

@@ -16,8 +16,8 @@ from controller.plan.topics import (
 from controller.plan.view import View
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import EPOCH_JUMP, NodeId, Offset
-from klamm.common.metadata.image import PartitionImage, TopicImage
-from klamm.common.metadata.records import MetadataRecord, PartitionRecord
+from klamm.metadata.image import PartitionImage, TopicImage
+from klamm.metadata.records import MetadataRecord, PartitionRecord
 
 COORDINATORS_TOPICS = {
     "__consumer_offsets": "groups would no longer find their offsets",

@@ -4,8 +4,8 @@ An index finds such names without looking at all topics. It is immutable like th
 and updated with the same deltas.
 """
 
-from klamm.common.metadata.delta import MetadataDelta
 from klamm.common.persistent_map import Map
+from klamm.metadata.delta import MetadataDelta
 
 Collisions = Map[str, str]
 """Topic names by collision key. Only names that contain '.' or '_' are included."""

@@ -10,8 +10,8 @@ from controller.plan.assignment import excluding
 from controller.plan.election import Election, Outcome, elect
 from controller.plan.unclean_recovery import Brokers
 from klamm.common.ids import NO_NODE, NodeId
-from klamm.common.metadata.image import EMPTY, PartitionImage
 from klamm.common.prose import listed
+from klamm.metadata.image import EMPTY, PartitionImage
 
 _NONE_IS_COMPLETE = "no replica is known to have all committed records"
 _IF_RUNNING = "If a broker is already running, check its log for why it is fenced"

@@ -25,11 +25,11 @@ from controller.plan.assignment import Assignment, excluding
 from controller.plan.election import Election, MayLead, Outcome, elect
 from controller.plan.unclean_recovery import Brokers
 from controller.plan.view import View
-from klamm.common.config.dynamic_keys import MIN_INSYNC, UNCLEAN_ELECTION
-from klamm.common.config.topic_keys import TOPIC_KEYS
 from klamm.common.ids import NO_NODE, NodeId, TopicId
-from klamm.common.metadata.image import PartitionImage, TopicImage
-from klamm.common.metadata.records import (
+from klamm.config.dynamic_keys import MIN_INSYNC, UNCLEAN_ELECTION
+from klamm.config.topic_keys import TOPIC_KEYS
+from klamm.metadata.image import PartitionImage, TopicImage
+from klamm.metadata.records import (
     NO_RECOVERY,
     PartitionChange,
     PartitionChangeRecord,

@@ -13,7 +13,7 @@ from controller.plan.decision import Decision
 from controller.plan.view import View
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import NodeId, Offset
-from klamm.common.metadata.records import ProducerIdsRecord
+from klamm.metadata.records import ProducerIdsRecord
 
 BLOCK_IDS = 1_000
 PRODUCER_ID_MAX = 2**63 - 1

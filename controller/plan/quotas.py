@@ -14,7 +14,7 @@ from typing import NamedTuple
 from controller.plan.decision import Decision
 from controller.plan.view import View
 from klamm.common.errors import ApiError, ErrorCode
-from klamm.common.metadata.quotas import (
+from klamm.metadata.quotas import (
     CLIENT_ID,
     CLIENT_QUOTAS,
     CONNECTION_CREATION_RATE,
@@ -25,7 +25,7 @@ from klamm.common.metadata.quotas import (
     PRODUCER_BYTE_RATE,
     USER,
 )
-from klamm.common.metadata.records import ClientQuotaRecord, MetadataRecord, QuotaEntity
+from klamm.metadata.records import ClientQuotaRecord, MetadataRecord, QuotaEntity
 
 _ROUNDING_ERROR = 1e-6
 """How far a quota may exceed a whole number and still count as whole, as in Kafka."""

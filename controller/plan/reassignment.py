@@ -18,8 +18,8 @@ from controller.plan.topics import check_replicas
 from controller.plan.view import View
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import NodeId, Offset
-from klamm.common.metadata.image import PartitionImage
 from klamm.common.request_limits import REPLICAS_MAX
+from klamm.metadata.image import PartitionImage
 
 
 class Reassignment(NamedTuple):

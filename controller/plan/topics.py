@@ -13,12 +13,13 @@ from controller.plan.decision import Charge, Decision, Draw, no_quota
 from controller.plan.partition_leaders import active_brokers
 from controller.plan.placement import UsableBroker
 from controller.plan.view import View
-from klamm.common.config.topic import violations
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import NO_NODE, NodeId, Offset, TopicId
-from klamm.common.metadata import topic_names
-from klamm.common.metadata.image import TopicImage
-from klamm.common.metadata.records import (
+from klamm.common.request_limits import PARTITIONS_MAX, TOTAL_REPLICAS_MAX
+from klamm.config.topic import violations
+from klamm.metadata import topic_names
+from klamm.metadata.image import TopicImage
+from klamm.metadata.records import (
     ConfigRecord,
     MetadataRecord,
     PartitionImage,
@@ -27,7 +28,6 @@ from klamm.common.metadata.records import (
     ResourceType,
     TopicRecord,
 )
-from klamm.common.request_limits import PARTITIONS_MAX, TOTAL_REPLICAS_MAX
 
 USE_DEFAULT = -1
 

@@ -26,9 +26,9 @@ from collections.abc import Callable, Collection, Iterable
 
 from controller.plan.assignment import excluding
 from klamm.common.ids import LOG_START, NO_EPOCH, NO_NODE, Epoch, NodeId, Offset
-from klamm.common.metadata.image import BrokerImage, PartitionImage
-from klamm.common.metadata.records import LogEnd, UncleanRecovery
 from klamm.common.persistent_map import Map
+from klamm.metadata.image import BrokerImage, PartitionImage
+from klamm.metadata.records import LogEnd, UncleanRecovery
 
 Brokers = Map[NodeId, BrokerImage]
 

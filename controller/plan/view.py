@@ -15,14 +15,14 @@ from typing import NamedTuple
 
 from controller.plan import name_collisions
 from klamm.common.ids import NodeId, Offset, OffsetAndEpoch
-from klamm.common.metadata.delta import MetadataDelta
-from klamm.common.metadata.image import EMPTY, BrokerImage, MetadataImage
-from klamm.common.metadata.records import (
+from klamm.common.persistent_map import Map
+from klamm.metadata.delta import MetadataDelta
+from klamm.metadata.image import EMPTY, BrokerImage, MetadataImage
+from klamm.metadata.records import (
     MetadataRecord,
     PartitionChangeRecord,
     UnregisterBrokerRecord,
 )
-from klamm.common.persistent_map import Map
 
 
 class View(NamedTuple):

@@ -55,7 +55,7 @@ from klamm.common.errors import (
 )
 from klamm.common.frozen import replace
 from klamm.common.ids import NO_NODE, Epoch, NodeId, Offset
-from klamm.common.telemetry import metrics
+from klamm.telemetry import metrics
 
 PROPOSALS_TIMED_MAX = 4_096
 """Maximum number of uncommitted proposals whose commit latency is being measured."""

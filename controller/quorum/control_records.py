@@ -12,16 +12,16 @@ from google.protobuf.message import DecodeError
 from controller.raft.effects import AppendControl, AppendVoters
 from controller.raft.messages import FetchedBatch
 from controller.raft.voters import REMOVED_MAX, ReplicaKey, Voter, VoterHistory, VoterSet
-from klamm.common.config.listeners import ENDPOINT_CHARACTERS_MAX, is_host
 from klamm.common.data_format import FORMAT
 from klamm.common.ids import NO_NODE, DirectoryId, Epoch, NodeId, Offset
-from klamm.common.log.record_batch import build_batch, iter_batches, read_records
-from klamm.common.log.records import ControlType, NewRecord, control_key, control_type
-from klamm.common.metadata.image import MetadataImage
-from klamm.common.metadata.records import Endpoint
-from klamm.common.metadata.snapshot_batches import image_batches
-from klamm.common.quorum.event_codec import loss_to_wire
-from klamm.common.quorum.events import ElectionCause, LossReason
+from klamm.config.listeners import ENDPOINT_CHARACTERS_MAX, is_host
+from klamm.metadata.image import MetadataImage
+from klamm.metadata.records import Endpoint
+from klamm.metadata.snapshot_batches import image_batches
+from klamm.quorum_status.event_codec import loss_to_wire
+from klamm.quorum_status.events import ElectionCause, LossReason
+from klamm.storage.record_batch import build_batch, iter_batches, read_records
+from klamm.storage.records import ControlType, NewRecord, control_key, control_type
 from klamm.v1 import records_pb2 as pb
 
 PORT_MAX = 65_535

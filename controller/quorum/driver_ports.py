@@ -17,8 +17,8 @@ from controller.raft.effects import (
 from controller.raft.events import Event
 from controller.raft.voters import VoterSet
 from klamm.common.ids import Offset, OffsetAndEpoch
-from klamm.common.log.files import Buffer
-from klamm.common.log.snapshot import CorruptSnapshotError
+from klamm.storage.files import Buffer
+from klamm.storage.snapshot import CorruptSnapshotError
 
 Flushed = Callable[[Offset | BaseException], None]
 """The callback for a finished fsync. It receives the offset up to which the log is now durable, or

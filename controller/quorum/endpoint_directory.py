@@ -10,7 +10,7 @@ from dataclasses import dataclass
 
 from controller.raft.voters import ReplicaKey
 from klamm.common.ids import NodeId
-from klamm.common.metadata.records import Endpoint
+from klamm.metadata.records import Endpoint
 
 ENDPOINTS_MAX = 64
 """Maximum number of remembered endpoints. The oldest is dropped first."""

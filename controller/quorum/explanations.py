@@ -1,6 +1,6 @@
 """Pure functions that work out why this controller has no leader or cannot vote.
 
-The user-facing text for each reason is in `klamm/common/quorum/wording.py`.
+The user-facing text for each reason is in `klamm/quorum_status/wording.py`.
 """
 
 from collections.abc import Sequence
@@ -8,9 +8,9 @@ from collections.abc import Sequence
 from controller.quorum.ports import Peer
 from controller.raft.state import RaftState
 from klamm.common.ids import LOG_START, NO_NODE, Epoch, NodeId
-from klamm.common.quorum.reasons import NoLeader, NoLeaderReason, NoVote, NoVoteReason
-from klamm.common.quorum.status import majority_of
-from klamm.common.quorum.wording import LOGS_LOST, NOT_BEGUN
+from klamm.quorum_status.reasons import NoLeader, NoLeaderReason, NoVote, NoVoteReason
+from klamm.quorum_status.status import majority_of
+from klamm.quorum_status.wording import LOGS_LOST, NOT_BEGUN
 
 
 def why_no_leader(

@@ -28,7 +28,7 @@ from controller.quorum.ports import PROPOSAL_BYTES_MAX, PROPOSAL_RECORDS_MAX
 from controller.raft.events import ProposalMade
 from klamm.common.errors import ApiError, ErrorCode, OverloadedError
 from klamm.common.ids import Epoch, Offset
-from klamm.common.log.records import NewRecord
+from klamm.storage.records import NewRecord
 
 GROUP_RECORDS_MAX = 10_000
 """Maximum number of records in a batch that combines several proposals."""

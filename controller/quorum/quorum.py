@@ -44,7 +44,6 @@ from controller.raft.snapshots import Creation, may_create
 from controller.raft.state import HeldSnapshot, restore
 from controller.raft.voters import ReplicaKey, VoterChange, VoterSet, voters_at
 from klamm.common.clock import Clock
-from klamm.common.config.listeners import format_address
 from klamm.common.errors import (
     ApiError,
     ErrorCode,
@@ -55,17 +54,18 @@ from klamm.common.errors import (
     UnreachableError,
 )
 from klamm.common.ids import NO_NODE, Epoch, NodeId, Offset, OffsetAndEpoch
-from klamm.common.log.epochs import EpochChain
-from klamm.common.log.files import Files
-from klamm.common.log.log import LogConfig
-from klamm.common.log.records import NewRecord
-from klamm.common.log.snapshot import SnapshotFiles
-from klamm.common.metadata.features import Supported
-from klamm.common.metadata.records import Endpoint
-from klamm.common.quorum import wording
-from klamm.common.quorum.reasons import NoLeader, NoVote
-from klamm.common.rpc.transport import Transport
-from klamm.common.telemetry import logs, metrics
+from klamm.config.listeners import format_address
+from klamm.metadata.features import Supported
+from klamm.metadata.records import Endpoint
+from klamm.quorum_status import wording
+from klamm.quorum_status.reasons import NoLeader, NoVote
+from klamm.rpc.transport import Transport
+from klamm.storage.epochs import EpochChain
+from klamm.storage.files import Files
+from klamm.storage.log import LogConfig
+from klamm.storage.records import NewRecord
+from klamm.storage.snapshot import SnapshotFiles
+from klamm.telemetry import logs, metrics
 from klamm.v1 import quorum_pb2 as pb
 from klamm.v1 import quorum_pb2_grpc as pb_grpc
 

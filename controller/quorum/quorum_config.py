@@ -7,10 +7,10 @@ from controller.quorum.disk.known_voters import HasPeers, IsVoter, peers_of, vot
 from controller.quorum.wire.addresses import FIRST_BOOTSTRAP
 from controller.raft.state import RaftConfig
 from controller.raft.voters import Voter, VoterSet
-from klamm.common.config.controller import ControllerConfig
 from klamm.common.ids import DirectoryId, NodeId
-from klamm.common.metadata.records import Endpoint
-from klamm.common.rpc.liveness import FOLLOWER_FETCH_WAIT_MS
+from klamm.config.controller import ControllerConfig
+from klamm.metadata.records import Endpoint
+from klamm.rpc.liveness import FOLLOWER_FETCH_WAIT_MS
 
 FETCH_BYTES_MAX = 1024 * 1024
 """Size limit for a response to a voter's fetch. The first batch is sent even if it is larger."""

@@ -1,9 +1,9 @@
 """Logs this controller's Raft events, and keeps the recent ones in memory for DescribeQuorum."""
 
 from klamm.common.clock import Clock
-from klamm.common.quorum.event_wording import describe_event
-from klamm.common.quorum.events import EventEntry, EventKind, RaftEvent
-from klamm.common.telemetry import logs
+from klamm.quorum_status.event_wording import describe_event
+from klamm.quorum_status.events import EventEntry, EventKind, RaftEvent
+from klamm.telemetry import logs
 
 _log = logs.logger("controller.quorum")
 

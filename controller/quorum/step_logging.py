@@ -5,8 +5,8 @@ from controller.raft.state import Download, Follower, RaftState, SavedState
 from klamm.common.clock import Clock
 from klamm.common.errors import CorruptLogError, NoSpaceError
 from klamm.common.ids import LOG_START, NO_NODE, OffsetAndEpoch
-from klamm.common.log.snapshot import CorruptSnapshotError
-from klamm.common.telemetry import logs, metrics
+from klamm.storage.snapshot import CorruptSnapshotError
+from klamm.telemetry import logs, metrics
 
 _log = logs.logger("controller.quorum")
 

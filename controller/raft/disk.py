@@ -24,7 +24,7 @@ from controller.raft.events import Moment
 from controller.raft.state import NEVER_MS, Follower, Leader, RaftState, Step
 from klamm.common.frozen import replace
 from klamm.common.ids import Offset
-from klamm.common.quorum.events import LossReason
+from klamm.quorum_status.events import LossReason
 
 DISK_FULL_MS = 3_000
 """How long a voter avoids running for election after finding its disk full."""

@@ -10,7 +10,7 @@ from enum import Enum
 from controller.raft.messages import FetchResponse, FetchSnapshotResponse, Request, Response
 from controller.raft.voters import ReplicaKey, VoterSet
 from klamm.common.ids import Epoch, NodeId, Offset, OffsetAndEpoch
-from klamm.common.quorum.events import ElectionCause
+from klamm.quorum_status.events import ElectionCause
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -15,7 +15,7 @@ from typing import assert_never
 
 from controller.raft.voters import VoterSet
 from klamm.common.ids import DirectoryId, Epoch, NodeId, Offset, OffsetAndEpoch
-from klamm.common.quorum.events import LossReason
+from klamm.quorum_status.events import LossReason
 
 
 class Refusal(IntEnum):

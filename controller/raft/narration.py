@@ -29,7 +29,7 @@ from controller.raft.messages import (
 )
 from controller.raft.state import Candidate, Leader, Prospective, RaftState, Resigned
 from klamm.common.ids import NO_EPOCH, NO_NODE, Epoch, NodeId
-from klamm.common.quorum.events import (
+from klamm.quorum_status.events import (
     ElectionCause,
     EventKind,
     LossReason,

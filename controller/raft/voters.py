@@ -24,7 +24,7 @@ from dataclasses import dataclass, replace
 from functools import cached_property
 
 from klamm.common.ids import DirectoryId, NodeId, Offset
-from klamm.common.metadata.records import Endpoint
+from klamm.metadata.records import Endpoint
 
 BOOTSTRAP = Offset(-1)
 """The placeholder offset of the configured voters in a `VoterHistory`, before all records."""

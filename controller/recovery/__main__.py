@@ -14,10 +14,10 @@ from controller.recovery.inspection import Survivor, inspect, locate, read_meta,
 from controller.recovery.new_quorum import begin_new_quorum, divergence
 from controller.recovery.restore import Restored, restore
 from klamm.common.clock import SystemClock
-from klamm.common.directory import DataDirectory, held
 from klamm.common.errors import KlammError, StartError
 from klamm.common.ids import format_uuid
-from klamm.common.log.files import SystemFiles
+from klamm.directory import DataDirectory, held
+from klamm.storage.files import SystemFiles
 
 RECORDS_SHOWN_MAX = 10
 """How many records to show from each log, starting where the logs diverge."""

@@ -17,18 +17,18 @@ from controller.quorum.disk.installs import voters_of
 from controller.quorum.disk.quorum_state import QUORUM_STATE, parse_state
 from controller.quorum.disk.startup_recovery import METADATA_LOG, check_data_format
 from controller.raft.voters import VoterSet
-from klamm.common.config import both_roles
-from klamm.common.directory import META_PROPERTIES, MetaProperties, parse_meta
 from klamm.common.errors import StartError
 from klamm.common.ids import Epoch, Offset, format_uuid
-from klamm.common.log.checkpoint import CorruptCheckpointError, read_whole
-from klamm.common.log.damaged_batch import whole_batch_in
-from klamm.common.log.files import Files
-from klamm.common.log.lost_sectors import was_not_written
-from klamm.common.log.record_batch import iter_batches, read_records
-from klamm.common.log.records import ControlType, CorruptBatchError, control_type
-from klamm.common.log.snapshot import CorruptSnapshotError, SnapshotFiles
-from klamm.common.log.verify import find_damage
+from klamm.config import both_roles
+from klamm.directory import META_PROPERTIES, MetaProperties, parse_meta
+from klamm.storage.checkpoint import CorruptCheckpointError, read_whole
+from klamm.storage.damaged_batch import whole_batch_in
+from klamm.storage.files import Files
+from klamm.storage.lost_sectors import was_not_written
+from klamm.storage.record_batch import iter_batches, read_records
+from klamm.storage.records import ControlType, CorruptBatchError, control_type
+from klamm.storage.snapshot import CorruptSnapshotError, SnapshotFiles
+from klamm.storage.verify import find_damage
 from klamm.v1 import records_pb2 as pb
 
 UUID_BYTES = 16
@@ -231,7 +231,7 @@ class _Inspection:
         return tuple(found)
 
     def _is_torn(self, data: bytes, position: int, expected: Offset) -> bool:
-        """Whether the damage is a torn tail, by the rules of `klamm/common/log/recovery.py`."""
+        """Whether the damage is a torn tail, by the rules of `klamm/storage/recovery.py`."""
         next_batch = whole_batch_in(data[position:], expected)
         if next_batch is None:
             return True

@@ -23,13 +23,13 @@ from controller.recovery.epoch_bump import bump_epochs
 from klamm.common.clock import Clock
 from klamm.common.errors import KlammError, StartError, StorageError, UnknownRecordError
 from klamm.common.ids import NO_NODE, Offset, format_uuid, random_uuid
-from klamm.common.log.checkpoint import write_atomically
-from klamm.common.log.files import Files
-from klamm.common.log.log import LogConfig
-from klamm.common.log.record_batch import iter_batches
-from klamm.common.log.records import CorruptBatchError
-from klamm.common.log.snapshot import CorruptSnapshotError, PartFile
-from klamm.common.metadata.loader import MetadataLoader
+from klamm.metadata.loader import MetadataLoader
+from klamm.storage.checkpoint import write_atomically
+from klamm.storage.files import Files
+from klamm.storage.log import LogConfig
+from klamm.storage.record_batch import iter_batches
+from klamm.storage.records import CorruptBatchError
+from klamm.storage.snapshot import CorruptSnapshotError, PartFile
 
 READ_BYTES_MAX = 4 * 1024 * 1024
 """How much of the log is read at a time."""

@@ -30,6 +30,6 @@
     readiness           reports which services are ready (grpc.health.v1)
     gauges              metrics
 
-A failed call returns a google.rpc.Status (`klamm/common/rpc/status.py`). Errors that concern only
+A failed call returns a google.rpc.Status (`klamm/rpc/status.py`). Errors that concern only
 one item of a request, such as a topic, are Kafka error codes in that item's result.
 """

@@ -20,7 +20,7 @@ from controller.server.freshness import Freshness
 from klamm.common.clock import Clock
 from klamm.common.errors import OverloadedError
 from klamm.common.ids import Offset
-from klamm.common.rpc.status import BadRequestError
+from klamm.rpc.status import BadRequestError
 from klamm.v1 import metadata_pb2 as pb
 from klamm.v1 import records_pb2
 

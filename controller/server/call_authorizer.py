@@ -26,19 +26,19 @@ from controller.server.interceptor import Permit, user_agent
 from controller.server.startup_acls import StartupAcls
 from controller.server.voter_rights import VoterRights
 from klamm.common.clock import Clock
-from klamm.common.config.listeners import normal_address
 from klamm.common.errors import ApiError, ErrorCode, UnreachableError
 from klamm.common.ids import NodeId, TopicId, format_uuid
-from klamm.common.metadata.access import CLUSTER, AclOperation, AclResourceType
-from klamm.common.metadata.image import MetadataImage
 from klamm.common.request_limits import RESOURCES_MAX, TOPICS_MAX
-from klamm.common.rpc.channel import BROKER_AGENT, broker_agent
-from klamm.common.rpc.status import BadRequestError
-from klamm.common.security.acls import ANYTHING, Acls, Authorizer, Requester
-from klamm.common.security.principals import ANONYMOUS, PrincipalRules
-from klamm.common.security.tokens import TokenError, TokenVerifier, bearer
-from klamm.common.telemetry.logs import logger
 from klamm.common.turns import Turns
+from klamm.config.listeners import normal_address
+from klamm.metadata.access import CLUSTER, AclOperation, AclResourceType
+from klamm.metadata.image import MetadataImage
+from klamm.rpc.channel import BROKER_AGENT, broker_agent
+from klamm.rpc.status import BadRequestError
+from klamm.security.acls import ANYTHING, Acls, Authorizer, Requester
+from klamm.security.principals import ANONYMOUS, PrincipalRules
+from klamm.security.tokens import TokenError, TokenVerifier, bearer
+from klamm.telemetry.logs import logger
 from klamm.v1 import admin_pb2 as admin
 from klamm.v1 import metadata_pb2 as metadata
 from klamm.v1 import records_pb2

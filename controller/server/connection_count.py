@@ -10,8 +10,8 @@ import socket
 from collections import Counter
 from contextlib import suppress
 
-from klamm.common.config.listeners import normal_address
-from klamm.common.telemetry.logs import logger
+from klamm.config.listeners import normal_address
+from klamm.telemetry.logs import logger
 
 _log = logger(__name__)
 

@@ -16,7 +16,7 @@ from controller.server.error_responder import ErrorResponder
 from controller.server.freshness import Freshness
 from klamm.common.errors import KlammError
 from klamm.common.ids import NodeId, Offset
-from klamm.common.metadata.strays import is_foreign
+from klamm.metadata.strays import is_foreign
 from klamm.v1 import controller_pb2 as pb
 from klamm.v1.controller_pb2_grpc import ControllerServiceServicer
 from klamm.v1.metadata_pb2 import Consistency

@@ -27,10 +27,10 @@ from typing import Any
 from controller.active.decisions import DecisionLog
 from controller.quorum.quorum import CONFIRM_MS, Quorum
 from controller.server.freshness import Freshness, check_consistency, no_metadata
-from klamm.common.config.security import AuthorizerConfig
 from klamm.common.ids import Offset
-from klamm.common.metadata.image import MetadataImage
-from klamm.common.security.acls import Acls, Authorizer
+from klamm.config.security import AuthorizerConfig
+from klamm.metadata.image import MetadataImage
+from klamm.security.acls import Acls, Authorizer
 from klamm.v1 import metadata_pb2 as pb
 
 _WITHOUT_LEADER = (

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, NoReturn
 from controller.quorum.quorum import Quorum
 from klamm.common.errors import KlammError, NotControllerError
 from klamm.common.ids import NO_NODE
-from klamm.common.rpc import status
+from klamm.rpc import status
 
 if TYPE_CHECKING:
     import grpc.aio

@@ -10,10 +10,10 @@ from controller.active.snapshots import Snapshots
 from controller.quorum.quorum import Quorum
 from klamm.common.errors import StorageError
 from klamm.common.ids import NO_NODE
-from klamm.common.metadata.features import METADATA_VERSION
-from klamm.common.metadata.image import MetadataImage
-from klamm.common.quorum.periodic_task import PeriodicTask
-from klamm.common.telemetry import metrics
+from klamm.metadata.features import METADATA_VERSION
+from klamm.metadata.image import MetadataImage
+from klamm.quorum_status.periodic_task import PeriodicTask
+from klamm.telemetry import metrics
 
 OF_CLUSTER = (
     metrics.CONTROLLER_BROKERS,

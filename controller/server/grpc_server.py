@@ -12,10 +12,10 @@ import grpc.aio
 
 from controller.server.interceptor import CallInterceptor
 from controller.server.standard_services import HEALTH, Health, reflection_handlers
-from klamm.common.config.listeners import format_address
 from klamm.common.errors import StartError
-from klamm.common.net import descriptors
-from klamm.common.rpc.channel import CONNECTIONS_MAX, SERVER_OPTIONS, Options
+from klamm.config.listeners import format_address
+from klamm.net import descriptors
+from klamm.rpc.channel import CONNECTIONS_MAX, SERVER_OPTIONS, Options
 
 STOP_GRACE_MS = 500
 """How long running calls may continue when the server stops."""
@@ -39,7 +39,7 @@ class GrpcServer:
         """Bind the port immediately, so that a conflict is detected before anything else starts.
 
         grpcio does not report why binding failed, and it succeeds if just one of a host name's
-        addresses works. For a user-configured address, call `klamm.common.net.listening.check`
+        addresses works. For a user-configured address, call `klamm.net.listening.check`
         first.
 
         Args:

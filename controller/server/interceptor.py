@@ -25,7 +25,7 @@ from google.protobuf.message import DecodeError
 
 from controller.active import caller_rights
 from klamm.common.errors import ApiError, ErrorCode, KlammError, UnreachableError, WrongClusterError
-from klamm.common.rpc.status import BadRequestError, abort
+from klamm.rpc.status import BadRequestError, abort
 
 if TYPE_CHECKING:
     Handler = grpc.RpcMethodHandler[Any, Any]
@@ -206,7 +206,7 @@ class _Stream:
 
 
 async def _run(handled: Awaitable[Any]) -> Any:
-    """Await a handler. A MemoryError stops the whole process (klamm/common/node.py)."""
+    """Await a handler. A MemoryError stops the whole process (klamm/node.py)."""
     try:
         return await handled
     except MemoryError as error:

@@ -4,10 +4,10 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from controller.server.responses import RESPONSE_BYTES_MAX
-from klamm.common.config.dynamic_keys import shown
-from klamm.common.metadata.codec import to_proto
-from klamm.common.metadata.image import MetadataImage
-from klamm.common.metadata.records import (
+from klamm.config.dynamic_keys import shown
+from klamm.metadata.codec import to_proto
+from klamm.metadata.image import MetadataImage
+from klamm.metadata.records import (
     AccessControlEntryRecord,
     ClientQuotaRecord,
     ConfigRecord,

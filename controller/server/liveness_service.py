@@ -1,7 +1,7 @@
 """LivenessService: nodes connect to a port where the controller sends frequent pings.
 
 gRPC's ping settings apply to a whole server, so this port needs a separate server. See
-`klamm/common/rpc/liveness.py`.
+`klamm/rpc/liveness.py`.
 """
 
 import asyncio

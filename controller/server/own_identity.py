@@ -14,11 +14,11 @@ from controller.quorum.quorum import Quorum
 from klamm.common.errors import KlammError, UnreachableError
 from klamm.common.identity import HEADER, Identity, IdentityMismatchError
 from klamm.common.ids import LOG_START, Offset, format_uuid
-from klamm.common.log.record_batch import iter_batches, read_records
-from klamm.common.metadata.codec import decode
-from klamm.common.metadata.records import ClusterUidRecord
-from klamm.common.rpc.status import BadRequestError
 from klamm.common.turns import Turns
+from klamm.metadata.codec import decode
+from klamm.metadata.records import ClusterUidRecord
+from klamm.rpc.status import BadRequestError
+from klamm.storage.record_batch import iter_batches, read_records
 
 if TYPE_CHECKING:
     import grpc.aio

@@ -16,8 +16,8 @@ from controller.server.freshness import Freshness, check_consistency
 from controller.server.own_identity import OwnIdentity, check_issuer
 from klamm.common.identity import Identity
 from klamm.common.ids import Offset
-from klamm.common.metadata.image import MetadataImage
-from klamm.common.rpc.status import BadRequestError
+from klamm.metadata.image import MetadataImage
+from klamm.rpc.status import BadRequestError
 from klamm.v1 import metadata_pb2 as pb
 
 TOKEN_CHARACTERS_MAX = 512 * 1024

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from controller.plan.partition_leaders import rules_of
 from controller.plan.view import View
 from klamm.common.ids import NO_NODE, NodeId
-from klamm.common.metadata.image import MetadataImage
+from klamm.metadata.image import MetadataImage
 
 
 @dataclass(slots=True)

@@ -12,15 +12,15 @@ import asyncio
 from controller.quorum.quorum import Quorum
 from klamm.common.errors import UnreachableError
 from klamm.common.ids import Epoch, Offset, OffsetAndEpoch
-from klamm.common.log.record_batch import iter_batches, read_records, verify_checksum
-from klamm.common.log.records import CorruptBatchError
-from klamm.common.log.snapshot import CorruptSnapshotError, SnapshotFiles
-from klamm.common.metadata.codec import cause_of, replay_record
-from klamm.common.metadata.delta import MetadataDelta
-from klamm.common.metadata.image import EMPTY, MetadataImage
-from klamm.common.metadata.loader import MetadataLoader
-from klamm.common.metadata.snapshot_batches import SnapshotReader
-from klamm.common.rpc.status import CompactedError
+from klamm.metadata.codec import cause_of, replay_record
+from klamm.metadata.delta import MetadataDelta
+from klamm.metadata.image import EMPTY, MetadataImage
+from klamm.metadata.loader import MetadataLoader
+from klamm.metadata.snapshot_batches import SnapshotReader
+from klamm.rpc.status import CompactedError
+from klamm.storage.record_batch import iter_batches, read_records, verify_checksum
+from klamm.storage.records import CorruptBatchError
+from klamm.storage.snapshot import CorruptSnapshotError, SnapshotFiles
 
 PIECE_BYTES = 256 * 1024
 """How much of the log or a snapshot is read and replayed at a time."""

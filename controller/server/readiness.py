@@ -17,8 +17,8 @@ from controller.quorum.quorum import Quorum
 from controller.server.grpc_server import GrpcServer
 from klamm.common.ids import NO_NODE
 from klamm.common.not_ready import Awaited, NotReady
-from klamm.common.quorum.reasons import NoVote, NoVoteReason
-from klamm.common.telemetry.logs import logger
+from klamm.quorum_status.reasons import NoVote, NoVoteReason
+from klamm.telemetry.logs import logger
 
 _log = logger(__name__)
 

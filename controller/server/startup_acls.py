@@ -14,14 +14,14 @@ from contextlib import suppress
 
 from controller.active.decisions import DecisionLog
 from controller.quorum.quorum import Quorum
-from klamm.common.config.security import AuthorizerConfig
 from klamm.common.errors import UnreachableError
 from klamm.common.ids import NO_EPOCH, Epoch, Offset, OffsetAndEpoch
-from klamm.common.log.record_batch import iter_batches, read_records
-from klamm.common.metadata.codec import decode
-from klamm.common.metadata.records import AccessControlEntryRecord
-from klamm.common.security.acls import Authorizer
 from klamm.common.turns import Turns
+from klamm.config.security import AuthorizerConfig
+from klamm.metadata.codec import decode
+from klamm.metadata.records import AccessControlEntryRecord
+from klamm.security.acls import Authorizer
+from klamm.storage.record_batch import iter_batches, read_records
 from klamm.v1 import records_pb2 as pb
 
 READ_BYTES = 32 * 1024

@@ -7,13 +7,13 @@ fetch stream. See docs/decisions/065-rights-of-the-quorum.md.
 from collections.abc import Callable
 
 from controller.quorum.quorum import Quorum
-from klamm.common.config.listeners import normal_address
-from klamm.common.config.security import AuthorizerConfig
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import NodeId
-from klamm.common.metadata.access import AclOperation, AclResourceType
 from klamm.common.persistent_map import Map
-from klamm.common.security.acls import Acls, Authorizer, Requester
+from klamm.config.listeners import normal_address
+from klamm.config.security import AuthorizerConfig
+from klamm.metadata.access import AclOperation, AclResourceType
+from klamm.security.acls import Acls, Authorizer, Requester
 
 
 class VoterRights:

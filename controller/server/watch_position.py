@@ -16,7 +16,7 @@ from typing import NamedTuple
 from controller.server.own_identity import check_issuer
 from klamm.common.identity import Identity
 from klamm.common.ids import Offset
-from klamm.common.rpc.status import BadRequestError
+from klamm.rpc.status import BadRequestError
 
 _TOKEN_BODY = re.compile(
     r"(?P<cluster_id>.*):(?P<cluster_uid>[\w-]*):(?P<offset>\d{1,18}):(?P<phase>[012])"

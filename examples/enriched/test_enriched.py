@@ -3,7 +3,7 @@ from contextlib import suppress
 
 from enriched import CUSTOMERS, ENRICHED, ORDERS, main
 
-from klamm.testing import Cluster
+from klamm_tools.testing import Cluster
 
 
 async def serve(kafka: Cluster, count: int) -> list[str]:

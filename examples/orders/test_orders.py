@@ -2,7 +2,7 @@ import pytest
 from fastapi.testclient import TestClient
 from orders import TOPIC, create_app
 
-from klamm.testing import Cluster
+from klamm_tools.testing import Cluster
 
 COUNT = 30
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from payments import DONE, DUE
 
-from klamm.testing import Cluster
+from klamm_tools.testing import Cluster
 
 COUNT = 100
 SERVICE = Path(__file__).with_name("payments.py")

@@ -28,14 +28,14 @@ from controller.raft.state import RaftConfig
 from controller.raft.voters import Voter, VoterSet
 from controller.server.grpc_server import GrpcServer
 from klamm.common.clock import SystemClock
-from klamm.common.directory import DataDirectory
 from klamm.common.errors import ApiError, KlammError, NotControllerError, StartError
 from klamm.common.ids import NO_NODE, Epoch, NodeId, Offset, OffsetAndEpoch
-from klamm.common.log.files import SystemFiles
-from klamm.common.log.record_batch import iter_batches, read_records
-from klamm.common.log.records import NewRecord
-from klamm.common.metadata.records import Endpoint
-from klamm.common.telemetry import logs
+from klamm.directory import DataDirectory
+from klamm.metadata.records import Endpoint
+from klamm.storage.files import SystemFiles
+from klamm.storage.record_batch import iter_batches, read_records
+from klamm.storage.records import NewRecord
+from klamm.telemetry import logs
 
 NODES = (NodeId(1), NodeId(2), NodeId(3))
 HOST = "127.0.0.1"

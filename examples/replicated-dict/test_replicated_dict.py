@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from klamm.local_cluster.processes.ports import PortLocks, choose_ports
+from klamm_tools.local_cluster.processes.ports import PortLocks, choose_ports
 from tests.deadline import DEADLINE_S, until
 
 pytestmark = pytest.mark.process

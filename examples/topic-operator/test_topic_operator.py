@@ -11,8 +11,8 @@ import pytest
 from topic_operator import Operator
 
 from klamm.client import CommitUnknownError, ControllerClient, ErrorCode, connect
-from klamm.testing import AsyncCluster
 from klamm.v1.metadata_pb2 import DescribeTopicsRequest
+from klamm_tools.testing import AsyncCluster
 from tests.deadline import wait_until
 
 pytestmark = pytest.mark.process

@@ -311,7 +311,7 @@ class CommitUnknownError(IndefiniteError):
 
 class StorageError(KlammError):
     """A file cannot be used. Only the subclasses are raised: they say why, and whether the change
-    may have happened. `klamm.common.log.disk_errors` chooses the subclass for an OSError."""
+    may have happened. `klamm.storage.disk_errors` chooses the subclass for an OSError."""
 
 
 class StorageFailedError(StorageError, IndefiniteError):

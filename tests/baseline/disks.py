@@ -26,8 +26,8 @@ from pathlib import Path
 
 from confluent_kafka import AcknowledgeType, Consumer, Producer, ShareConsumer, TopicPartition
 
-from klamm.local_cluster.processes.cluster import LocalCluster
-from klamm.local_cluster.processes.layout import NodeLayout
+from klamm_tools.local_cluster.processes.cluster import LocalCluster
+from klamm_tools.local_cluster.processes.layout import NodeLayout
 from tests.baseline import shifted_clock
 from tests.baseline.source import GOLDEN, ROOT, data_directory, format_with, with_source
 from tests.deadline import PROCESSES_S, until

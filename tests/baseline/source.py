@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from klamm.local_cluster.processes.cluster import LocalCluster
-from klamm.local_cluster.processes.environment import node_environment
+from klamm_tools.local_cluster.processes.cluster import LocalCluster
+from klamm_tools.local_cluster.processes.environment import node_environment
 from tests.deadline import PROCESSES_S
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -19,8 +19,8 @@ COMMIT_FILE = GOLDEN / "commit"
 PROTOS_FILE = GOLDEN / "protos.binpb"
 
 BUF = Path(sys.executable).with_name("buf")
-NODES = ("klamm", "controller", "broker")
-"""The directories that a node needs."""
+NODES = ("klamm", "klamm_tools", "controller", "broker")
+"""The directories that are needed to format and run a node."""
 
 NO_HISTORY = "git does not have the baseline commit; in a shallow clone, run git fetch --unshallow"
 
@@ -69,7 +69,7 @@ def with_source(source: Path, command: Sequence[str]) -> tuple[str, ...]:
 
 def format_with(source: Path, cluster: LocalCluster) -> None:
     """Format the data directories of a new cluster again, with the `kafka-storage` of `source`."""
-    script = "import sys; from klamm.kafka_cli.storage import main; sys.exit(main())"
+    script = "import sys; from klamm_tools.kafka_cli.storage import main; sys.exit(main())"
     layout = cluster.layout
     for node in layout.nodes:
         shutil.rmtree(data_directory(cluster, node.name), ignore_errors=True)

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from venv import EnvBuilder
 
-from klamm.testing import Cluster
+from klamm_tools.testing import Cluster
 
 WORK = Path("build/client-suites").resolve()
 

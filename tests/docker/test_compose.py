@@ -89,7 +89,16 @@ def test_commands_on_the_host_and_in_a_container(cluster: None) -> None:
     for at in (("--bootstrap-server", ON_THE_HOST), ("--controller", controllers)):
         for words in (("create", "-p", "2"), ("delete",)):
             done = subprocess.run(
-                [sys.executable, "-m", "klamm.cli", "topics", words[0], "far", *words[1:], *at],
+                [
+                    sys.executable,
+                    "-m",
+                    "klamm_tools.cli",
+                    "topics",
+                    words[0],
+                    "far",
+                    *words[1:],
+                    *at,
+                ],
                 capture_output=True,
                 text=True,
                 timeout=30,

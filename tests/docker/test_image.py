@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import pkcs12
 
-from klamm.local_cluster.processes.certificate_authority import Authority
+from klamm_tools.local_cluster.processes.certificate_authority import Authority
 from tests.deadline import DEADLINE_S, until
 from tests.docker.engine import ROOT, docker, reserving, wait_until_healthy
 

@@ -14,7 +14,7 @@ def main() -> None:
     import atheris
 
     name = sys.argv.pop(1)
-    with atheris.instrument_imports(include=["klamm", "controller", "broker"]):
+    with atheris.instrument_imports(include=["klamm", "klamm_tools", "controller", "broker"]):
         from tests.fuzz.engine import attempt
         from tests.fuzz.targets import TARGETS
     target = TARGETS[name]

@@ -9,15 +9,15 @@ from google.protobuf.descriptor import FieldDescriptor as Field
 from google.protobuf.message import Message
 
 from klamm.common.ids import Epoch, Offset
-from klamm.common.log.compression import Compression
-from klamm.common.log.record_batch import (
+from klamm.storage.compression import Compression
+from klamm.storage.record_batch import (
     HEADER_BYTES,
     LENGTH_END,
     BatchHeader,
     build_batch,
     read_header,
 )
-from klamm.common.log.records import ControlType, CorruptBatchError, NewRecord, control_key
+from klamm.storage.records import ControlType, CorruptBatchError, NewRecord, control_key
 
 REPEATED_MAX = 4
 DEPTH_MAX = 4

@@ -8,18 +8,18 @@ A decoded message must be the same after encoding and decoding it again.
 from random import Random
 from typing import Any
 
-from klamm.common.protocol.codec import (
+from klamm.protocol.codec import (
     REQUEST,
     decode_request,
     decode_response,
     encode_request,
     encode_response,
 )
-from klamm.common.protocol.errors import MalformedFrameError
-from klamm.common.protocol.header import read_request_header
+from klamm.protocol.errors import MalformedFrameError
+from klamm.protocol.header import read_request_header
 from tests.fuzz.mutation import mutate
 from tests.fuzz.target import Target
-from tests.unit.klamm.common.protocol.random_messages import EVERY_MESSAGE, random_message
+from tests.unit.klamm.protocol.random_messages import EVERY_MESSAGE, random_message
 
 
 def encode(api_key: int, version: int, direction: str, message: object) -> bytes:

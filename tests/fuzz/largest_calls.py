@@ -11,18 +11,18 @@ from typing import Any, NamedTuple
 
 from controller.plan import access
 from klamm.common.ids import NodeId
-from klamm.common.metadata import features
-from klamm.common.metadata.access import (
+from klamm.common.request_limits import REPLICAS_MAX
+from klamm.metadata import features
+from klamm.metadata.access import (
     CLUSTER,
     AclOperation,
     AclResourceType,
     PatternType,
     Permission,
 )
-from klamm.common.metadata.image import MetadataImage
-from klamm.common.metadata.records import ResourceType
-from klamm.common.request_limits import REPLICAS_MAX
-from klamm.common.rpc.channel import REQUEST_BYTES_MAX
+from klamm.metadata.image import MetadataImage
+from klamm.metadata.records import ResourceType
+from klamm.rpc.channel import REQUEST_BYTES_MAX
 from klamm.v1 import admin_pb2 as admin
 from tests.fuzz.controller_requests import CALLS, encode
 from tests.fuzz.whole_controller import CLUSTER_ID, HOST, WholeController

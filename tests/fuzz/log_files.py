@@ -11,19 +11,19 @@ from typing import Any
 from controller.quorum.disk.known_voters import latest_voters
 from klamm.common.errors import ApiError, StorageError
 from klamm.common.ids import NO_EPOCH, Epoch, Offset
-from klamm.common.log.checkpoint import CLEAN_SHUTDOWN
-from klamm.common.log.epoch_checkpoint import LEADER_EPOCH_CHECKPOINT
-from klamm.common.log.index import CorruptIndexError, OffsetIndex, TimeIndex
-from klamm.common.log.log import Log, LogConfig
-from klamm.common.log.log_config import OnCorruption
-from klamm.common.log.lost_sectors import SECTOR_BYTES
-from klamm.common.log.record_batch import build_batch, iter_batches
-from klamm.common.log.records import CorruptBatchError, NewRecord
-from klamm.common.log.timestamp_lookup import UnreadableRecordsError
+from klamm.storage.checkpoint import CLEAN_SHUTDOWN
+from klamm.storage.epoch_checkpoint import LEADER_EPOCH_CHECKPOINT
+from klamm.storage.index import CorruptIndexError, OffsetIndex, TimeIndex
+from klamm.storage.log import Log, LogConfig
+from klamm.storage.log_config import OnCorruption
+from klamm.storage.lost_sectors import SECTOR_BYTES
+from klamm.storage.record_batch import build_batch, iter_batches
+from klamm.storage.records import CorruptBatchError, NewRecord
+from klamm.storage.timestamp_lookup import UnreadableRecordsError
 from tests.fuzz.growth import random_batch, with_checksums
 from tests.fuzz.target import Choice, Target
 from tests.sim.disk import SimFiles
-from tests.unit.klamm.common.log.logs import (
+from tests.unit.klamm.storage.logs import (
     DIRECTORY,
     NOW_MS,
     SMALL,

@@ -9,13 +9,11 @@ from uuid import UUID
 
 from klamm.common.errors import UnknownRecordError
 from klamm.common.ids import Epoch, NodeId, Offset, OffsetAndEpoch, TopicId
-from klamm.common.log.record_batch import build_batch
-from klamm.common.log.records import CorruptBatchError, NewRecord, Record
-from klamm.common.metadata.codec import decode, encode, to_proto
-from klamm.common.metadata.delta import replay
-from klamm.common.metadata.image import EMPTY
-from klamm.common.metadata.loader import MetadataLoader
-from klamm.common.metadata.records import (
+from klamm.metadata.codec import decode, encode, to_proto
+from klamm.metadata.delta import replay
+from klamm.metadata.image import EMPTY
+from klamm.metadata.loader import MetadataLoader
+from klamm.metadata.records import (
     Cause,
     MetadataRecord,
     PartitionImage,
@@ -23,6 +21,8 @@ from klamm.common.metadata.records import (
     RegisterBrokerRecord,
     TopicRecord,
 )
+from klamm.storage.record_batch import build_batch
+from klamm.storage.records import CorruptBatchError, NewRecord, Record
 from klamm.v1 import records_pb2 as pb
 from tests.fuzz.growth import random_message
 from tests.fuzz.target import Choice, Target

@@ -8,7 +8,7 @@ import math
 import sys
 from collections.abc import Callable, Mapping
 
-from klamm.common.config.keys import ConfigKey, Kind
+from klamm.config.keys import ConfigKey, Kind
 
 QUOTAS = (0.0, 5e-324, 1e-9, 1.0, 2.0**31 - 1, 2.0**62, sys.float_info.max, math.inf, math.nan)
 

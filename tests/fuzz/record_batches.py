@@ -9,8 +9,8 @@ from random import Random
 
 from controller.quorum.control_records import describe_batches
 from klamm.common.ids import Epoch, Offset
-from klamm.common.log.compression import Compression
-from klamm.common.log.record_batch import (
+from klamm.storage.compression import Compression
+from klamm.storage.record_batch import (
     NO_PRODUCER_ID,
     BatchHeader,
     assign_offsets,
@@ -20,7 +20,7 @@ from klamm.common.log.record_batch import (
     read_records,
     verify_checksum,
 )
-from klamm.common.log.records import CorruptBatchError, NewRecord, Record
+from klamm.storage.records import CorruptBatchError, NewRecord, Record
 from tests.fuzz.growth import random_batches, with_checksums
 from tests.fuzz.target import Choice, Target
 

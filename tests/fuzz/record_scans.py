@@ -11,14 +11,14 @@ from random import Random
 from typing import TypeVar
 
 from klamm.common.ids import Offset
-from klamm.common.log.records import (
+from klamm.storage.records import (
     INT64_MAX,
     CorruptBatchError,
     Record,
     iter_records,
     with_timestamp_delta,
 )
-from klamm.common.log.spans import scan_records
+from klamm.storage.spans import scan_records
 from tests.fuzz.target import Choice, Target
 
 BASE_OFFSET = Offset(1_000)

@@ -8,10 +8,10 @@ from random import Random
 from unittest.mock import patch
 
 from broker.listener.authentication import Authentication, AuthenticationError, Authenticator
-from klamm.common.config.security import ListenerSecurity, SaslConfig
-from klamm.common.metadata.access import ScramMechanism
-from klamm.common.security import scram
-from klamm.common.security.tokens import TokenError, token_of
+from klamm.config.security import ListenerSecurity, SaslConfig
+from klamm.metadata.access import ScramMechanism
+from klamm.security import scram
+from klamm.security.tokens import TokenError, token_of
 from tests.clock import FakeClock
 from tests.fuzz.target import Choice, Target
 

@@ -20,7 +20,6 @@ from controller.quorum.disk.bounds import Bounds
 from controller.quorum.disk.quorum_state import format_state, parse_state
 from controller.raft.state import SavedState
 from controller.raft.voters import ReplicaKey
-from klamm.common.directory import META_PROPERTIES, MetaProperties, parse_meta
 from klamm.common.errors import StartError
 from klamm.common.ids import (
     NO_EPOCH,
@@ -31,14 +30,15 @@ from klamm.common.ids import (
     OffsetAndEpoch,
     TopicPartition,
 )
-from klamm.common.log import epoch_checkpoint
-from klamm.common.log.checkpoint import (
+from klamm.directory import META_PROPERTIES, MetaProperties, parse_meta
+from klamm.storage import epoch_checkpoint
+from klamm.storage.checkpoint import (
     REPLICATION_OFFSET_CHECKPOINT,
     CorruptCheckpointError,
     read_offsets,
     write_offsets,
 )
-from klamm.common.log.epochs import NOTHING_BEFORE, EpochChain
+from klamm.storage.epochs import NOTHING_BEFORE, EpochChain
 from tests.fuzz.target import Choice, Target
 from tests.sim.disk import SimFiles
 

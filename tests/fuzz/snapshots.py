@@ -14,12 +14,12 @@ from controller.quorum.disk.installs import voters_of
 from klamm.common.data_format import FormatError
 from klamm.common.errors import UnknownRecordError
 from klamm.common.ids import Epoch, Offset, OffsetAndEpoch
-from klamm.common.log.record_batch import build_batch, iter_batches
-from klamm.common.log.records import CorruptBatchError, NewRecord
-from klamm.common.log.snapshot import CorruptSnapshotError, SnapshotFiles, format_name, parse_name
-from klamm.common.metadata.backup import read
-from klamm.common.metadata.image import MetadataImage
-from klamm.common.metadata.snapshot_batches import SnapshotReader, image_batches, last_timestamp_ms
+from klamm.metadata.backup import read
+from klamm.metadata.image import MetadataImage
+from klamm.metadata.snapshot_batches import SnapshotReader, image_batches, last_timestamp_ms
+from klamm.storage.record_batch import build_batch, iter_batches
+from klamm.storage.records import CorruptBatchError, NewRecord
+from klamm.storage.snapshot import CorruptSnapshotError, SnapshotFiles, format_name, parse_name
 from klamm.v1.records_pb2 import BackupOrigin
 from tests.fuzz.growth import header_of, random_batch, random_message, with_checksums
 from tests.fuzz.metadata_records import IMAGE, random_value

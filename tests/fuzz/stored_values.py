@@ -17,16 +17,16 @@ import grpc
 from google.protobuf import message_factory
 
 from controller.quorum.quorum import Quorum
-from klamm.common.config import dynamic_keys
-from klamm.common.config.client_metrics_keys import CLIENT_METRICS_KEYS
-from klamm.common.config.group_keys import GROUP_KEYS
-from klamm.common.config.keys import KeyTable
-from klamm.common.config.throttles import THROTTLES
-from klamm.common.config.topic_keys import TOPIC_KEYS
-from klamm.common.metadata import features, quotas
-from klamm.common.metadata.image import MetadataImage
-from klamm.common.metadata.records import ResourceType
-from klamm.common.protocol.schema import STRING_BYTES_MAX
+from klamm.config import dynamic_keys
+from klamm.config.client_metrics_keys import CLIENT_METRICS_KEYS
+from klamm.config.group_keys import GROUP_KEYS
+from klamm.config.keys import KeyTable
+from klamm.config.throttles import THROTTLES
+from klamm.config.topic_keys import TOPIC_KEYS
+from klamm.metadata import features, quotas
+from klamm.metadata.image import MetadataImage
+from klamm.metadata.records import ResourceType
+from klamm.protocol.schema import STRING_BYTES_MAX
 from klamm.v1 import admin_pb2
 from tests.fuzz import whole_controller
 from tests.fuzz.controller_requests import cluster

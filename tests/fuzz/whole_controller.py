@@ -22,17 +22,17 @@ import grpc.aio
 
 from controller import app
 from controller.server import connection_count, gauges
-from klamm.common import node
-from klamm.common.config.controller import ControllerConfig
-from klamm.common.directory import DataDirectory
-from klamm.common.metadata import snapshot
-from klamm.common.metadata.codec import from_proto, to_proto
-from klamm.common.metadata.delta import replay
-from klamm.common.metadata.image import EMPTY, MetadataImage
-from klamm.common.metadata.loader import MetadataLoader
-from klamm.common.net import names
-from klamm.common.net.health import HealthServer
-from klamm.common.rpc.liveness import LEASE_MS
+from klamm import node
+from klamm.config.controller import ControllerConfig
+from klamm.directory import DataDirectory
+from klamm.metadata import snapshot
+from klamm.metadata.codec import from_proto, to_proto
+from klamm.metadata.delta import replay
+from klamm.metadata.image import EMPTY, MetadataImage
+from klamm.metadata.loader import MetadataLoader
+from klamm.net import names
+from klamm.net.health import HealthServer
+from klamm.rpc.liveness import LEASE_MS
 from tests.sim.disk import SimFiles
 from tests.sim.driver.network import Network
 from tests.sim.driver.transport import SimulatedTransport

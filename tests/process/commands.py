@@ -12,8 +12,8 @@ from contextlib import redirect_stderr, redirect_stdout
 from importlib.metadata import entry_points
 from unittest.mock import patch
 
-from klamm.cli.app import run
-from klamm.local_cluster.processes.environment import node_environment
+from klamm_tools.cli.app import run
+from klamm_tools.local_cluster.processes.environment import node_environment
 from tests.deadline import PROCESSES_S
 
 START_PROCESSES = {"up", "down", "restore", "recover"}
@@ -32,7 +32,7 @@ def klamm(
     """
     if START_PROCESSES & set(words[:2]):
         done = subprocess.run(
-            [sys.executable, "-m", "klamm.cli", *words],
+            [sys.executable, "-m", "klamm_tools.cli", *words],
             input=typed,
             capture_output=True,
             text=True,

@@ -40,7 +40,7 @@ from tests.deadline import PROCESSES_S
 
 ROOT = Path(__file__).resolve().parents[2]
 EXAMPLES = ROOT / "docs" / "reference" / "command-line.md"
-"""Its blocks are examples without an order: tests/unit/klamm/cli/test_examples.py parses them."""
+"""Its blocks are unordered examples, which tests/unit/klamm_tools/cli/test_examples.py parses."""
 PAGES = sorted(
     {ROOT / "README.md", *(ROOT / "docs").rglob("*.md"), *(ROOT / "examples").rglob("*.md")}
     - {EXAMPLES}

@@ -15,9 +15,9 @@ from pathlib import Path
 from typing import Any
 from uuid import uuid4
 
-from klamm.common.controller_client.client import ControllerClient
-from klamm.common.metadata.codec import features_to_proto
-from klamm.common.metadata.features import supported
+from klamm.controller_client.client import ControllerClient
+from klamm.metadata.codec import features_to_proto
+from klamm.metadata.features import supported
 from klamm.v1 import controller_pb2, metadata_pb2, records_pb2
 from tests.deadline import PROCESSES_S, until
 from tests.process.commands import klamm

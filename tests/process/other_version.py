@@ -14,8 +14,8 @@ from pathlib import Path
 from typing import Any
 from unittest import mock
 
-from klamm.local_cluster.processes.layout import NodeKind, NodeLayout
-from klamm.local_cluster.processes.node_process import python_module
+from klamm_tools.local_cluster.processes.layout import NodeKind, NodeLayout
+from klamm_tools.local_cluster.processes.node_process import python_module
 
 PRESENT = "present"
 LATER = "later"
@@ -38,8 +38,8 @@ def be_later() -> None:
     import controller.quorum.control_records
     import controller.quorum.disk.bounds
     import controller.quorum.disk.quorum_state
-    import klamm.common.directory
-    from klamm.common.metadata import features
+    import klamm.directory
+    from klamm.metadata import features
 
     features.KNOWN[FEATURE] = 1
     _send_more()
@@ -64,7 +64,7 @@ def be_later() -> None:
             module, "encode_json", lambda real: lambda fields: real({**fields, "later": {"a": [1]}})
         )
     _replace(
-        klamm.common.directory,
+        klamm.directory,
         "encode_lines",
         lambda real: lambda text: real(text + b"later.key=1\n"),
     )

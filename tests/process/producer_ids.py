@@ -1,9 +1,9 @@
 """Takes producer ids from one broker."""
 
-from klamm.admin_client.kafka_client import KafkaClient
-from klamm.common.config.listeners import parse_address
-from klamm.common.config.security import PLAIN_TEXT
-from klamm.common.protocol.messages.init_producer_id import InitProducerIdRequest
+from klamm.config.listeners import parse_address
+from klamm.config.security import PLAIN_TEXT
+from klamm.protocol.messages.init_producer_id import InitProducerIdRequest
+from klamm_tools.admin_client.kafka_client import KafkaClient
 from tests.deadline import DEADLINE_S
 
 

@@ -7,15 +7,15 @@ from types import TracebackType
 from typing import Any, Self
 
 from klamm.common.ids import Epoch, Offset
-from klamm.common.log.record_batch import build_batch
-from klamm.common.log.records import NewRecord
-from klamm.common.protocol import codec, header
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.produce import (
+from klamm.protocol import codec, header
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages.produce import (
     PartitionProduceData,
     ProduceRequest,
     TopicProduceData,
 )
+from klamm.storage.record_batch import build_batch
+from klamm.storage.records import NewRecord
 from tests.deadline import PROCESSES_S
 
 PRODUCE_VERSION = 9

@@ -9,7 +9,7 @@ import jwt
 from cryptography.hazmat.primitives.asymmetric import rsa
 from jwt.algorithms import RSAAlgorithm
 
-from klamm.local_cluster.processes.certificate_authority import Authority
+from klamm_tools.local_cluster.processes.certificate_authority import Authority
 from tests.node_logs import TracebackCheck
 from tests.process.running import free_address
 from tests.process.server import Server

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Self
 
-from klamm.local_cluster.processes.environment import node_environment
+from klamm_tools.local_cluster.processes.environment import node_environment
 from tests.deadline import PROCESSES_S, until
 
 JARS = Path(__file__).resolve().parents[2] / "build" / "kafka-jars"
@@ -38,7 +38,7 @@ class Commands:
 
 KLAMM_COMMANDS = Commands(
     storage=(str(Path(sys.executable).with_name("kafka-storage")),),
-    start=(sys.executable, "-m", "klamm.server"),
+    start=(sys.executable, "-m", "klamm_tools.server"),
 )
 
 

@@ -11,8 +11,8 @@ from typing import NoReturn
 
 import pytest
 
-from klamm.common.faults.fault import BROKER_KILLED, Fault
-from klamm.local_cluster.processes.fault_service import InjectedFault
+from klamm.faults.fault import BROKER_KILLED, Fault
+from klamm_tools.local_cluster.processes.fault_service import InjectedFault
 from tests.process.running import Running
 
 ADVICE = (

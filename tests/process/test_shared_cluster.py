@@ -7,7 +7,7 @@ from contextlib import AbstractContextManager
 
 import pytest
 
-from klamm.local_cluster import cuts, nodes
+from klamm_tools.local_cluster import cuts, nodes
 from tests.deadline import until
 from tests.process.running import Running
 from tests.process.shared_cluster import checking_nodes

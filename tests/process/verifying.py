@@ -73,7 +73,7 @@ class Verifier:
 @contextmanager
 def verifying(*options: str) -> Iterator[Verifier]:
     """Start `klamm verify OPTIONS`, and wait until records are flowing."""
-    command = [sys.executable, "-m", "klamm.cli", "verify", "-o", "json", "--timeout", "60"]
+    command = [sys.executable, "-m", "klamm_tools.cli", "verify", "-o", "json", "--timeout", "60"]
     with TemporaryDirectory() as directory:
         path = Path(directory) / "stderr"
         with path.open("w") as stderr:

@@ -11,13 +11,13 @@ from typing import Any
 
 from broker.replica.disk.log_directory import PARTITION_METADATA, PRODUCERS_SNAPSHOT
 from klamm.common.ids import Offset
-from klamm.common.log import epoch_checkpoint
-from klamm.common.log.checksummed_text import decode_json
-from klamm.common.log.epoch_checkpoint import LEADER_EPOCH_CHECKPOINT
-from klamm.common.log.epochs import EpochChain
-from klamm.common.log.log import Log
-from klamm.common.log.record_batch import iter_batches
-from klamm.common.log.segment_indexes import BLOCK_RECORDS
+from klamm.storage import epoch_checkpoint
+from klamm.storage.checksummed_text import decode_json
+from klamm.storage.epoch_checkpoint import LEADER_EPOCH_CHECKPOINT
+from klamm.storage.epochs import EpochChain
+from klamm.storage.log import Log
+from klamm.storage.record_batch import iter_batches
+from klamm.storage.segment_indexes import BLOCK_RECORDS
 from tests.sim.disk import Inode, SimFiles
 
 _INDEX_ENTRIES = {".index": struct.Struct(">i4x"), ".timeindex": struct.Struct(">8xi")}

@@ -26,7 +26,7 @@ from unittest import mock
 
 T = TypeVar("T")
 
-OWN_PACKAGES = "broker", "controller", "klamm", "tests"
+OWN_PACKAGES = "broker", "controller", "klamm", "klamm_tools", "tests"
 """Libraries keep the real clocks, for example to stamp a line of a log."""
 
 

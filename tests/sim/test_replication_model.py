@@ -14,8 +14,8 @@ import pytest
 
 from broker.replica.partition import Partition
 from klamm.common.ids import LOG_START, NO_NODE, NodeId
-from klamm.common.log.records import NewRecord
-from klamm.common.metadata.image import TopicImage
+from klamm.metadata.image import TopicImage
+from klamm.storage.records import NewRecord
 from tests.sim.brokers.broker import SimBroker, new_disk
 from tests.sim.brokers.client import Client
 from tests.sim.brokers.world import BROKERS, BrokersWorld, FaultProfile, Scenario

@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Awaitable, Callable
 
-from klamm.common.log import log
+from klamm.storage import log
 from tests.sim.loop import SimulatedLoop, run
 from tests.sim.threads import Threads, may_pause
 

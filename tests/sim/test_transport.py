@@ -10,8 +10,8 @@ import grpc.aio
 import pytest
 
 from klamm.common.errors import OverloadedError, UnreachableError
-from klamm.common.rpc import status
-from klamm.common.rpc.channel import open_channel
+from klamm.rpc import status
+from klamm.rpc.channel import open_channel
 from tests.sim import loop
 from tests.sim.driver.network import Network
 from tests.sim.driver.transport import Channel, Server

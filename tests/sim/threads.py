@@ -32,7 +32,7 @@ STALLS_OF_PAUSES = 0.3
 STALL_S = 0.05, 3.0
 """Work that stalls does so once: in this share of its pauses, and for so long."""
 
-WITH_LOCKS = "broker.", "klamm.common.log."
+WITH_LOCKS = "broker.", "klamm.storage."
 """The packages whose locks are simulated."""
 
 MAY_WAIT = "Log.truncate_to", "Log.truncate_fully_and_start_at", "Flushing.flush_if_due"

@@ -13,7 +13,7 @@ from uuid import uuid4
 from broker.coordination import led_partitions
 from broker.groups import group_records
 from broker.replica import producer_state_manager
-from klamm.common.protocol import reader
+from klamm.protocol import reader
 
 SAVE_INTERVAL_BATCHES = 4
 """A replica normally saves its producer state every 512 batches, so a quiet one would take hours to

@@ -6,8 +6,8 @@ import sys
 from collections import Counter
 from collections.abc import Callable, Sequence
 
-from klamm.local_cluster.processes import credentials
-from klamm.local_cluster.processes.certificate_authority import Authority, Certificate
+from klamm_tools.local_cluster.processes import credentials
+from klamm_tools.local_cluster.processes.certificate_authority import Authority, Certificate
 from tests.process.running import Running
 from tests.soak.settings import ROUNDS_STALL_S, STALL_S
 from tests.soak.workers import Client
@@ -119,7 +119,14 @@ class Faults(Client):
     def _klamm(self, *words: str) -> None:
         """Not `tests.process.commands.klamm`, which takes over the output of all threads."""
         self._cluster.harness.note(f"klamm {' '.join(words)}")
-        command = [sys.executable, "-m", "klamm.cli", *words, "--dir", str(self._cluster.directory)]
+        command = [
+            sys.executable,
+            "-m",
+            "klamm_tools.cli",
+            *words,
+            "--dir",
+            str(self._cluster.directory),
+        ]
         done = subprocess.run(command, capture_output=True, text=True, timeout=STALL_S, check=False)
         assert done.returncode == 0, f"klamm {' '.join(words)}: {done.stdout}{done.stderr}"
 

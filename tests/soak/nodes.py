@@ -12,8 +12,8 @@ from confluent_kafka.admin import (
     UserScramCredentialUpsertion,
 )
 
-from klamm.local_cluster.processes import credentials
-from klamm.local_cluster.processes.layout import NodeKind, NodeLayout
+from klamm_tools.local_cluster.processes import credentials
+from klamm_tools.local_cluster.processes.layout import NodeKind, NodeLayout
 from tests.process.running import Running, free_address
 from tests.process.workload import Settings
 from tests.soak.settings import CLIENT_SETTINGS, STALL_S

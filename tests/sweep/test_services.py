@@ -8,8 +8,8 @@ from importlib import import_module
 
 import pytest
 
-from klamm.sweep.watch import examine_data
-from klamm.testing import AsyncCluster, Cluster
+from klamm_tools.sweep.watch import examine_data
+from klamm_tools.testing import AsyncCluster, Cluster
 from tests.deadline import DEADLINE_S
 
 pytestmark = [pytest.mark.process, pytest.mark.long]
@@ -62,7 +62,7 @@ def run_test(kafka: Cluster, service: str, variant: str) -> None:
 def test_one_fault_shows_the_bug(
     kafka: Cluster, service: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("klamm.sweep.watch.READ_S", DEADLINE_S)
+    monkeypatch.setattr("klamm_tools.sweep.watch.READ_S", DEADLINE_S)
     api, then = TELLING_FAULTS[service]
     for variant in ("broken", "repaired"):
         run_test(kafka, service, variant)

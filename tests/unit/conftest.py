@@ -12,8 +12,8 @@ from unittest.mock import patch
 
 import pytest
 
-from klamm.common.rpc import channel
-from klamm.common.security import handshake
+from klamm.rpc import channel
+from klamm.security import handshake
 from tests.deadline import DEADLINE_MS, DEADLINE_S
 
 

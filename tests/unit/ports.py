@@ -12,19 +12,19 @@ from typing import Any, NamedTuple
 
 from fastapi import APIRouter
 
-from klamm.common.config.broker import BrokerConfig
-from klamm.common.config.security import tls_config
-from klamm.common.net import health
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.metadata import MetadataRequest
-from klamm.common.security import tls
-from klamm.container import zookeeper_server
-from klamm.container.ensemble import Ensemble, Member
-from klamm.container.plan import ZooKeeper
-from klamm.http import server
-from klamm.http.listening import HttpListener
-from klamm.local_cluster.processes import relay
-from klamm.local_cluster.processes.certificate_authority import Authority
+from klamm.config.broker import BrokerConfig
+from klamm.config.security import tls_config
+from klamm.net import health
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages.metadata import MetadataRequest
+from klamm.security import tls
+from klamm_tools.container import zookeeper_server
+from klamm_tools.container.ensemble import Ensemble, Member
+from klamm_tools.container.plan import ZooKeeper
+from klamm_tools.http import server
+from klamm_tools.http.listening import HttpListener
+from klamm_tools.local_cluster.processes import relay
+from klamm_tools.local_cluster.processes.certificate_authority import Authority
 from tests.deadline import DEADLINE_S
 from tests.process.running import free_port
 from tests.unit.broker.api.asking import message

@@ -19,17 +19,17 @@ from typing import Any
 import pytest
 
 from broker.listener import authentication
-from klamm.common.metadata.access import ScramMechanism
-from klamm.common.metadata.records import UserScramCredentialRecord
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.api_versions import ApiVersionsRequest
-from klamm.common.protocol.messages.metadata import MetadataRequest
-from klamm.common.protocol.messages.sasl_authenticate import SaslAuthenticateRequest
-from klamm.common.protocol.messages.sasl_handshake import SaslHandshakeRequest
-from klamm.common.security import scram
-from klamm.container.membership import COMMAND
+from klamm.metadata.access import ScramMechanism
+from klamm.metadata.records import UserScramCredentialRecord
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages.api_versions import ApiVersionsRequest
+from klamm.protocol.messages.metadata import MetadataRequest
+from klamm.protocol.messages.sasl_authenticate import SaslAuthenticateRequest
+from klamm.protocol.messages.sasl_handshake import SaslHandshakeRequest
+from klamm.security import scram
 from klamm.v1 import metadata_pb2
 from klamm.v1.metadata_pb2_grpc import MetadataServiceStub
+from klamm_tools.container.membership import COMMAND
 from tests.deadline import DEADLINE_MS, DEADLINE_S
 from tests.leaks import Limits, check_leaks
 from tests.unit.broker.api.asking import message
@@ -38,7 +38,7 @@ from tests.unit.broker.api.worlds import batch
 from tests.unit.broker.listener.blocking import ask, frame, receive
 from tests.unit.broker.listener.live import SASL_KEYS
 from tests.unit.controller.server.secured import secured
-from tests.unit.klamm.common.security.issuer import publish, signed
+from tests.unit.klamm.security.issuer import publish, signed
 from tests.unit.ports import AUTHORITY, Serving, health_port, keystore, zookeeper
 
 pytestmark = pytest.mark.slow

@@ -15,11 +15,11 @@ from unittest.mock import Mock
 import pytest
 
 from broker.listener import frames, listeners
-from klamm.common.net import descriptors, health
-from klamm.common.net.strangers import SCARCE_COUNT_MAX, Strangers
-from klamm.container import zookeeper_server
-from klamm.http import server
-from klamm.local_cluster.processes import relay
+from klamm.net import descriptors, health
+from klamm.net.strangers import SCARCE_COUNT_MAX, Strangers
+from klamm_tools.container import zookeeper_server
+from klamm_tools.http import server
+from klamm_tools.local_cluster.processes import relay
 from tests.deadline import DEADLINE_S, wait_until
 from tests.unit.ports import Port, Serving, connect, console, health_port, kafka, proxy, zookeeper
 

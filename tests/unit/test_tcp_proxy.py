@@ -10,7 +10,7 @@ import socket
 
 import pytest
 
-from klamm.common.config.listeners import parse_address
+from klamm.config.listeners import parse_address
 from tests.tcp_proxy import tcp_proxy
 
 

@@ -17,12 +17,12 @@ from broker.replica.disk.marks import DirectoryMarks, Marks, remove_files
 from broker.replica.disk.offset_file import OffsetFile, Offsets
 from broker.replica.loss_verdict import Saved
 from klamm.common.ids import LOG_START, Offset, OffsetAndEpoch, TopicPartition
-from klamm.common.log import checkpoint
-from klamm.common.log.cleaner import Expiry
-from klamm.common.log.files import Files
-from klamm.common.log.log import Log
-from klamm.common.telemetry import metrics
-from klamm.common.telemetry.logs import logger
+from klamm.storage import checkpoint
+from klamm.storage.cleaner import Expiry
+from klamm.storage.files import Files
+from klamm.storage.log import Log
+from klamm.telemetry import metrics
+from klamm.telemetry.logs import logger
 
 _log = logger(__name__)
 

@@ -26,7 +26,7 @@ from broker.replica.isr import LossReports
 from broker.replica.loss_verdict import Evidence, Saved
 from broker.replica.partition import Partition
 from klamm.common.ids import LOG_START, NodeId, Offset, TopicPartition
-from klamm.common.telemetry.logs import RepeatedFailures, logger
+from klamm.telemetry.logs import RepeatedFailures, logger
 
 _log = logger(__name__)
 

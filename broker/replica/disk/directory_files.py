@@ -17,7 +17,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import ParamSpec, TypeVar
 
-from klamm.common.log.files import File, Files
+from klamm.storage.files import File, Files
 
 Parameters = ParamSpec("Parameters")
 Result = TypeVar("Result")

@@ -15,8 +15,8 @@ from typing import Any, NamedTuple
 from uuid import UUID
 
 from klamm.common.ids import Epoch, Offset, TopicId
-from klamm.common.log.checksummed_text import add_checksum, decode_json
-from klamm.common.log.flushed import FlushedLog, FlushedSegment
+from klamm.storage.checksummed_text import add_checksum, decode_json
+from klamm.storage.flushed import FlushedLog, FlushedSegment
 
 _HEAD = b'{"version":2,"logs":[\n'
 _TAIL = b"null]}"

@@ -26,12 +26,12 @@ from pathlib import Path
 from uuid import UUID
 
 from klamm.common.ids import NodeId
-from klamm.common.log import checkpoint
-from klamm.common.log.checkpoint import CLEAN_SHUTDOWN
-from klamm.common.log.checksummed_text import decode_lines, encode_lines
-from klamm.common.log.files import Files
 from klamm.common.request_limits import INCARNATIONS_MAX
-from klamm.common.telemetry.logs import logger
+from klamm.storage import checkpoint
+from klamm.storage.checkpoint import CLEAN_SHUTDOWN
+from klamm.storage.checksummed_text import decode_lines, encode_lines
+from klamm.storage.files import Files
+from klamm.telemetry.logs import logger
 
 _log = logger(__name__)
 

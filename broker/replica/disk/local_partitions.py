@@ -32,15 +32,15 @@ from broker.replica.disk.log_directory import LogDirectory, Stored, UnknownTopic
 from broker.replica.disk_reserve import PARTITION_BYTES, Priority
 from broker.replica.loss_verdict import Evidence, Standing
 from broker.replica.partition import Partition
-from klamm.common.config.topic import TopicConfig
 from klamm.common.errors import RAISE_LIMIT, NoRoomError, StartError, StorageError, lacks_descriptor
 from klamm.common.ids import LOG_START, NO_EPOCH, Offset, TopicId, TopicPartition
-from klamm.common.log.disk_errors import Operation, classify, lacks_room
-from klamm.common.log.log import Log
-from klamm.common.metadata.image import MetadataImage, PartitionImage, TopicImage
-from klamm.common.metadata.records import LogEnd
-from klamm.common.net import descriptors
-from klamm.common.telemetry.logs import logger
+from klamm.config.topic import TopicConfig
+from klamm.metadata.image import MetadataImage, PartitionImage, TopicImage
+from klamm.metadata.records import LogEnd
+from klamm.net import descriptors
+from klamm.storage.disk_errors import Operation, classify, lacks_room
+from klamm.storage.log import Log
+from klamm.telemetry.logs import logger
 
 _log = logger(__name__)
 

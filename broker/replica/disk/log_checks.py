@@ -15,9 +15,9 @@ from broker.replica.disk.checkpoints import Checkpoints
 from broker.replica.disk.last_use import LastUse
 from broker.replica.loss_verdict import LossVerdict, Standing
 from klamm.common.ids import TopicId, TopicPartition
-from klamm.common.metadata.image import TopicImage
-from klamm.common.metadata.strays import summarize_by_topic
-from klamm.common.telemetry.logs import logger
+from klamm.metadata.image import TopicImage
+from klamm.metadata.strays import summarize_by_topic
+from klamm.telemetry.logs import logger
 
 _log = logger(__name__)
 

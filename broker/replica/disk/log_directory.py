@@ -48,8 +48,6 @@ from broker.replica.disk.strays import FollowedHistory, Strays
 from broker.replica.partition_log import log_config
 from broker.replica.producer_state_manager import ProducerStateManager
 from klamm.common.clock import Clock
-from klamm.common.config.keys import LONG_MAX
-from klamm.common.config.topic import TopicConfig
 from klamm.common.errors import CorruptLogError, StorageError, StorageFailedError, lacks_descriptor
 from klamm.common.ids import (
     LOG_START,
@@ -59,15 +57,17 @@ from klamm.common.ids import (
     format_uuid,
     parse_uuid,
 )
-from klamm.common.log import checkpoint
-from klamm.common.log.checksummed_text import decode_lines, encode_lines
-from klamm.common.log.disk_errors import Operation, classify, lacks_room
-from klamm.common.log.files import Files, rewrite_whole, unless_disk_is_full
-from klamm.common.log.log import Log, LogConfig, Truncation
-from klamm.common.log.recovery import Cut
-from klamm.common.log.segment_indexes import BLOCK_BYTES, BLOCK_RECORDS
-from klamm.common.telemetry import metrics
-from klamm.common.telemetry.logs import logger
+from klamm.config.keys import LONG_MAX
+from klamm.config.topic import TopicConfig
+from klamm.storage import checkpoint
+from klamm.storage.checksummed_text import decode_lines, encode_lines
+from klamm.storage.disk_errors import Operation, classify, lacks_room
+from klamm.storage.files import Files, rewrite_whole, unless_disk_is_full
+from klamm.storage.log import Log, LogConfig, Truncation
+from klamm.storage.recovery import Cut
+from klamm.storage.segment_indexes import BLOCK_BYTES, BLOCK_RECORDS
+from klamm.telemetry import metrics
+from klamm.telemetry.logs import logger
 
 _log = logger(__name__)
 

@@ -15,8 +15,8 @@ from uuid import UUID
 
 from broker.replica.disk.side_by_side import side_by_side
 from klamm.common.ids import TopicId, TopicPartition
-from klamm.common.log import checkpoint
-from klamm.common.log.files import Files
+from klamm.storage import checkpoint
+from klamm.storage.files import Files
 
 _YOUNGER_NAME = re.compile(rf"(?P<id>[0-9a-f]{{32}}){re.escape(checkpoint.RECREATED_SUFFIX)}")
 

@@ -4,8 +4,8 @@ import threading
 from pathlib import Path
 
 from klamm.common.ids import LOG_START, Offset, TopicPartition
-from klamm.common.log import checkpoint
-from klamm.common.log.files import Files
+from klamm.storage import checkpoint
+from klamm.storage.files import Files
 
 Offsets = dict[TopicPartition, Offset]
 

@@ -23,12 +23,12 @@ from pathlib import Path
 from uuid import UUID
 
 from klamm.common.ids import LOG_START, Offset, TopicPartition, format_uuid, parse_uuid
-from klamm.common.log import checkpoint
-from klamm.common.log.checksummed_text import decode_lines, encode_lines
-from klamm.common.log.files import Files
-from klamm.common.metadata import assignment_counts
-from klamm.common.metadata.records import AssignmentCount
-from klamm.common.telemetry.logs import logger
+from klamm.metadata import assignment_counts
+from klamm.metadata.records import AssignmentCount
+from klamm.storage import checkpoint
+from klamm.storage.checksummed_text import decode_lines, encode_lines
+from klamm.storage.files import Files
+from klamm.telemetry.logs import logger
 
 _log = logger(__name__)
 

@@ -28,10 +28,10 @@ from aiofiles.os import wrap
 
 from klamm.common.errors import StorageFailedError
 from klamm.common.ids import EPOCH_MAX, LOG_START, Epoch, Offset
-from klamm.common.log.checkpoint import read_whole, write_atomically
-from klamm.common.log.checksummed_text import check_version, decode_json, encode_json
-from klamm.common.log.disk_errors import Operation, lacks_room
-from klamm.common.log.files import FSYNC_THREADS, Files
+from klamm.storage.checkpoint import read_whole, write_atomically
+from klamm.storage.checksummed_text import check_version, decode_json, encode_json
+from klamm.storage.disk_errors import Operation, lacks_room
+from klamm.storage.files import FSYNC_THREADS, Files
 
 QUORUM_BOUNDS = "quorum-bounds"
 

@@ -15,8 +15,8 @@ from controller.quorum.driver_ports import Store
 from controller.raft.events import LogFlushed
 from klamm.common.errors import NoRoomError, StorageError
 from klamm.common.ids import Offset
-from klamm.common.telemetry import metrics
-from klamm.common.telemetry.logs import logger
+from klamm.telemetry import metrics
+from klamm.telemetry.logs import logger
 
 _log = logger("controller.quorum")
 

@@ -13,16 +13,16 @@ from controller.quorum.control_records import describe_batches
 from controller.quorum.disk.installs import voters_of
 from controller.raft.voters import ReplicaKey, VoterSet
 from klamm.common.ids import LOG_START, NodeId, Offset
-from klamm.common.log.files import Files
-from klamm.common.log.record_batch import (
+from klamm.storage.files import Files
+from klamm.storage.record_batch import (
     HEADER_BYTES,
     MAGIC,
     is_epoch_intact,
     peek_header,
     verify_checksum,
 )
-from klamm.common.log.records import CorruptBatchError
-from klamm.common.log.snapshot import CorruptSnapshotError, SnapshotFiles
+from klamm.storage.records import CorruptBatchError
+from klamm.storage.snapshot import CorruptSnapshotError, SnapshotFiles
 
 HasPeers = Callable[[VoterSet | None], bool]
 """A function that returns whether another voter may have the records that this disk lost. It

@@ -14,9 +14,9 @@ from collections import deque
 from dataclasses import dataclass, replace
 
 from klamm.common.ids import Offset
-from klamm.common.log.files import Buffer
-from klamm.common.log.record_batch import iter_batches, read_records
-from klamm.common.log.records import ControlType, control_type
+from klamm.storage.files import Buffer
+from klamm.storage.record_batch import iter_batches, read_records
+from klamm.storage.records import ControlType, control_type
 from klamm.v1 import quorum_pb2 as pb
 
 RUNS_MAX = 64

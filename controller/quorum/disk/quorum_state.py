@@ -11,7 +11,7 @@ from controller.raft.effects import SaveQuorumState
 from controller.raft.state import SavedState
 from controller.raft.voters import ReplicaKey
 from klamm.common.ids import EPOCH_MAX, NO_NODE, DirectoryId, Epoch, NodeId, format_uuid, parse_uuid
-from klamm.common.log.checksummed_text import check_version, decode_json, encode_json
+from klamm.storage.checksummed_text import check_version, decode_json, encode_json
 
 QUORUM_STATE = "quorum-state"
 

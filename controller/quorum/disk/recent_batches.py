@@ -8,7 +8,7 @@ import struct
 from collections import OrderedDict
 
 from klamm.common.ids import Offset
-from klamm.common.log.files import Buffer
+from klamm.storage.files import Buffer
 
 TAIL_BYTES_MAX = 4 * 1024 * 1024
 """Maximum size of the cache. The newest batch is kept even if it is larger."""

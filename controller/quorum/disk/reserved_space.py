@@ -7,8 +7,8 @@ let it delete old segments. Log appends therefore fail a little before the disk 
 from pathlib import Path
 
 from klamm.common.errors import NO_DESCRIPTOR, NoSpaceError
-from klamm.common.log.files import Files
-from klamm.common.log.snapshot import SnapshotFiles
+from klamm.storage.files import Files
+from klamm.storage.snapshot import SnapshotFiles
 
 RESERVE_BYTES_MAX = 1024 * 1024
 RESERVE_SHARE = 16

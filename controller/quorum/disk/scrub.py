@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator
 from aiofiles.os import wrap
 
 from klamm.common.ids import OffsetAndEpoch
-from klamm.common.log.snapshot import CorruptSnapshotError, SnapshotFiles
+from klamm.storage.snapshot import CorruptSnapshotError, SnapshotFiles
 
 SCRUB_BYTES = 256 * 1024
 SCRUB_EVERY_MS = 1_000

@@ -30,17 +30,17 @@ from controller.quorum.disk.installs import Found, reconcile
 from controller.quorum.disk.known_voters import HasPeers, IsVoter, always_voter, latest_voters
 from controller.quorum.disk.quorum_state import QUORUM_STATE, format_state, parse_state
 from controller.raft.state import SavedState
-from klamm.common.directory import check_format
 from klamm.common.errors import CorruptLogError, StartError, StorageError
 from klamm.common.ids import EPOCH_MAX, LOG_START, Epoch, Offset
-from klamm.common.log.checkpoint import CorruptCheckpointError, read_whole, write_atomically
-from klamm.common.log.checksummed_text import LaterVersionError
-from klamm.common.log.epochs import EpochChain
-from klamm.common.log.files import Files
-from klamm.common.log.log import Log, LogConfig
-from klamm.common.log.log_config import OnCorruption
-from klamm.common.log.snapshot import VERIFY_BYTES, SnapshotFiles, format_name
-from klamm.common.metadata.snapshot_batches import check_file_format
+from klamm.directory import check_format
+from klamm.metadata.snapshot_batches import check_file_format
+from klamm.storage.checkpoint import CorruptCheckpointError, read_whole, write_atomically
+from klamm.storage.checksummed_text import LaterVersionError
+from klamm.storage.epochs import EpochChain
+from klamm.storage.files import Files
+from klamm.storage.log import Log, LogConfig
+from klamm.storage.log_config import OnCorruption
+from klamm.storage.snapshot import VERIFY_BYTES, SnapshotFiles, format_name
 
 RESTORING = "restoring"
 """The name of a file that marks a restore in progress. While it exists, the node does not start."""

@@ -3,7 +3,7 @@
     <metadata.log.dir>/
         quorum-bounds                       see bounds.py
         __cluster_metadata-0/
-            00000000000000000000.log …      record batches, see klamm/common/log
+            00000000000000000000.log …      record batches, see klamm/storage
             …-….checkpoint                  snapshots, see installs.py
             quorum-state                    see quorum_state.py; replaced as a whole
 
@@ -46,14 +46,14 @@ from controller.raft.voters import VoterHistory, VoterSet
 from klamm.common.clock import Clock
 from klamm.common.errors import StartError, StorageError, StorageFailedError
 from klamm.common.ids import Offset, OffsetAndEpoch
-from klamm.common.log.checkpoint import put_in_place, write_beside
-from klamm.common.log.disk_errors import Operation, classify, lacks_room
-from klamm.common.log.epochs import EpochChain
-from klamm.common.log.files import FSYNC_THREADS, Buffer, Files
-from klamm.common.log.log import LogConfig
-from klamm.common.log.record_batch import build_batch, iter_batches
-from klamm.common.log.records import CorruptBatchError, NewRecord
-from klamm.common.log.snapshot import CorruptSnapshotError, format_name
+from klamm.storage.checkpoint import put_in_place, write_beside
+from klamm.storage.disk_errors import Operation, classify, lacks_room
+from klamm.storage.epochs import EpochChain
+from klamm.storage.files import FSYNC_THREADS, Buffer, Files
+from klamm.storage.log import LogConfig
+from klamm.storage.record_batch import build_batch, iter_batches
+from klamm.storage.records import CorruptBatchError, NewRecord
+from klamm.storage.snapshot import CorruptSnapshotError, format_name
 
 _SCAN_BYTES = 1024 * 1024
 

@@ -12,8 +12,8 @@ Any source can be wrong or out of date, so all three are kept.
 from collections.abc import Sequence
 
 from controller.raft.voters import VoterSet
-from klamm.common.config.listeners import format_address
 from klamm.common.ids import NodeId
+from klamm.config.listeners import format_address
 
 FIRST_BOOTSTRAP = -2
 """The placeholder id of the first bootstrap server. The rest count down from it, as in Kafka."""

@@ -12,9 +12,9 @@ from controller.raft.events import Moment
 from controller.raft.state import Leader, Learner, Progress, RaftState
 from klamm.common.clock import Clock
 from klamm.common.ids import NO_NODE, NodeId
-from klamm.common.metadata.codec import features_to_proto
-from klamm.common.metadata.features import supported
-from klamm.common.quorum.reasons import NoVote
+from klamm.metadata.codec import features_to_proto
+from klamm.metadata.features import supported
+from klamm.quorum_status.reasons import NoVote
 from klamm.v1 import quorum_pb2 as pb
 
 LAG_MS_MAX = 3_000

@@ -22,8 +22,8 @@ from controller.raft.state import HeldSnapshot, RaftState
 from controller.raft.voters import ReplicaKey
 from klamm.common.clock import Clock
 from klamm.common.ids import NO_NODE, Offset, OffsetAndEpoch
-from klamm.common.log.snapshot import CorruptSnapshotError, SnapshotFiles
-from klamm.common.telemetry import logs
+from klamm.storage.snapshot import CorruptSnapshotError, SnapshotFiles
+from klamm.telemetry import logs
 from klamm.v1 import quorum_pb2 as pb
 
 _log = logs.logger("controller.quorum")

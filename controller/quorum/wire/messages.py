@@ -35,10 +35,10 @@ from klamm.common.ids import (
     Offset,
     OffsetAndEpoch,
 )
-from klamm.common.log.record_batch import is_epoch_intact, iter_batches, verify_checksum
-from klamm.common.log.records import CorruptBatchError
-from klamm.common.quorum.event_codec import loss_to_wire
-from klamm.common.quorum.events import RESIGNATIONS, LossReason
+from klamm.quorum_status.event_codec import loss_to_wire
+from klamm.quorum_status.events import RESIGNATIONS, LossReason
+from klamm.storage.record_batch import is_epoch_intact, iter_batches, verify_checksum
+from klamm.storage.records import CorruptBatchError
 from klamm.v1 import quorum_pb2 as pb
 
 SUCCESSORS_MAX = 64

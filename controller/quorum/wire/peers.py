@@ -7,7 +7,7 @@
 When a fetch stream ends, StreamLost is posted immediately. If the peer's process is killed, its
 kernel closes the connection within a millisecond. If the whole machine is lost, this module closes
 the stream itself once pings have failed and a fetch has gone unanswered for LEADER_SILENCE_MS (see
-`klamm/common/rpc/liveness.py`).
+`klamm/rpc/liveness.py`).
 
 Connections are opened in advance so that elections do not wait for handshakes. A connection is
 replaced when the peer's host name resolves to a new IP address or the wrong node answers. While a
@@ -46,15 +46,15 @@ from controller.raft.messages import (
     VoteRequest,
 )
 from controller.raft.voters import ReplicaKey, VoterSet
-from klamm.common.config.listeners import format_address, parse_address
 from klamm.common.ids import NO_NODE, Epoch, NodeId
-from klamm.common.metadata.records import Endpoint
-from klamm.common.net import names
-from klamm.common.quorum.events import LossReason
-from klamm.common.rpc import status
-from klamm.common.rpc.liveness import LEADER_SILENCE_MS, PINGS_RETURN_MS
-from klamm.common.rpc.transport import Transport
-from klamm.common.telemetry import logs, metrics
+from klamm.config.listeners import format_address, parse_address
+from klamm.metadata.records import Endpoint
+from klamm.net import names
+from klamm.quorum_status.events import LossReason
+from klamm.rpc import status
+from klamm.rpc.liveness import LEADER_SILENCE_MS, PINGS_RETURN_MS
+from klamm.rpc.transport import Transport
+from klamm.telemetry import logs, metrics
 from klamm.v1 import quorum_pb2 as pb
 from klamm.v1 import quorum_pb2_grpc as pb_grpc
 

@@ -8,12 +8,12 @@ import grpc.aio
 
 from controller.quorum.ports import Peer
 from controller.quorum.wire.peers import Connect
-from klamm.common.config.listeners import format_address
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import NodeId
-from klamm.common.metadata.codec import features_from_proto
-from klamm.common.metadata.features import Supported
-from klamm.common.metadata.records import Endpoint
+from klamm.config.listeners import format_address
+from klamm.metadata.codec import features_from_proto
+from klamm.metadata.features import Supported
+from klamm.metadata.records import Endpoint
 from klamm.v1 import quorum_pb2 as pb
 from klamm.v1 import quorum_pb2_grpc as pb_grpc
 

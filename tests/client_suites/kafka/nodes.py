@@ -16,7 +16,7 @@ from typing import Any
 from urllib.request import urlopen
 
 from broker.replica.disk.last_use import BOOT_ID
-from klamm.common.log.checkpoint import CLEAN_SHUTDOWN
+from klamm.storage.checkpoint import CLEAN_SHUTDOWN
 
 PORTS = range(20_000, 31_000)
 """Below those that Linux gives to outgoing connections, so that a stopped node keeps its ports."""

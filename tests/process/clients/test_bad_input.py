@@ -10,17 +10,17 @@ from collections.abc import Iterator
 import pytest
 
 from klamm.common.errors import ErrorCode
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.create_topics import (
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages.create_topics import (
     CreatableTopic,
     CreateTopicsRequest,
 )
-from klamm.common.protocol.messages.incremental_alter_configs import (
+from klamm.protocol.messages.incremental_alter_configs import (
     AlterableConfig,
     AlterConfigsResource,
     IncrementalAlterConfigsRequest,
 )
-from klamm.common.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
+from klamm.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
 from tests.deadline import DEADLINE_MS
 from tests.process.raw_broker import (
     PRODUCE_VERSION,

@@ -16,13 +16,13 @@ from pathlib import Path
 import pytest
 from confluent_kafka import Consumer, KafkaException, Producer
 
-from klamm.common.config.broker import BrokerConfig
-from klamm.common.config.group_keys import GROUP_KEYS
-from klamm.common.config.keys import INT_MAX, ConfigKey, Kind, Scope
-from klamm.common.config.settings import ALL_KEYS
-from klamm.common.config.topic_keys import BROKER_SYNONYMS, TOPIC_KEYS
 from klamm.common.ids import NodeId
-from klamm.common.metadata.records import ResourceType
+from klamm.config.broker import BrokerConfig
+from klamm.config.group_keys import GROUP_KEYS
+from klamm.config.keys import INT_MAX, ConfigKey, Kind, Scope
+from klamm.config.settings import ALL_KEYS
+from klamm.config.topic_keys import BROKER_SYNONYMS, TOPIC_KEYS
+from klamm.metadata.records import ResourceType
 from tests.deadline import PROCESSES_S, until
 from tests.process.secured import SecuredNode
 from tests.sim import loop

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from confluent_kafka import Consumer
 
-from klamm.testing import Cluster
+from klamm_tools.testing import Cluster
 from tests.deadline import PROCESSES_S
 from tests.process.toolchains import kafka_tool, needs_java
 

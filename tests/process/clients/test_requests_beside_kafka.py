@@ -14,10 +14,10 @@ from typing import NamedTuple
 
 import pytest
 
-from klamm.common.log.record_batch import iter_batches
-from klamm.common.metadata.records import ResourceType
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.codec import REQUEST, message_layout
+from klamm.metadata.records import ResourceType
+from klamm.protocol.api import ApiKey
+from klamm.protocol.codec import REQUEST, message_layout
+from klamm.storage.record_batch import iter_batches
 from tests.process.oracle.nodes import Kafka, Klamm, Node
 from tests.process.oracle.odd_requests import TOPIC, USUAL, Fields, errors_of, variations
 from tests.process.raw_broker import batch_of

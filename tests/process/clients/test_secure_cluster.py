@@ -7,13 +7,13 @@ from typing import Any
 
 import pytest
 
-from klamm.cli import app
-from klamm.common.config.client import client_security
-from klamm.common.controller_client.client import ControllerClient
 from klamm.common.errors import ApiError, ErrorCode, HandshakeError
-from klamm.common.rpc.transport import Transport
-from klamm.local_cluster.processes.certificate_authority import Authority, Certificate
+from klamm.config.client import client_security
+from klamm.controller_client.client import ControllerClient
+from klamm.rpc.transport import Transport
 from klamm.v1 import admin_pb2 as admin
+from klamm_tools.cli import app
+from klamm_tools.local_cluster.processes.certificate_authority import Authority, Certificate
 from tests.deadline import PROCESSES_S
 from tests.process.kill_scenarios import kill_controller_and_leader, kill_coordinators
 from tests.process.running import Running, running

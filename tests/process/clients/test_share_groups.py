@@ -7,7 +7,7 @@ from contextlib import ExitStack, closing
 import pytest
 from confluent_kafka import AcknowledgeType, ShareConsumer
 
-from klamm.testing import Cluster, SharedRecord
+from klamm_tools.testing import Cluster, SharedRecord
 from tests.deadline import PROCESSES_S
 from tests.process import share_scenario
 from tests.process.share_scenario import take

@@ -15,9 +15,9 @@ from confluent_kafka.admin import (
 )
 from confluent_kafka.cimpl import NewTopic
 
-from klamm.admin_client import share_groups
-from klamm.admin_client.kafka_client import KafkaClient
-from klamm.common.config.security import PLAIN_TEXT
+from klamm.config.security import PLAIN_TEXT
+from klamm_tools.admin_client import share_groups
+from klamm_tools.admin_client.kafka_client import KafkaClient
 from tests.deadline import PROCESSES_S, until
 from tests.process import share_scenario
 from tests.process.running import free_address

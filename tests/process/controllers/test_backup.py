@@ -16,8 +16,8 @@ import pytest
 from controller.plan.producer_ids import IDS_PER_MS
 from controller.recovery.epoch_bump import OFFSETS_PER_EPOCH, bump_epochs
 from klamm.common.ids import EPOCH_JUMP
-from klamm.common.log.files import SystemFiles
-from klamm.common.metadata.backup import read
+from klamm.metadata.backup import read
+from klamm.storage.files import SystemFiles
 from tests.deadline import until
 from tests.process.launcher import Nodes, register, registered
 

@@ -15,13 +15,13 @@ from typing import Self
 import grpc.aio
 import pytest
 
-from klamm.common.controller_client.node_channel import Node
 from klamm.common.errors import DefiniteError
-from klamm.common.rpc.status import from_call
-from klamm.common.rpc.transport import Transport
-from klamm.local_cluster import lifecycle
-from klamm.local_cluster.processes import cluster_file, credentials
+from klamm.controller_client.node_channel import Node
+from klamm.rpc.status import from_call
+from klamm.rpc.transport import Transport
 from klamm.v1 import metadata_pb2 as metadata
+from klamm_tools.local_cluster import lifecycle
+from klamm_tools.local_cluster.processes import cluster_file, credentials
 from tests.deadline import PROCESSES_S, until
 from tests.process.launcher import Nodes
 from tests.process.namespaces.clients import CALL_DEADLINE_S, describe, set_config

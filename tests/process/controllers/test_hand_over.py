@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from klamm.common.controller_client.client import ControllerClient
 from klamm.common.errors import IndefiniteError, KlammError
-from klamm.local_cluster.processes.layout import controller_name
+from klamm.controller_client.client import ControllerClient
 from klamm.v1 import admin_pb2, metadata_pb2
+from klamm_tools.local_cluster.processes.layout import controller_name
 from tests.deadline import PROCESSES_S, until
 from tests.node_logs import open_pings
 from tests.process.running import Running, running

@@ -15,9 +15,9 @@ from klamm.client import (
     connect,
 )
 from klamm.common.ids import NodeId
-from klamm.local_cluster.processes import cluster_file
 from klamm.v1 import admin_pb2 as admin
 from klamm.v1 import metadata_pb2 as pb
+from klamm_tools.local_cluster.processes import cluster_file
 from tests.deadline import until
 from tests.process.commands import klamm
 from tests.process.launcher import CALL_MS, Nodes

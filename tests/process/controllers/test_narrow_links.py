@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from klamm.common.controller_client.client import ControllerClient
 from klamm.common.errors import KlammError
+from klamm.controller_client.client import ControllerClient
 from klamm.v1 import admin_pb2 as admin
 from tests.process.namespaces.clients import set_config
 from tests.process.namespaces.controllers import IDS, NamespacedControllers, wait_for

@@ -6,13 +6,13 @@ from contextlib import closing
 import grpc
 import pytest
 
-from klamm.admin_client import elections, topics
-from klamm.admin_client.kafka_client import KafkaClient
-from klamm.common.config.security import PLAIN_TEXT
 from klamm.common.errors import CommitUnknownError, KlammError, UnreachableError
-from klamm.common.protocol.messages.create_topics import CreatableTopic, CreateTopicsRequest
-from klamm.kafka_cli import command, metadata_quorum
+from klamm.config.security import PLAIN_TEXT
+from klamm.protocol.messages.create_topics import CreatableTopic, CreateTopicsRequest
 from klamm.v1 import admin_pb2, admin_pb2_grpc, metadata_pb2, metadata_pb2_grpc, quorum_pb2
+from klamm_tools.admin_client import elections, topics
+from klamm_tools.admin_client.kafka_client import KafkaClient
+from klamm_tools.kafka_cli import command, metadata_quorum
 from tests.deadline import PROCESSES_S, until
 from tests.process.commands import klamm
 from tests.process.running import Running, running

@@ -18,9 +18,9 @@ from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaException, Producer
 
 from controller.plan.producer_ids import BLOCK_IDS
 from klamm.common.errors import ErrorCode, NoMajorityError
-from klamm.local_cluster import cuts
-from klamm.local_cluster.harness import TIMEOUT_S
-from klamm.testing import Cluster
+from klamm_tools.local_cluster import cuts
+from klamm_tools.local_cluster.harness import TIMEOUT_S
+from klamm_tools.testing import Cluster
 from tests.deadline import DEADLINE_S, until
 from tests.process.commands import klamm
 from tests.process.doc_pages import ROOT

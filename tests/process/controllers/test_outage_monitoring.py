@@ -14,10 +14,10 @@ import httpx
 import pytest
 
 from controller.server import readiness
-from klamm.common.rpc.standard import message_class
-from klamm.container.own_controller import OwnController
-from klamm.local_cluster.processes.layout import NodeLayout
-from klamm.testing import Cluster
+from klamm.rpc.standard import message_class
+from klamm_tools.container.own_controller import OwnController
+from klamm_tools.local_cluster.processes.layout import NodeLayout
+from klamm_tools.testing import Cluster
 from tests.deadline import DEADLINE_S, until
 from tests.process.commands import klamm
 
@@ -92,7 +92,16 @@ def check_restarted_alone(kafka: Cluster, controller: str) -> None:
 def following(kafka: Cluster, path: Path) -> Iterator[None]:
     """Run `klamm events --follow --controller`, with its output in a file."""
     addresses = ",".join(node.address for node in kafka.layout.controllers)
-    command = [sys.executable, "-u", "-m", "klamm.cli", "events", "-f", "--controller", addresses]
+    command = [
+        sys.executable,
+        "-u",
+        "-m",
+        "klamm_tools.cli",
+        "events",
+        "-f",
+        "--controller",
+        addresses,
+    ]
     with path.open("w") as output, subprocess.Popen(command, stdout=output) as process:
         try:
             until(path.read_text, "the first event")

@@ -8,7 +8,7 @@ import pytest
 from pydantic.alias_generators import to_snake
 
 from klamm.client import ControllerClient, check_items, pages
-from klamm.common.controller_client.client import READ_ATTEMPT_MS_MAX
+from klamm.controller_client.client import READ_ATTEMPT_MS_MAX
 from klamm.v1 import admin_pb2 as admin
 from klamm.v1 import metadata_pb2 as metadata
 from klamm.v1.records_pb2 import CONFIG_RESOURCE_TYPE_TOPIC

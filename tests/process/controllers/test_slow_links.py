@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from klamm.local_cluster.processes.certificate_authority import Authority
+from klamm_tools.local_cluster.processes.certificate_authority import Authority
 from tests.deadline import until
 from tests.process.launcher import Nodes
 from tests.process.running import free_address

@@ -9,9 +9,9 @@ import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, ConfigResource
 
-from klamm.admin_client.history.entries import Attribute
-from klamm.admin_client.history.reader import Reader
-from klamm.admin_client.history.state import History
+from klamm_tools.admin_client.history.entries import Attribute
+from klamm_tools.admin_client.history.reader import Reader
+from klamm_tools.admin_client.history.state import History
 from tests.deadline import PROCESSES_S
 from tests.process.controllers.config_writer import (
     KEY,

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from klamm.local_cluster.processes.cluster import LocalCluster
+from klamm_tools.local_cluster.processes.cluster import LocalCluster
 from tests.deadline import until
 from tests.process.commands import klamm
 from tests.process.running import Running, running

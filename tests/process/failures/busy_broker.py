@@ -11,9 +11,9 @@ from uuid import uuid4
 
 from broker.control.session import NOT_REGISTERED, BrokerSession, Registration, SessionTimes
 from klamm.common.clock import SystemClock
-from klamm.common.controller_client.client import ControllerClient
 from klamm.common.ids import DirectoryId, NodeId, Offset
-from klamm.common.metadata.records import Endpoint
+from klamm.controller_client.client import ControllerClient
+from klamm.metadata.records import Endpoint
 
 BROKER_ID = NodeId(9)
 

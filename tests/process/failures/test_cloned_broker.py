@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from klamm.testing import Cluster
+from klamm_tools.testing import Cluster
 from tests.deadline import PROCESSES_S, until
 from tests.process.server import Server
 

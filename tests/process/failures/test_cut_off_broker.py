@@ -10,17 +10,17 @@ from confluent_kafka import OFFSET_BEGINNING, Consumer, TopicPartition
 from broker.replica.producer_state import ProducerEpoch
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import Epoch, Offset
-from klamm.common.log.record_batch import build_batch
-from klamm.common.log.records import NewRecord
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.end_txn import EndTxnRequest
-from klamm.common.protocol.messages.find_coordinator import (
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages.end_txn import EndTxnRequest
+from klamm.protocol.messages.find_coordinator import (
     FindCoordinatorRequest,
     FindCoordinatorResponse,
 )
-from klamm.common.protocol.messages.init_producer_id import InitProducerIdRequest
-from klamm.common.rpc.liveness import SESSION_GRACE_MS
-from klamm.testing import Cluster
+from klamm.protocol.messages.init_producer_id import InitProducerIdRequest
+from klamm.rpc.liveness import SESSION_GRACE_MS
+from klamm.storage.record_batch import build_batch
+from klamm.storage.records import NewRecord
+from klamm_tools.testing import Cluster
 from tests.deadline import PROCESSES_S, until
 from tests.process.raw_broker import RawBroker, produce_request
 

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from controller.active.periodic_tasks import RETRY_MS
-from klamm.testing import Cluster
+from klamm_tools.testing import Cluster
 from tests.deadline import PROCESSES_S
 from tests.process.full_disk_client import Client
 from tests.process.full_disk_scenario import DISK_MIB, REFUSED, WAYS_OUT, fill_and_free

@@ -11,7 +11,7 @@ import pytest
 from confluent_kafka import KafkaError, Message, Producer
 
 from klamm.common.errors import KlammError
-from klamm.testing import Cluster
+from klamm_tools.testing import Cluster
 from tests.deadline import until
 
 pytestmark = pytest.mark.process

@@ -10,7 +10,7 @@ from functools import partial
 
 import pytest
 
-from klamm.testing import Cluster
+from klamm_tools.testing import Cluster
 from tests.node_logs import open_pings
 from tests.process.failures.busy_broker import BROKER_ID
 from tests.process.workload import Workload, check, read_back

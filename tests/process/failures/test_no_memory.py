@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 
 from klamm.common.errors import ErrorCode, KlammError
-from klamm.local_cluster.status import active_controller
 from klamm.v1 import admin_pb2
+from klamm_tools.local_cluster.status import active_controller
 from tests.deadline import PROCESSES_S
 from tests.process.running import Running
 

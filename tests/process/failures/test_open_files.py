@@ -12,14 +12,14 @@ from pathlib import Path
 import pytest
 from confluent_kafka import Producer
 
-from klamm.common.controller_client.client import ControllerClient
 from klamm.common.errors import ErrorCode
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.api_versions import ApiVersionsRequest
-from klamm.common.protocol.messages.find_coordinator import FindCoordinatorRequest
-from klamm.local_cluster.processes.layout import NodeLayout
-from klamm.local_cluster.processes.node_process import python_module
+from klamm.controller_client.client import ControllerClient
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages.api_versions import ApiVersionsRequest
+from klamm.protocol.messages.find_coordinator import FindCoordinatorRequest
 from klamm.v1 import admin_pb2
+from klamm_tools.local_cluster.processes.layout import NodeLayout
+from klamm_tools.local_cluster.processes.node_process import python_module
 from tests.deadline import PROCESSES_S, until
 from tests.process.raw_broker import RawBroker
 from tests.process.running import Running, running

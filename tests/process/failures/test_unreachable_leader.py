@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from klamm.testing import Cluster
+from klamm_tools.testing import Cluster
 from tests.deadline import until
 from tests.process.verifying import verifying
 

@@ -15,9 +15,9 @@ from pathlib import Path
 import pytest
 from confluent_kafka import Producer
 
-from klamm import kafka_cli
-from klamm.kafka_cli import command
-from klamm.testing import Cluster
+from klamm_tools import kafka_cli
+from klamm_tools.kafka_cli import command
+from klamm_tools.testing import Cluster
 from tests.deadline import PROCESSES_S, until
 
 pytestmark = [pytest.mark.process, pytest.mark.klamm(controllers=1, brokers=1)]
@@ -25,7 +25,7 @@ pytestmark = [pytest.mark.process, pytest.mark.klamm(controllers=1, brokers=1)]
 # pytest parses Klamm's modules when they are imported. In Python 3.11 that can fail while a
 # cluster's thread formats a traceback (https://github.com/python/cpython/issues/106905).
 for module in pkgutil.iter_modules(kafka_cli.__path__):
-    import_module(f"klamm.kafka_cli.{module.name}")
+    import_module(f"klamm_tools.kafka_cli.{module.name}")
 
 Run = Callable[..., str]
 READ = f"console-consumer --timeout-ms {PROCESSES_S * 1_000:.0f}"
@@ -41,7 +41,7 @@ def run(kafka: Cluster, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.
             words += ["--bootstrap-server", kafka.bootstrap_servers]
         monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(stdin.encode())))
         found = command.status(
-            import_module(f"klamm.kafka_cli.{name.replace('-', '_')}").run, words
+            import_module(f"klamm_tools.kafka_cli.{name.replace('-', '_')}").run, words
         )
         said = "".join(capsys.readouterr())
         assert found == status, said

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from klamm.testing import Cluster
+from klamm_tools.testing import Cluster
 from tests.child_process import child_process
 
 pytestmark = [pytest.mark.process, pytest.mark.klamm(controllers=1, brokers=1)]

@@ -4,8 +4,8 @@ import re
 
 import pytest
 
-from klamm.kafka_cli import broker_api_versions, metadata_quorum
-from klamm.testing import Cluster
+from klamm_tools.kafka_cli import broker_api_versions, metadata_quorum
+from klamm_tools.testing import Cluster
 
 pytestmark = [pytest.mark.process, pytest.mark.klamm(controllers=1, brokers=1)]
 

@@ -7,8 +7,8 @@ from contextlib import closing
 import pytest
 from confluent_kafka import Consumer, Producer, ShareConsumer
 
-from klamm.kafka_cli import consumer_groups, share_groups, transactions
-from klamm.testing import Cluster
+from klamm_tools.kafka_cli import consumer_groups, share_groups, transactions
+from klamm_tools.testing import Cluster
 from tests.deadline import PROCESSES_S
 
 pytestmark = [pytest.mark.process, pytest.mark.klamm(controllers=1, brokers=1)]

@@ -5,14 +5,14 @@ from typing import Any
 
 import pytest
 
-from klamm.admin_client import groups, share_groups
-from klamm.admin_client.kafka_client import KafkaClient, error_of
 from klamm.common.errors import ErrorCode
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.consumer_protocol import TopicPartitions, encode_assignment
-from klamm.kafka_cli import consumer_groups as consumer_groups_tool
-from klamm.kafka_cli import share_groups as share_groups_tool
-from klamm.testing import Cluster
+from klamm.protocol.api import ApiKey
+from klamm.protocol.consumer_protocol import TopicPartitions, encode_assignment
+from klamm_tools.admin_client import groups, share_groups
+from klamm_tools.admin_client.kafka_client import KafkaClient, error_of
+from klamm_tools.kafka_cli import consumer_groups as consumer_groups_tool
+from klamm_tools.kafka_cli import share_groups as share_groups_tool
+from klamm_tools.testing import Cluster
 from tests.process.raw_broker import RawBroker
 from tests.unit.broker.api.asking import message
 

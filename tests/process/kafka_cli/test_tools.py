@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from _pytest.mark import ParameterSet
 
-from klamm.testing import Cluster
+from klamm_tools.testing import Cluster
 from tests.process.kafka_cli import cases
 from tests.process.kafka_cli.cases import Case
 

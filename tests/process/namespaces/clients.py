@@ -14,9 +14,9 @@ from typing import Self
 
 import grpc.aio
 
-from klamm.common.controller_client.node_channel import Node
 from klamm.common.errors import DefiniteError
-from klamm.common.rpc.status import HintedNotControllerError, from_call
+from klamm.controller_client.node_channel import Node
+from klamm.rpc.status import HintedNotControllerError, from_call
 from klamm.v1 import admin_pb2 as admin
 from klamm.v1 import metadata_pb2 as metadata
 from klamm.v1 import records_pb2 as records

@@ -10,9 +10,9 @@ import grpc.aio
 
 import controller.__main__
 from klamm.common.ids import random_cluster_id
-from klamm.local_cluster.processes.layout import ClusterLayout, NodeKind, NodeLayout
-from klamm.local_cluster.processes.node_process import NodeProcess
 from klamm.v1 import metadata_pb2 as metadata
+from klamm_tools.local_cluster.processes.layout import ClusterLayout, NodeKind, NodeLayout
+from klamm_tools.local_cluster.processes.node_process import NodeProcess
 from tests.process import other_version
 from tests.process.namespaces import planted, whole_log
 from tests.process.namespaces.network import Network

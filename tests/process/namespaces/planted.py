@@ -12,7 +12,7 @@ from unittest import mock
 
 from controller.quorum.quorum import Quorum
 from controller.server import past_images
-from klamm.common.controller_client import client
+from klamm.controller_client import client
 
 Bug = Callable[[], AbstractContextManager[object]]
 

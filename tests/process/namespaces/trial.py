@@ -10,9 +10,9 @@ from pathlib import Path
 
 import grpc.aio
 
-from klamm.common.controller_client.client import ControllerClient
-from klamm.common.controller_client.node_channel import Node
 from klamm.common.errors import KlammError
+from klamm.controller_client.client import ControllerClient
+from klamm.controller_client.node_channel import Node
 from klamm.v1 import admin_pb2 as admin
 from klamm.v1 import metadata_pb2 as metadata
 from tests.deadline import PROCESSES_S

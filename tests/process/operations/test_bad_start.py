@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from klamm.local_cluster.processes.environment import node_environment
+from klamm_tools.local_cluster.processes.environment import node_environment
 from tests.deadline import PROCESSES_S
 from tests.process.raw_broker import RawBroker, batch_of
 from tests.process.running import Running
@@ -158,7 +158,7 @@ def test_a_directory_of_another_cluster(extra: Extra, of: str) -> None:
 
 @pytest.mark.parametrize("of", ["broker-1", "controller-1"])
 def test_a_damaged_meta_properties(extra: Extra, of: str) -> None:
-    """tests/unit/klamm/common/test_directory.py has all reasons to refuse a directory."""
+    """tests/unit/klamm/test_directory.py has all reasons to refuse a directory."""
     extra.of = of
     meta = extra.meta()
     meta.write_text("version=1\n")

@@ -12,10 +12,10 @@ import pytest
 from confluent_kafka import Consumer, TopicPartition
 
 from klamm.common.errors import ErrorCode
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.describe_producers import DescribeProducersRequest, TopicRequest
-from klamm.common.protocol.messages.describe_transactions import DescribeTransactionsRequest
-from klamm.common.protocol.messages.end_txn import EndTxnRequest
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages.describe_producers import DescribeProducersRequest, TopicRequest
+from klamm.protocol.messages.describe_transactions import DescribeTransactionsRequest
+from klamm.protocol.messages.end_txn import EndTxnRequest
 from tests.baseline.disks import (
     BROKER,
     CONTROLLER,

@@ -15,10 +15,10 @@ from typing import Any
 import pytest
 import yaml
 
-from klamm.common.config.broker import BrokerConfig
-from klamm.common.config.controller import ControllerConfig
-from klamm.common.config.security_keys import SECURITY_KEYS
-from klamm.common.config.sources import Given, from_environment, key_of_variable, variable_of_key
+from klamm.config.broker import BrokerConfig
+from klamm.config.controller import ControllerConfig
+from klamm.config.security_keys import SECURITY_KEYS
+from klamm.config.sources import Given, from_environment, key_of_variable, variable_of_key
 from tests.process.doc_pages import ROOT
 
 CHART = ROOT / "deploy" / "helm" / "klamm"

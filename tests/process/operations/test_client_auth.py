@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.api_versions import ApiVersionsRequest
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages.api_versions import ApiVersionsRequest
 from tests.deadline import DEADLINE_S
 from tests.process.running import free_address, free_port
 from tests.process.secured import SecuredNode

@@ -12,17 +12,17 @@ import pytest
 from kafka.admin import KafkaAdminClient
 from kafka.errors import KafkaError
 
-from klamm.common.controller_client.client import ControllerClient
 from klamm.common.errors import ApiError, StartError
-from klamm.common.metadata.features import (
+from klamm.controller_client.client import ControllerClient
+from klamm.metadata.features import (
     METADATA_VERSION,
     METADATA_VERSION_LEVEL,
     METADATA_VERSION_MIN,
 )
-from klamm.local_cluster.processes.cluster import LocalCluster
-from klamm.local_cluster.processes.layout import NodeKind
 from klamm.v1 import admin_pb2 as admin
 from klamm.v1 import metadata_pb2 as metadata
+from klamm_tools.local_cluster.processes.cluster import LocalCluster
+from klamm_tools.local_cluster.processes.layout import NodeKind
 from tests.deadline import PROCESSES_S
 from tests.process import other_version
 from tests.process.commands import kafka_command

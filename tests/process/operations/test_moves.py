@@ -17,8 +17,8 @@ from pathlib import Path
 import pytest
 from confluent_kafka import OFFSET_BEGINNING, Consumer, TopicPartition
 
-from klamm.cli import reassign as reassign_command
-from klamm.cli.app import run
+from klamm_tools.cli import reassign as reassign_command
+from klamm_tools.cli.app import run
 from tests.child_process import child_process
 from tests.deadline import PROCESSES_S
 from tests.process.commands import kafka_command, klamm, run_kafka_command
@@ -159,7 +159,7 @@ def test_a_throttle_outlasts_ctrl_c_and_the_next_command_removes_it(
 ) -> None:
     fill(cluster, "slow")
     line = ("reassign", "slow:0", "--to", "2", "--dir", str(cluster.directory), "--throttle")
-    command = [sys.executable, "-m", "klamm.cli", *line, "1"]
+    command = [sys.executable, "-m", "klamm_tools.cli", *line, "1"]
     with child_process(command, stderr=subprocess.PIPE, text=True) as process:
         cluster.until(lambda: throttled_bytes(cluster, 2, "follower"), "a batch", PROCESSES_S)
         process.send_signal(signal.SIGINT)
@@ -193,7 +193,7 @@ def test_cancel_and_off_remove_a_throttle(cluster: Running) -> None:
 def waiting_command(cluster: Running, *words: str) -> Iterator["subprocess.Popen[str]"]:
     """Run `klamm reassign` in the background."""
     line = ("reassign", *words, "--dir", str(cluster.directory), "--wait-timeout", str(PROCESSES_S))
-    command = [sys.executable, "-m", "klamm.cli", *line]
+    command = [sys.executable, "-m", "klamm_tools.cli", *line]
     with child_process(command, stderr=subprocess.PIPE, text=True) as process:
         yield process
 

@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 from confluent_kafka import Consumer, Producer
 
-from klamm.kafka_cli import server_stop
-from klamm.local_cluster.processes import cluster_file
+from klamm_tools.kafka_cli import server_stop
+from klamm_tools.local_cluster.processes import cluster_file
 from tests.deadline import PROCESSES_S, until
 from tests.process.commands import klamm
 from tests.process.running import free_address, parent_of
@@ -247,7 +247,7 @@ def test_a_daemon_runs_until_kafka_server_stop(server: CombinedNode) -> None:
     server.file.write_text(text.replace("=1@", f"={node_id}@"))
     # The daemon chooses this name for its output.
     (server.home / "kafkaServer.out").symlink_to(server.log_file)
-    command = [sys.executable, "-m", "klamm.server", "-daemon", str(server.file)]
+    command = [sys.executable, "-m", "klamm_tools.server", "-daemon", str(server.file)]
     environment = {**os.environ, "LOG_DIR": str(server.home)}
     subprocess.run(command, env=environment, capture_output=True, timeout=PROCESSES_S, check=True)
     try:
@@ -265,7 +265,7 @@ def test_a_daemon_runs_until_kafka_server_stop(server: CombinedNode) -> None:
 def test_killing_klamm_up_crashes_its_nodes(tmp_path: Path) -> None:
     """A killed test run must leave no processes. With KLAMM_BROKERS, `klamm up` is also the process
     that `docker kill` hits first."""
-    command = [sys.executable, "-m", "klamm.cli", "up", "--dir", str(tmp_path / "dir")]
+    command = [sys.executable, "-m", "klamm_tools.cli", "up", "--dir", str(tmp_path / "dir")]
     command += ["--controllers", "1", "--brokers", "1", "--base-port", "0"]
     environment = {**os.environ, "KLAMM_STATE_DIR": str(tmp_path)}
     owner = subprocess.Popen(command, stdout=subprocess.DEVNULL, env=environment)

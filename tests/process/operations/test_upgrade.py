@@ -14,11 +14,11 @@ from pathlib import Path
 import pytest
 from confluent_kafka import Consumer, KafkaException, TopicPartition
 
-from klamm.common.telemetry import build
-from klamm.local_cluster.processes.layout import NodeLayout
-from klamm.local_cluster.processes.node_process import python_module
+from klamm.telemetry import build
 from klamm.v1.metadata_pb2 import WatchPartitionsRequest
 from klamm.v1.metadata_pb2_grpc import MetadataServiceStub
+from klamm_tools.local_cluster.processes.layout import NodeLayout
+from klamm_tools.local_cluster.processes.node_process import python_module
 from tests.baseline import source
 from tests.child_process import child_process
 from tests.deadline import PROCESSES_S, until

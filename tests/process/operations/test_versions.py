@@ -11,11 +11,11 @@ import pytest
 
 from klamm.common.errors import StartError
 from klamm.common.ids import Epoch, Offset
-from klamm.common.log.record_batch import build_batch, iter_batches
-from klamm.common.metadata.codec import encode
-from klamm.common.metadata.records import Cause, FeatureLevelRecord
-from klamm.local_cluster.processes.cluster import LocalCluster
-from klamm.local_cluster.processes.layout import NodeKind
+from klamm.metadata.codec import encode
+from klamm.metadata.records import Cause, FeatureLevelRecord
+from klamm.storage.record_batch import build_batch, iter_batches
+from klamm_tools.local_cluster.processes.cluster import LocalCluster
+from klamm_tools.local_cluster.processes.layout import NodeKind
 from tests.deadline import PROCESSES_S
 from tests.process import other_version
 from tests.process.namespaces.network import Unavailable, network

@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import NO_NODE
-from klamm.common.protocol.api import ApiKey
+from klamm.protocol.api import ApiKey
 from tests.deadline import DEADLINE_MS
 from tests.process.oracle.nodes import Broker, Node
 

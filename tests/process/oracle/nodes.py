@@ -22,14 +22,14 @@ import grpc
 from kio.serial import entity_reader, entity_writer
 
 from klamm.common.errors import ErrorCode
-from klamm.common.metadata.codec import features_to_proto
-from klamm.common.metadata.features import supported
-from klamm.common.net.kafka_link import KafkaLink
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.results import error_finder
-from klamm.local_cluster.processes import ports
+from klamm.metadata.codec import features_to_proto
+from klamm.metadata.features import supported
+from klamm.net.kafka_link import KafkaLink
+from klamm.protocol.api import ApiKey
+from klamm.protocol.results import error_finder
 from klamm.v1 import controller_pb2 as pb
 from klamm.v1 import controller_pb2_grpc, records_pb2
+from klamm_tools.local_cluster.processes import ports
 from tests.deadline import DEADLINE_MS, PROCESSES_S
 from tests.process.server import (
     CLUSTER_ID,

@@ -9,10 +9,10 @@ from typing import Any
 from uuid import UUID, uuid4
 
 from klamm.common.errors import ErrorCode
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.layout import FieldLayout, StructLayout
-from klamm.common.protocol.results import error_finder
-from klamm.common.protocol.schema import Kind
+from klamm.protocol.api import ApiKey
+from klamm.protocol.layout import FieldLayout, StructLayout
+from klamm.protocol.results import error_finder
+from klamm.protocol.schema import Kind
 from tests.process.oracle.nodes import Node
 from tests.process.raw_broker import batch_of
 

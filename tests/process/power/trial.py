@@ -22,8 +22,8 @@ from kafka import KafkaAdminClient
 from kafka import TopicPartition as Partition
 
 from broker.replica.disk.checkpoint_files import HIGH_WATERMARKS
-from klamm.common.log.checkpoint import read_offsets
-from klamm.common.log.files import SystemFiles
+from klamm.storage.checkpoint import read_offsets
+from klamm.storage.files import SystemFiles
 from tests.deadline import PROCESSES_S, until
 from tests.process.power.nodes import Nodes
 from tests.process.workload import ATTEMPT_S, Placed, Workload, check, read_back

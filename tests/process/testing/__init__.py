@@ -1,6 +1,6 @@
 """What Klamm offers to the tests of other projects: the fixture, its faults, and the sweep.
 
-test_testing.py          `klamm.testing` and its pytest plugin
+test_testing.py          `klamm_tools.testing` and its pytest plugin
 test_surroundings.py     the same beside freezegun, gevent, unusual variables, …
 test_lifetimes.py        how long faults and clusters last
 test_application.py      the code under test as a process

@@ -7,7 +7,7 @@ import pytest
 from confluent_kafka import Consumer, KafkaError, KafkaException, Producer
 
 from klamm.common.errors import ApiError
-from klamm.testing import Cluster
+from klamm_tools.testing import Cluster
 from tests.deadline import PROCESSES_S
 
 pytestmark = pytest.mark.process

@@ -40,7 +40,7 @@ def test_an_order_is_paid_once(language: str, address: str, tmp_path: Path) -> N
 def test_the_sweep_finds_the_order_that_is_written_twice(tmp_path: Path) -> None:
     fetch, test = COMMANDS["javascript"]
     project = fetched("swept", fetch, tmp_path)
-    sweep = (sys.executable, "-m", "klamm.cli", "sweep", "--exactly-once", "--")
+    sweep = (sys.executable, "-m", "klamm_tools.cli", "sweep", "--exactly-once", "--")
     done = run(project, [*sweep, *test.split()])
     assert done.returncode == 1, done.stdout + done.stderr
     assert "written twice if the response to the 1st Produce for orders is lost" in done.stdout

@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from klamm.common.errors import StartError
-from klamm.local_cluster.processes.application import RESTARTS_MAX, ApplicationProcess
-from klamm.testing import Cluster
+from klamm_tools.local_cluster.processes.application import RESTARTS_MAX, ApplicationProcess
+from klamm_tools.testing import Cluster
 from tests.child_process import child_process
 from tests.deadline import DEADLINE_S
 
@@ -102,7 +102,7 @@ def test_a_program_that_does_not_exist_is_named(kafka: Cluster) -> None:
 
 KILLED_TEST = """
 import os, signal
-from klamm.testing import Cluster
+from klamm_tools.testing import Cluster
 
 with Cluster() as kafka:
     shop = kafka.application("sh -c 'echo ready; exec sleep 1000 > pipe'")

@@ -11,8 +11,8 @@ from confluent_kafka import Consumer, KafkaException, Message, Producer, TopicPa
 
 from broker.faults.logs import UNDECODABLE_VALUE
 from klamm.common.errors import CommandError
-from klamm.common.faults.fault import PRODUCTION_LOG_START as START
-from klamm.testing import Cluster
+from klamm.faults.fault import PRODUCTION_LOG_START as START
+from klamm_tools.testing import Cluster
 from tests.deadline import DEADLINE_S
 
 pytestmark = pytest.mark.process

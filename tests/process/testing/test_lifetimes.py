@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from klamm.testing import Cluster
+from klamm_tools.testing import Cluster
 from tests.deadline import PROCESSES_S
 
 pytestmark = pytest.mark.process
@@ -97,7 +97,15 @@ def test_no_test_or_fixture_leaves_its_faults_to_later_tests(tmp_path: Path) -> 
     (tmp_path / "pytest.ini").write_text("[pytest]\nklamm_controllers = 1\nklamm_brokers = 1\n")
     (tmp_path / "test_it.py").write_text(SHARING)
     done = subprocess.run(
-        [sys.executable, "-m", "pytest", "-p", "klamm.pytest_plugin", "--basetemp", "temporary"],
+        [
+            sys.executable,
+            "-m",
+            "pytest",
+            "-p",
+            "klamm_tools.pytest_plugin",
+            "--basetemp",
+            "temporary",
+        ],
         cwd=tmp_path,
         env={**os.environ, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"},
         capture_output=True,

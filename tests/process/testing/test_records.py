@@ -4,7 +4,7 @@ import pytest
 from confluent_kafka import Producer
 
 from klamm.common.errors import ApiError
-from klamm.testing import Cluster
+from klamm_tools.testing import Cluster
 from tests.deadline import PROCESSES_S
 
 pytestmark = pytest.mark.process

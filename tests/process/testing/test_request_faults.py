@@ -11,7 +11,7 @@ import pytest
 from confluent_kafka import Consumer, KafkaException, Producer
 from confluent_kafka.admin import AdminClient, NewTopic
 
-from klamm.testing import AsyncCluster, Cluster
+from klamm_tools.testing import AsyncCluster, Cluster
 from tests.deadline import PROCESSES_S, until
 from tests.process.toolchains import kafka_tool, needs_java
 from tests.process.workload import Workload

@@ -17,21 +17,21 @@ from confluent_kafka import (
 from confluent_kafka.admin import AdminClient
 
 from broker.replica.disk.strays import ASSIGNMENTS_SUFFIX
-from klamm.admin_client import groups, transactions
-from klamm.admin_client.kafka_client import KafkaClient
-from klamm.common.config.security import PLAIN_TEXT
-from klamm.common.log.files import SystemFiles
-from klamm.common.metadata import backup
-from klamm.common.metadata.image import MetadataImage
-from klamm.common.metadata.records import ResourceType
-from klamm.common.protocol.messages.incremental_alter_configs import (
+from klamm.config.security import PLAIN_TEXT
+from klamm.metadata import backup
+from klamm.metadata.image import MetadataImage
+from klamm.metadata.records import ResourceType
+from klamm.protocol.messages.incremental_alter_configs import (
     AlterableConfig,
     AlterConfigsResource,
     IncrementalAlterConfigsRequest,
 )
-from klamm.local_cluster.processes import cluster_file
-from klamm.local_cluster.processes.credentials import client_security_in
-from klamm.testing import Cluster
+from klamm.storage.files import SystemFiles
+from klamm_tools.admin_client import groups, transactions
+from klamm_tools.admin_client.kafka_client import KafkaClient
+from klamm_tools.local_cluster.processes import cluster_file
+from klamm_tools.local_cluster.processes.credentials import client_security_in
+from klamm_tools.testing import Cluster
 from tests.deadline import PROCESSES_S
 from tests.process.commands import kafka_command, klamm
 

@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from klamm.testing import Cluster
+from klamm_tools.testing import Cluster
 from tests.deadline import PROCESSES_S, until
 from tests.process.running import processes_with
 
@@ -157,7 +157,7 @@ ALONE = [pytest.param((name,), marks=pytest.mark.long) for name in SURROUNDINGS]
 
 PYTEST_INI = """
 [pytest]
-addopts = -p klamm.pytest_plugin -p pytest_asyncio.plugin -p no:cacheprovider
+addopts = -p klamm_tools.pytest_plugin -p pytest_asyncio.plugin -p no:cacheprovider
 asyncio_default_fixture_loop_scope = function
 klamm_controllers = {controllers}
 

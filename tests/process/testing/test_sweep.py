@@ -19,7 +19,7 @@ import uuid
 import pytest
 from confluent_kafka import Producer
 
-from klamm.sweep import search, watch
+from klamm_tools.sweep import search, watch
 
 search.RUN_S = watch.SWEEP_READ_S = 300.0  # No run here is meant to reach a time limit.
 

@@ -11,10 +11,10 @@ from pathlib import Path
 
 import pytest
 
-from klamm.cli.app import INTERRUPTED
-from klamm.sweep.command import Programs, run_once, running_cluster
-from klamm.sweep.runs import ApplicationRun, Run
-from klamm.sweep.search import Attempt
+from klamm_tools.cli.app import INTERRUPTED
+from klamm_tools.sweep.command import Programs, run_once, running_cluster
+from klamm_tools.sweep.runs import ApplicationRun, Run
+from klamm_tools.sweep.search import Attempt
 from tests.child_process import child_process
 from tests.deadline import PROCESSES_S, until
 
@@ -22,12 +22,12 @@ pytestmark = pytest.mark.process
 
 PATIENT = """
 import runpy
-from klamm.sweep import search, watch
+from klamm_tools.sweep import search, watch
 
 search.RUN_S = watch.SWEEP_READ_S = 300.0  # No run with a fault is meant to reach a time limit.
-runpy.run_module("klamm.cli", run_name="__main__")
+runpy.run_module("klamm_tools.cli", run_name="__main__")
 """
-SWEEP = (sys.executable, "-m", "klamm.cli", "sweep")
+SWEEP = (sys.executable, "-m", "klamm_tools.cli", "sweep")
 
 SHOP = """
 import os, urllib.request

@@ -1,4 +1,4 @@
-"""`klamm.testing` and its pytest plugin, as other projects use them."""
+"""`klamm_tools.testing` and its pytest plugin, as other projects use them."""
 
 import asyncio
 import os
@@ -13,13 +13,13 @@ import pytest
 from confluent_kafka import OFFSET_END, Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
-from klamm.admin_client.controllers import PAGE_SIZE
-from klamm.admin_client.reachable import controllers_of
 from klamm.common.errors import ApiError, CommandError, StartError, UnreachableError
 from klamm.common.not_ready import Awaited
-from klamm.local_cluster.host.remote import Link
-from klamm.local_cluster.processes.health import NO_RESPONSE, not_ready
-from klamm.testing import AsyncCluster, Cluster
+from klamm_tools.admin_client.controllers import PAGE_SIZE
+from klamm_tools.admin_client.reachable import controllers_of
+from klamm_tools.local_cluster.host.remote import Link
+from klamm_tools.local_cluster.processes.health import NO_RESPONSE, not_ready
+from klamm_tools.testing import AsyncCluster, Cluster
 from tests.deadline import PROCESSES_S
 
 pytestmark = pytest.mark.process
@@ -406,7 +406,7 @@ def test_the_messages_for_mistakes_list_valid_values(kafka: Cluster) -> None:
 
 FAILING = """
 import pytest
-from klamm.sweep import watch
+from klamm_tools.sweep import watch
 
 watch.READ_S = 60.0  # A busy machine must not shorten the report.
 

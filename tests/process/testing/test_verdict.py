@@ -3,15 +3,15 @@
 import pytest
 from confluent_kafka import Consumer, Producer
 
-from klamm.sweep.watch import examine_data
-from klamm.testing import Cluster
+from klamm_tools.sweep.watch import examine_data
+from klamm_tools.testing import Cluster
 from tests.deadline import DEADLINE_S
 
 pytestmark = pytest.mark.process
 
 
 def test_the_data_tells_what_went_wrong(kafka: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("klamm.sweep.watch.READ_S", DEADLINE_S)
+    monkeypatch.setattr("klamm_tools.sweep.watch.READ_S", DEADLINE_S)
     kafka.create_topic("orders")
     kafka.produce("orders", "a", "b")
     consumer = Consumer(

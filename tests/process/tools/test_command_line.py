@@ -17,11 +17,11 @@ from unittest.mock import patch
 
 import pytest
 
-from klamm.admin_client import producer_consumer
 from klamm.common.errors import UnreachableError
-from klamm.local_cluster import lifecycle
-from klamm.local_cluster.processes import state
-from klamm.local_cluster.processes.ports import bindable
+from klamm_tools.admin_client import producer_consumer
+from klamm_tools.local_cluster import lifecycle
+from klamm_tools.local_cluster.processes import state
+from klamm_tools.local_cluster.processes.ports import bindable
 from tests.child_process import child_process
 from tests.deadline import PROCESSES_S, until
 from tests.process import doc_pages
@@ -53,7 +53,7 @@ class Terminal:
         self._check_allowed(arguments[0])
         where = ("--dir", str(self.directory)) if here else ()
         done = subprocess.run(
-            [sys.executable, "-m", "klamm.cli", *arguments, *where],
+            [sys.executable, "-m", "klamm_tools.cli", *arguments, *where],
             input=stdin,
             capture_output=True,
             text=True,
@@ -208,7 +208,7 @@ def test_status_and_brokers(terminal: Terminal) -> None:
 
 def test_events_are_followed_through_a_broker(terminal: Terminal) -> None:
     """Only controllers know the changes. Brokers return the addresses of controllers."""
-    command = [sys.executable, "-u", "-m", "klamm.cli", "events", "--follow"]
+    command = [sys.executable, "-u", "-m", "klamm_tools.cli", "events", "--follow"]
     command += ["--bootstrap-server", terminal.file["brokers"][0]["kafka"]]
     with child_process(command, stdout=subprocess.PIPE, text=True) as watching:
         assert watching.stdout is not None
@@ -359,7 +359,16 @@ def test_a_followed_log_goes_on_after_its_rotation(terminal: Terminal, tmp_path:
     log = tmp_path / "logs" / "broker-1.log"
     log.parent.mkdir()
     log.write_text("a line before the rotation\n")
-    command = [sys.executable, "-m", "klamm.cli", "logs", "broker-1", "-f", "--dir", str(tmp_path)]
+    command = [
+        sys.executable,
+        "-m",
+        "klamm_tools.cli",
+        "logs",
+        "broker-1",
+        "-f",
+        "--dir",
+        str(tmp_path),
+    ]
     with child_process(command, stdout=subprocess.PIPE, text=True) as following:
         assert following.stdout is not None
         assert following.stdout.readline() == "a line before the rotation\n"

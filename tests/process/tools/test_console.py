@@ -29,10 +29,10 @@ from selenium.webdriver.common.keys import Keys
 from selenium.webdriver.remote.webelement import WebElement
 from selenium.webdriver.support.select import Select
 
-from klamm.http.listening import listen
-from klamm.http.server import serve
-from klamm.http.view import View
-from klamm.local_cluster.processes import cluster_file
+from klamm_tools.http.listening import listen
+from klamm_tools.http.server import serve
+from klamm_tools.http.view import View
+from klamm_tools.local_cluster.processes import cluster_file
 from tests import deadline
 from tests.loop_in_thread import loop_in_thread
 from tests.process.browser import BROWSER, DRIVER, browser_at
@@ -182,7 +182,7 @@ def shows(page: webdriver.Chrome, name: str, pattern: str) -> None:
 @contextmanager
 def console_process(*options: str) -> Iterator[tuple[subprocess.Popen[str], str]]:
     """The process and the address of `klamm console OPTIONS`, which runs during the block."""
-    command = [sys.executable, "-m", "klamm.cli", "console", "--port", "0", *options]
+    command = [sys.executable, "-m", "klamm_tools.cli", "console", "--port", "0", *options]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
         try:
             assert process.stdout is not None

@@ -8,14 +8,23 @@ from pathlib import Path
 import httpx
 import pytest
 
-from klamm.testing import Cluster
+from klamm_tools.testing import Cluster
 from tests.deadline import PROCESSES_S
 
 pytestmark = pytest.mark.process
 
 
 def test_ctrl_c_prints_no_error(tmp_path: Path) -> None:
-    command = [sys.executable, "-m", "klamm.cli", "console", "--dir", str(tmp_path), "--port", "0"]
+    command = [
+        sys.executable,
+        "-m",
+        "klamm_tools.cli",
+        "console",
+        "--dir",
+        str(tmp_path),
+        "--port",
+        "0",
+    ]
     with (
         Cluster(controllers=1, brokers=1, directory=tmp_path),
         subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as console,

@@ -10,9 +10,9 @@ from pathlib import Path
 import httpx
 import pytest
 
-from klamm.http.listening import TOKEN_VARIABLE
-from klamm.local_cluster.processes import cluster_file
-from klamm.testing import Cluster
+from klamm_tools.http.listening import TOKEN_VARIABLE
+from klamm_tools.local_cluster.processes import cluster_file
+from klamm_tools.testing import Cluster
 from tests.deadline import PROCESSES_S
 
 pytestmark = pytest.mark.process
@@ -33,7 +33,7 @@ def test_no_route_changes_anything(kafka: Cluster, tmp_path: Path) -> None:
     controller = cluster_file.read(tmp_path).controllers[0].address
     words = ["console", "--controller", controller, "--host", "0.0.0.0"]
     with subprocess.Popen(
-        [sys.executable, "-m", "klamm.cli", *words, "--port", "0"],
+        [sys.executable, "-m", "klamm_tools.cli", *words, "--port", "0"],
         stdout=subprocess.PIPE,
         text=True,
         env={**os.environ, TOKEN_VARIABLE: ""},

@@ -92,7 +92,7 @@ def test_a_failure_keeps_the_load_and_the_logs_that_concern_it(tmp_path: Path) -
 
 
 def test_a_failure_keeps_the_logs_of_the_kafka_fixture(tmp_path: Path) -> None:
-    run_tests(tmp_path, WITH_FIXTURE, "-p", "klamm.pytest_plugin")
+    run_tests(tmp_path, WITH_FIXTURE, "-p", "klamm_tools.pytest_plugin")
     logs = {path.name: path.read_text() for path in (tmp_path / "reports").rglob("*.log")}
     assert set(logs) == {"controller-1.log", "broker-1.log"}
     assert all(logs.values())

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from klamm.local_cluster.processes.cluster import LocalCluster
-from klamm.local_cluster.processes.fork_server import can_fork
-from klamm.local_cluster.processes.health import not_ready
+from klamm_tools.local_cluster.processes.cluster import LocalCluster
+from klamm_tools.local_cluster.processes.fork_server import can_fork
+from klamm_tools.local_cluster.processes.health import not_ready
 from tests.deadline import DEADLINE_S, PROCESSES_S
 from tests.process.running import parent_of
 

@@ -21,11 +21,11 @@ pytestmark = [
     pytest.mark.skipif(sys.platform != "linux", reason="needs /proc"),
 ]
 
-PYTEST = [sys.executable, "-m", "pytest", "-p", "klamm.pytest_plugin"]
+PYTEST = [sys.executable, "-m", "pytest", "-p", "klamm_tools.pytest_plugin"]
 
 PAUSES_AND_IS_KILLED = """
 import os, pathlib, signal, sys
-from klamm.testing import Cluster
+from klamm_tools.testing import Cluster
 
 with Cluster(controllers=1, brokers=1, directory=pathlib.Path(sys.argv[1])) as kafka:
     with kafka.paused("broker-1"), kafka.paused("controller-1"):
@@ -135,7 +135,7 @@ def test_a_cluster_ends_when_its_directory_is_deleted(tmp_path: Path, pids: list
     directory = tmp_path / "cluster"
     options = ["--dir", str(directory), "--base-port=0", "--controllers=1", "--brokers=1"]
     subprocess.run(
-        [sys.executable, "-m", "klamm.cli", "up", "--detach", *options],
+        [sys.executable, "-m", "klamm_tools.cli", "up", "--detach", *options],
         env={**os.environ, "KLAMM_STATE_DIR": str(tmp_path / "state")},
         timeout=PROCESSES_S,
         check=True,

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from klamm.local_cluster.processes.environment import node_environment
+from klamm_tools.local_cluster.processes.environment import node_environment
 from tests.deadline import PROCESSES_S
 
 pytestmark = pytest.mark.process
@@ -28,7 +28,7 @@ def klamm(tmp_path: Path) -> Iterator[Klamm]:
 
     def run(*words: str, typed: str = "") -> str:
         done = subprocess.run(
-            [sys.executable, "-m", "klamm.cli", *words, "--dir", str(tmp_path / "cluster")],
+            [sys.executable, "-m", "klamm_tools.cli", *words, "--dir", str(tmp_path / "cluster")],
             input=typed,
             capture_output=True,
             text=True,

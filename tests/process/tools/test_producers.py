@@ -10,8 +10,8 @@ import pytest
 from confluent_kafka import Producer
 from kafka.partitioner import murmur2
 
-from klamm.http.thread import serve_until_closed
-from klamm.testing import Cluster
+from klamm_tools.http.thread import serve_until_closed
+from klamm_tools.testing import Cluster
 from tests.deadline import PROCESSES_S
 from tests.process.commands import klamm
 

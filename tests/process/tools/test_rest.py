@@ -11,9 +11,9 @@ import httpx
 import pytest
 from confluent_kafka import Consumer, ShareConsumer
 
-from klamm.admin_client import producer_consumer
 from klamm.common.ids import Offset
-from klamm.common.log.records import Record
+from klamm.storage.records import Record
+from klamm_tools.admin_client import producer_consumer
 from tests.deadline import PROCESSES_S
 from tests.process.commands import klamm
 

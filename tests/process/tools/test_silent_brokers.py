@@ -10,11 +10,11 @@ import httpx
 import pytest
 from fastapi import APIRouter
 
-from klamm.admin_client.same_cluster import Brokers
-from klamm.common.config.security import PLAIN_TEXT
-from klamm.http.listening import listen
-from klamm.http.server import application
-from klamm.testing import Cluster
+from klamm.config.security import PLAIN_TEXT
+from klamm_tools.admin_client.same_cluster import Brokers
+from klamm_tools.http.listening import listen
+from klamm_tools.http.server import application
+from klamm_tools.testing import Cluster
 from tests.process.commands import kafka_command, klamm, run_kafka_command
 
 pytestmark = pytest.mark.process
@@ -147,7 +147,7 @@ def test_rest_has_status_504_if_a_change_may_have_happened(
     three: Cluster, monkeypatch: pytest.MonkeyPatch, api: str, then: str
 ) -> None:
     """Also if the change is made, and then no broker responds to the query for the result."""
-    monkeypatch.setattr("klamm.http.rest.cluster.OBSERVER", "rest")  # Faults spare observers.
+    monkeypatch.setattr("klamm_tools.http.rest.cluster.OBSERVER", "rest")  # Faults spare observers.
     three.create_topic(api, partitions=1)
     with three.fault(api, then=then, times=None):
         response = over_rest(three, "PATCH", f"/topics/{api}", {"partitions_count": 2})

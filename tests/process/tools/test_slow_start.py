@@ -12,9 +12,9 @@ from pathlib import Path
 import pytest
 
 from klamm.common.errors import CommandError
-from klamm.local_cluster import lifecycle
-from klamm.local_cluster.processes import state
-from klamm.local_cluster.supervisor import SUPERVISOR_FILE, send_command
+from klamm_tools.local_cluster import lifecycle
+from klamm_tools.local_cluster.processes import state
+from klamm_tools.local_cluster.supervisor import SUPERVISOR_FILE, send_command
 from tests.deadline import PROCESSES_S, until
 
 pytestmark = [
@@ -27,9 +27,9 @@ pytestmark = [
 
 NEVER_READY = """
 import sys
-from klamm.cli import main
+from klamm_tools.cli import main
 from klamm.common.not_ready import NotReady
-from klamm.local_cluster.processes import cluster, node_process
+from klamm_tools.local_cluster.processes import cluster, node_process
 
 async def not_ready(*_):
     return (NotReady("it is waiting for the test"),)

@@ -10,9 +10,9 @@ import pytest
 from confluent_kafka import Producer
 
 from klamm.common.errors import KlammError
-from klamm.testing import Cluster
 from klamm.v1 import admin_pb2 as admin
 from klamm.v1.records_pb2 import CONFIG_RESOURCE_TYPE_TOPIC
+from klamm_tools.testing import Cluster
 from tests.deadline import PROCESSES_S, until
 from tests.process.commands import klamm
 from tests.process.running import Running, running

@@ -12,9 +12,9 @@ from typing import Any
 import grpc
 import pytest
 
-from klamm.testing import Cluster
 from klamm.v1 import metadata_pb2 as metadata
 from klamm.v1.metadata_pb2_grpc import MetadataServiceStub
+from klamm_tools.testing import Cluster
 from tests.deadline import PROCESSES_S
 from tests.process.commands import kafka_command, klamm
 from tests.process.secured import ADMIN, SecuredNode

@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 from crc32c import crc32c
 
-from klamm.common.log.record_batch import peek_header
-from klamm.testing import Cluster
+from klamm.storage.record_batch import peek_header
+from klamm_tools.testing import Cluster
 from tests.deadline import until
 from tests.process.verifying import verifying
 

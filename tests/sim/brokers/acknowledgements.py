@@ -17,9 +17,9 @@ from broker.api.served import APIS
 from broker.replica.partition import Partition
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import NO_EPOCH, Epoch, Offset
-from klamm.common.log.record_batch import peek_header
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.produce import ProduceRequest, ProduceResponse
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages.produce import ProduceRequest, ProduceResponse
+from klamm.storage.record_batch import peek_header
 
 if TYPE_CHECKING:
     from tests.sim.brokers.world import BrokersWorld

@@ -17,8 +17,8 @@ from uuid import UUID
 
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import NO_NODE, NodeId, Offset
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.delete_records import (
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages.delete_records import (
     DeleteRecordsPartition,
     DeleteRecordsRequest,
     DeleteRecordsTopic,

@@ -16,25 +16,25 @@ from broker.groups.coordinator import OFFSETS_TOPIC
 from broker.replica.producer_state import ProducerEpoch
 from broker.transactions.coordinator import TRANSACTIONS_TOPIC
 from klamm.common.errors import ErrorCode
-from klamm.common.log.records import NewRecord
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.add_offsets_to_txn import AddOffsetsToTxnRequest
-from klamm.common.protocol.messages.add_partitions_to_txn import (
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages.add_offsets_to_txn import AddOffsetsToTxnRequest
+from klamm.protocol.messages.add_partitions_to_txn import (
     AddPartitionsToTxnRequest,
     AddPartitionsToTxnTopic,
 )
-from klamm.common.protocol.messages.end_txn import EndTxnRequest
-from klamm.common.protocol.messages.init_producer_id import InitProducerIdRequest
-from klamm.common.protocol.messages.offset_fetch import (
+from klamm.protocol.messages.end_txn import EndTxnRequest
+from klamm.protocol.messages.init_producer_id import InitProducerIdRequest
+from klamm.protocol.messages.offset_fetch import (
     OffsetFetchRequest,
     OffsetFetchRequestGroup,
     OffsetFetchRequestTopics,
 )
-from klamm.common.protocol.messages.txn_offset_commit import (
+from klamm.protocol.messages.txn_offset_commit import (
     TxnOffsetCommitRequest,
     TxnOffsetCommitRequestPartition,
     TxnOffsetCommitRequestTopic,
 )
+from klamm.storage.records import NewRecord
 from tests.sim.brokers.client import AGAIN_S, Client, Codes, Read, RefusedError, top_code
 from tests.sim.brokers.world import PARTITIONS
 

@@ -32,15 +32,15 @@ from broker.shares.sessions import Member
 from broker.transactions.coordinator import TransactionCoordinator
 from broker.transactions.wiring import Transactions
 from controller.plan.losses import LostReplica, ReportedEnd
-from klamm.common import node
+from klamm import node
 from klamm.common.clock import Clock, RunningClock
-from klamm.common.config.broker import BrokerConfig
-from klamm.common.directory import DataDirectory, identify
 from klamm.common.errors import ApiError, StartError
 from klamm.common.ids import NO_EPOCH, Epoch, NodeId, Offset, TopicId
-from klamm.common.metadata.delta import MetadataDelta
-from klamm.common.metadata.image import EMPTY, BrokerImage, MetadataImage
-from klamm.common.metadata.records import Endpoint, LogEnd
+from klamm.config.broker import BrokerConfig
+from klamm.directory import DataDirectory, identify
+from klamm.metadata.delta import MetadataDelta
+from klamm.metadata.image import EMPTY, BrokerImage, MetadataImage
+from klamm.metadata.records import Endpoint, LogEnd
 from tests.sim import threads
 from tests.sim.brokers.acknowledgements import checked_apis
 from tests.sim.brokers.controllers import PORT, LeaseHeldError, LogReader, host, rack

@@ -22,10 +22,10 @@ from broker.replica.disk.directory_files import DirectoryFiles
 from broker.replica.disk.log_directory import LogDirectory, Stored
 from broker.replica.partition import Partition
 from klamm.common.ids import LOG_START, Epoch, NodeId, Offset, TopicId, TopicPartition
-from klamm.common.log.files import Files
-from klamm.common.log.log import Log, LogStamp
-from klamm.common.log.recovery import Recoverer
-from klamm.common.log.segment_indexes import SegmentIndexes
+from klamm.storage.files import Files
+from klamm.storage.log import Log, LogStamp
+from klamm.storage.recovery import Recoverer
+from klamm.storage.segment_indexes import SegmentIndexes
 from tests.sim.brokers.broker import DATA
 from tests.sim.disk import SimFiles
 from tests.sim.durability import check_indexes, check_producers, check_records

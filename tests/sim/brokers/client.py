@@ -14,8 +14,26 @@ from broker.api.served import APIS
 from broker.replica.producer_state import NO_PRODUCER_ID, ProducerEpoch
 from klamm.common.errors import ErrorCode, KlammError
 from klamm.common.ids import NO_EPOCH, NO_NODE, Epoch, NodeId, Offset, TopicId
-from klamm.common.log.compression import Compression
-from klamm.common.log.record_batch import (
+from klamm.metadata.records import ResourceType
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic
+from klamm.protocol.messages.list_offsets import (
+    ListOffsetsPartition,
+    ListOffsetsRequest,
+    ListOffsetsTopic,
+)
+from klamm.protocol.messages.offset_for_leader_epoch import (
+    OffsetForLeaderEpochRequest,
+    OffsetForLeaderPartition,
+    OffsetForLeaderTopic,
+)
+from klamm.protocol.messages.produce import (
+    PartitionProduceData,
+    ProduceRequest,
+    TopicProduceData,
+)
+from klamm.storage.compression import Compression
+from klamm.storage.record_batch import (
     HEADER_BYTES,
     NO_PRODUCER_EPOCH,
     NO_SEQUENCE,
@@ -24,26 +42,8 @@ from klamm.common.log.record_batch import (
     read_raw_header,
     read_records,
 )
-from klamm.common.log.records import NewRecord
-from klamm.common.log.verify import find_damage
-from klamm.common.metadata.records import ResourceType
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic
-from klamm.common.protocol.messages.list_offsets import (
-    ListOffsetsPartition,
-    ListOffsetsRequest,
-    ListOffsetsTopic,
-)
-from klamm.common.protocol.messages.offset_for_leader_epoch import (
-    OffsetForLeaderEpochRequest,
-    OffsetForLeaderPartition,
-    OffsetForLeaderTopic,
-)
-from klamm.common.protocol.messages.produce import (
-    PartitionProduceData,
-    ProduceRequest,
-    TopicProduceData,
-)
+from klamm.storage.records import NewRecord
+from klamm.storage.verify import find_damage
 from tests.sim.brokers.fetch_connections import FetchConnections
 from tests.sim.brokers.network import CLIENTS, Connection
 

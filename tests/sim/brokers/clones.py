@@ -10,7 +10,7 @@ from uuid import UUID
 
 from controller.plan.brokers import Registration
 from klamm.common.errors import ApiError
-from klamm.common.metadata.features import supported
+from klamm.metadata.features import supported
 from tests.sim.brokers.broker import SimBroker
 from tests.sim.brokers.controllers import LeaseHeldError
 from tests.sim.brokers.outages import TOPIC, Outages

@@ -26,11 +26,11 @@ from controller.plan.view import View
 from klamm.common.data_format import FORMAT, FORMAT_KEY
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import Epoch, NodeId, Offset, OffsetAndEpoch, TopicId
-from klamm.common.metadata import snapshot
-from klamm.common.metadata.delta import MetadataDelta
-from klamm.common.metadata.features import METADATA_VERSION, METADATA_VERSION_LEVEL
-from klamm.common.metadata.image import BrokerImage, MetadataImage
-from klamm.common.metadata.records import (
+from klamm.metadata import snapshot
+from klamm.metadata.delta import MetadataDelta
+from klamm.metadata.features import METADATA_VERSION, METADATA_VERSION_LEVEL
+from klamm.metadata.image import BrokerImage, MetadataImage
+from klamm.metadata.records import (
     ConfigRecord,
     FeatureLevelRecord,
     MetadataRecord,

@@ -11,10 +11,10 @@ from functools import partial
 from broker.replica.partition import Partition
 from broker.replica.producer_state import ProducerEpoch
 from klamm.common.ids import LOG_START, Epoch
-from klamm.common.log.record_batch import build_batch
-from klamm.common.log.records import NewRecord
-from klamm.common.metadata.image import PartitionImage
-from klamm.common.protocol.api import ApiKey
+from klamm.metadata.image import PartitionImage
+from klamm.protocol.api import ApiKey
+from klamm.storage.record_batch import build_batch
+from klamm.storage.records import NewRecord
 from tests.sim.brokers.broker import SimBroker
 from tests.sim.brokers.client import REQUEST_S, Client
 from tests.sim.brokers.ledgers import KNOWN_S

@@ -5,8 +5,8 @@ Each is a `Story`, so in the end a read_committed consumer must get exactly the 
 
 import asyncio
 
-from klamm.common.log.records import NewRecord
-from klamm.common.metadata.records import ResourceType
+from klamm.metadata.records import ResourceType
+from klamm.storage.records import NewRecord
 from tests.sim.brokers.applications import OUT
 from tests.sim.brokers.copies import COMPACTED
 from tests.sim.brokers.stories import NO_OFFSET, Story

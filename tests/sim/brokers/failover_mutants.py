@@ -11,7 +11,7 @@ from controller.active.failure_detector import FailureDetector, Pings
 from controller.active.metadata_progress import MetadataProgress
 from klamm.common.clock import RunningClock
 from klamm.common.ids import Offset
-from klamm.common.metadata.image import BrokerImage
+from klamm.metadata.image import BrokerImage
 from tests.sim.brokers.broker import SimBroker
 from tests.sim.brokers.quorum import SimController
 from tests.sim.planting import Mutant, Patch

@@ -14,12 +14,12 @@ from pathlib import Path
 from broker.coordination.led_partitions import partition_of
 from broker.replica.disk.checkpoint_files import HIGH_WATERMARKS, decode_saved
 from broker.transactions.coordinator import TRANSACTIONS_TOPIC
-from klamm.common.directory import META_PROPERTIES
 from klamm.common.ids import NodeId
-from klamm.common.log import checkpoint
-from klamm.common.log.record_batch import iter_batches
-from klamm.common.log.records import CorruptBatchError
-from klamm.common.metadata.image import MetadataImage
+from klamm.directory import META_PROPERTIES
+from klamm.metadata.image import MetadataImage
+from klamm.storage import checkpoint
+from klamm.storage.record_batch import iter_batches
+from klamm.storage.records import CorruptBatchError
 from tests.sim import threads
 from tests.sim.brokers.applications import IN, SteadyCommitter
 from tests.sim.brokers.broker import DATA, SimBroker

@@ -8,8 +8,8 @@ from broker.fetch.caches import FetchSessions
 from broker.fetch.session import FINAL_EPOCH, INITIAL_EPOCH, NO_SESSION, FetchSession
 from broker.listener.dispatch import Client
 from klamm.common.ids import NodeId
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.fetch import FetchRequest, FetchResponse
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages.fetch import FetchRequest, FetchResponse
 from tests.sim.brokers.network import CLIENTS, Connection, Network
 
 

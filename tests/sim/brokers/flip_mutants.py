@@ -11,13 +11,13 @@ from broker.replica.disk.marks import Mark
 from broker.replica.partition_log import _whole_batches
 from klamm.common.errors import CorruptLogError
 from klamm.common.ids import Offset
-from klamm.common.log import checkpoint, damage
-from klamm.common.log.epoch_checkpoint import Contents, EpochCheckpoint
-from klamm.common.log.index import OffsetEntry
-from klamm.common.log.log import Log
-from klamm.common.log.record_batch import BatchHeader, iter_batches
-from klamm.common.log.segment_file import SegmentFile
-from klamm.common.log.segment_reader import SegmentReader
+from klamm.storage import checkpoint, damage
+from klamm.storage.epoch_checkpoint import Contents, EpochCheckpoint
+from klamm.storage.index import OffsetEntry
+from klamm.storage.log import Log
+from klamm.storage.record_batch import BatchHeader, iter_batches
+from klamm.storage.segment_file import SegmentFile
+from klamm.storage.segment_reader import SegmentReader
 from tests.sim.planting import Mutant, Patch
 
 _close = log_directory.LogDirectory._close

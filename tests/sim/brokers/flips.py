@@ -34,14 +34,14 @@ from broker.replica.context import FetchRow
 from broker.replica.disk import log_directory
 from broker.replica.partition import Partition
 from broker.replica.producer_state import Marker
-from klamm.common.config.broker import BrokerConfig
 from klamm.common.errors import KlammError
 from klamm.common.ids import Epoch, NodeId, Offset
-from klamm.common.log import log, segment_indexes
-from klamm.common.log.record_batch import HEADER_BYTES, build_batch, iter_batches
-from klamm.common.log.records import NewRecord
-from klamm.common.metadata.image import PartitionImage
-from klamm.common.telemetry import logs
+from klamm.config.broker import BrokerConfig
+from klamm.metadata.image import PartitionImage
+from klamm.storage import log, segment_indexes
+from klamm.storage.record_batch import HEADER_BYTES, build_batch, iter_batches
+from klamm.storage.records import NewRecord
+from klamm.telemetry import logs
 from tests.sim.brokers.broker import DATA, SimBroker
 from tests.sim.brokers.client import Client, RefusedError
 from tests.sim.brokers.world import BROKERS, BrokersWorld, FaultProfile, Scenario

@@ -4,9 +4,9 @@ from broker.replica import recovery_points
 from broker.replica.disk.log_directory import LogDirectory, Stored
 from broker.replica.partition import Partition
 from klamm.common.ids import Offset
-from klamm.common.log.epoch_checkpoint import EpochCheckpoint
-from klamm.common.log.log import Log
-from klamm.common.log.segments import Segments
+from klamm.storage.epoch_checkpoint import EpochCheckpoint
+from klamm.storage.log import Log
+from klamm.storage.segments import Segments
 from tests.sim.planting import Mutant
 
 _checkpoint = recovery_points._checkpoint

@@ -18,10 +18,10 @@ from broker.replica.disk.marks import younger_topic_ids
 from broker.replica.partition import Partition
 from klamm.common.ids import LOG_START, NO_EPOCH, NO_NODE, Epoch, NodeId, Offset, TopicId
 from klamm.common.ids import TopicPartition as Name
-from klamm.common.log.epochs import EpochChain
-from klamm.common.log.log import Log
-from klamm.common.metadata.image import PartitionImage
-from klamm.common.metadata.records import ResourceType
+from klamm.metadata.image import PartitionImage
+from klamm.metadata.records import ResourceType
+from klamm.storage.epochs import EpochChain
+from klamm.storage.log import Log
 from tests.sim import promise
 from tests.sim.brokers.broker import DATA, SimBroker
 from tests.sim.brokers.world import BROKERS, SETTINGS, BrokersWorld

@@ -18,26 +18,26 @@ from broker.groups.assignors import ASSIGNORS
 from broker.groups.coordinator import OFFSETS_TOPIC
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import NO_EPOCH
-from klamm.common.protocol import consumer_protocol
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.consumer_group_heartbeat import (
+from klamm.protocol import consumer_protocol
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages.consumer_group_heartbeat import (
     ConsumerGroupHeartbeatRequest,
     TopicPartitions,
 )
-from klamm.common.protocol.messages.heartbeat import HeartbeatRequest
-from klamm.common.protocol.messages.join_group import JoinGroupRequest, JoinGroupRequestProtocol
-from klamm.common.protocol.messages.leave_group import LeaveGroupRequest, MemberIdentity
-from klamm.common.protocol.messages.offset_commit import (
+from klamm.protocol.messages.heartbeat import HeartbeatRequest
+from klamm.protocol.messages.join_group import JoinGroupRequest, JoinGroupRequestProtocol
+from klamm.protocol.messages.leave_group import LeaveGroupRequest, MemberIdentity
+from klamm.protocol.messages.offset_commit import (
     OffsetCommitRequest,
     OffsetCommitRequestPartition,
     OffsetCommitRequestTopic,
 )
-from klamm.common.protocol.messages.offset_fetch import (
+from klamm.protocol.messages.offset_fetch import (
     OffsetFetchRequest,
     OffsetFetchRequestGroup,
     OffsetFetchRequestTopics,
 )
-from klamm.common.protocol.messages.sync_group import SyncGroupRequest, SyncGroupRequestAssignment
+from klamm.protocol.messages.sync_group import SyncGroupRequest, SyncGroupRequestAssignment
 from tests.sim.brokers.applications import IN, Transactional
 from tests.sim.brokers.client import AGAIN_S, RefusedError, top_code
 

@@ -18,8 +18,8 @@ from controller.plan.brokers import NO_BROKER_EPOCH, Registration
 from controller.plan.partition_leaders import Changes, Update
 from controller.recovery import epoch_bump
 from klamm.common.ids import EPOCH_JUMP, TopicId
-from klamm.common.metadata.image import BrokerImage, MetadataImage, PartitionImage
-from klamm.common.metadata.records import PartitionChange
+from klamm.metadata.image import BrokerImage, MetadataImage, PartitionImage
+from klamm.metadata.records import PartitionChange
 from tests.sim.planting import Mutant, Patch
 
 _add = Changes.add

@@ -17,9 +17,9 @@ from broker.replica.disk.log_directory import DELETE_SUFFIX, PARTITION_METADATA
 from broker.replica.disk.strays import HISTORY_ID, STRAY_SUFFIX
 from broker.replica.partition import Partition
 from klamm.common.ids import NO_NODE, Epoch, NodeId, Offset, TopicId, TopicPartition
-from klamm.common.log.record_batch import build_batch
-from klamm.common.log.records import NewRecord
-from klamm.common.metadata.image import PartitionImage, TopicImage
+from klamm.metadata.image import PartitionImage, TopicImage
+from klamm.storage.record_batch import build_batch
+from klamm.storage.records import NewRecord
 from tests.sim.brokers.broker import DATA, SimBroker
 from tests.sim.brokers.records import entries
 from tests.sim.brokers.world import BROKERS, BrokersWorld, Scenario

@@ -26,8 +26,8 @@ from broker.transactions.state import Status, Transaction
 from broker.transactions.transaction_partition import Change, TransactionEntry, TransactionPartition
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import Offset, TopicPartition
-from klamm.common.log.cleaner import Cleaner
-from klamm.common.log.record_batch import BatchHeader
+from klamm.storage.cleaner import Cleaner
+from klamm.storage.record_batch import BatchHeader
 from tests.sim.brokers import (
     failover_mutants,
     flush_mutants,

@@ -12,9 +12,9 @@ from typing import Any, Protocol
 
 from broker.listener.dispatch import Client
 from klamm.common.ids import NodeId
-from klamm.common.protocol import codec, header
-from klamm.common.protocol.api import ApiKey, Request, Response
-from klamm.common.protocol.messages.fetch import FetchRequest, FetchResponse
+from klamm.protocol import codec, header
+from klamm.protocol.api import ApiKey, Request, Response
+from klamm.protocol.messages.fetch import FetchRequest, FetchResponse
 from tests.sim.loop import SimulatedLoop
 
 SIZE_BYTES = 4

@@ -18,8 +18,8 @@ from itertools import count
 
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import NodeId
-from klamm.common.log.records import NewRecord
-from klamm.common.rpc import liveness
+from klamm.rpc import liveness
+from klamm.storage.records import NewRecord
 from tests.sim.brokers.broker import SimBroker
 from tests.sim.brokers.client import PASSING, Client
 from tests.sim.brokers.network import CLIENTS, CONTROLLERS

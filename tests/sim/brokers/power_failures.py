@@ -15,10 +15,10 @@ from typing import ClassVar, NamedTuple
 from broker.replica.partition import Partition
 from klamm.common.errors import ApiError
 from klamm.common.ids import LOG_START, Epoch, Offset
-from klamm.common.log.log import Log
-from klamm.common.log.record_batch import build_batch, iter_batches, read_records
-from klamm.common.log.records import NewRecord
-from klamm.common.metadata.image import PartitionImage
+from klamm.metadata.image import PartitionImage
+from klamm.storage.log import Log
+from klamm.storage.record_batch import build_batch, iter_batches, read_records
+from klamm.storage.records import NewRecord
 from tests.sim.brokers.broker import SimBroker
 from tests.sim.brokers.client import Client
 from tests.sim.brokers.fault_profiles import OPERATIONS_MAX, Disks

@@ -11,7 +11,7 @@ from controller.plan import brokers, losses, unclean_recovery
 from controller.plan.losses import LostReplica
 from controller.plan.unclean_recovery import Length
 from klamm.common.ids import NO_EPOCH, Epoch, NodeId
-from klamm.common.metadata.records import UncleanRecovery
+from klamm.metadata.records import UncleanRecovery
 from tests.sim.planting import Mutant, Patch
 
 PROFILE = "power failures"

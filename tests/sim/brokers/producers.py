@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 
 from broker.replica.producer_state import REMEMBERED_BATCHES_MAX, ProducerEpoch
 from klamm.common.errors import ErrorCode
-from klamm.common.log.records import NewRecord
+from klamm.storage.records import NewRecord
 from tests.sim.brokers.client import AGAIN_S, Client, RefusedError
 
 if TYPE_CHECKING:

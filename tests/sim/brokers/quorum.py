@@ -17,8 +17,8 @@ from controller.plan.brokers import Registration
 from klamm.common.clock import RunningClock
 from klamm.common.errors import ApiError, KlammError, NotControllerError
 from klamm.common.ids import NodeId, Offset
-from klamm.common.metadata.image import BrokerImage
-from klamm.common.rpc import liveness
+from klamm.metadata.image import BrokerImage
+from klamm.rpc import liveness
 from klamm.v1 import controller_pb2 as pb
 from tests.sim.brokers.controllers import LeaseHeldError
 from tests.sim.brokers.network import CONTROLLERS

@@ -15,9 +15,9 @@ from broker.replica.producer_state import ProducerEpoch
 from controller.plan.unclean_recovery import with_current_ends
 from klamm.common.errors import ApiError, StorageError
 from klamm.common.ids import NodeId, Offset
-from klamm.common.log.log import Log
-from klamm.common.log.record_batch import iter_batches, read_records
-from klamm.common.log.records import NewRecord
+from klamm.storage.log import Log
+from klamm.storage.record_batch import iter_batches, read_records
+from klamm.storage.records import NewRecord
 from tests.sim.brokers.broker import SimBroker
 from tests.sim.brokers.client import Client, Read
 from tests.sim.brokers.controllers import rack

@@ -3,9 +3,9 @@ flush their logs. Nothing that was begun for the former topic may reach the file
 
 import asyncio
 
-from klamm.common.log.checkpoint import CLEANER_CHECKPOINT
-from klamm.common.log.records import NewRecord
-from klamm.common.log.segment import CLEANED_SUFFIX
+from klamm.storage.checkpoint import CLEANER_CHECKPOINT
+from klamm.storage.records import NewRecord
+from klamm.storage.segment import CLEANED_SUFFIX
 from tests.sim.brokers.broker import DATA
 from tests.sim.brokers.mismatches import Mismatches, Place, stored_bytes
 from tests.sim.brokers.world import BROKERS, PARTITIONS

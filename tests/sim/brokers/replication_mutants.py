@@ -17,8 +17,8 @@ from controller.plan.decision import Decision
 from controller.plan.view import View
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import NO_NODE, Epoch, NodeId, Offset, OffsetAndEpoch
-from klamm.common.metadata.image import PartitionImage
-from klamm.common.metadata.records import PartitionChange
+from klamm.metadata.image import PartitionImage
+from klamm.metadata.records import PartitionChange
 from tests.sim.planting import Mutant, Patch
 
 _advanced = leader._advanced

@@ -9,8 +9,8 @@ from functools import partial
 
 from broker.replica.leader import is_resigning
 from klamm.common.ids import NodeId
-from klamm.common.log.records import NewRecord
-from klamm.common.metadata.image import PartitionImage
+from klamm.metadata.image import PartitionImage
+from klamm.storage.records import NewRecord
 from tests.sim.brokers.client import Client
 from tests.sim.brokers.outages import TOPIC, Outages
 from tests.sim.brokers.world import BROKERS, BrokersWorld

@@ -11,8 +11,8 @@ from broker.replica.partition import Partition
 from controller.active.id_allocator import ProducerIdAllocator
 from controller.recovery import epoch_bump
 from klamm.common.ids import NodeId
-from klamm.common.log.records import NewRecord
-from klamm.common.metadata.image import MetadataImage
+from klamm.metadata.image import MetadataImage
+from klamm.storage.records import NewRecord
 from tests.sim.brokers.broker import Obstacle, SimClock
 from tests.sim.brokers.mismatches import Mismatches, Place, Written, stored_bytes
 from tests.sim.brokers.world import BROKERS, BrokersWorld

@@ -10,8 +10,8 @@ from broker.control.session import BrokerSession
 from controller.server import requests
 from klamm.common.errors import KlammError, UnreachableError
 from klamm.common.ids import NodeId
-from klamm.common.metadata.strays import is_foreign
-from klamm.common.rpc.status import ConnectionLostError
+from klamm.metadata.strays import is_foreign
+from klamm.rpc.status import ConnectionLostError
 from klamm.v1 import controller_pb2 as pb
 from tests.sim.brokers.controllers import LeaseHeldError
 from tests.sim.brokers.network import CONTROLLERS

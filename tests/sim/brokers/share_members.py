@@ -15,11 +15,11 @@ from broker.groups.coordinator import OFFSETS_TOPIC
 from broker.shares.deliveries import Answer
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import NodeId, Offset
-from klamm.common.log.record_batch import iter_batches, read_records
-from klamm.common.log.verify import find_damage
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages import share_acknowledge, share_fetch
-from klamm.common.protocol.messages.share_group_heartbeat import ShareGroupHeartbeatRequest
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages import share_acknowledge, share_fetch
+from klamm.protocol.messages.share_group_heartbeat import ShareGroupHeartbeatRequest
+from klamm.storage.record_batch import iter_batches, read_records
+from klamm.storage.verify import find_damage
 from tests.sim.brokers.applications import IN, Transactional
 from tests.sim.brokers.client import AGAIN_S, REQUEST_S, RefusedError, top_code
 from tests.sim.brokers.network import CLIENTS

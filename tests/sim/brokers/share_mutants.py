@@ -16,7 +16,7 @@ from broker.shares.partition_manager import SharePartitions
 from broker.shares.selection import Selection
 from broker.shares.share_partition import SharePartition, Stored
 from broker.shares.stored_state import StoredState
-from klamm.common.log.record_batch import BatchHeader, peek_header
+from klamm.storage.record_batch import BatchHeader, peek_header
 from tests.sim.planting import Mutant, Patch
 
 _acknowledge = SharePartition.acknowledge

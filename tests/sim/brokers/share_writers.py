@@ -11,14 +11,14 @@ from itertools import count
 from typing import TYPE_CHECKING
 
 from broker.replica.producer_state import ProducerEpoch
-from klamm.common.log.compression import Compression
-from klamm.common.log.records import NewRecord
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.delete_records import (
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages.delete_records import (
     DeleteRecordsPartition,
     DeleteRecordsRequest,
     DeleteRecordsTopic,
 )
+from klamm.storage.compression import Compression
+from klamm.storage.records import NewRecord
 from tests.sim.brokers.applications import ENDED, IN, Transactional
 from tests.sim.brokers.client import REQUEST_S, RefusedError
 from tests.sim.brokers.network import CLIENTS

@@ -13,13 +13,13 @@ from typing import TYPE_CHECKING, Any, ClassVar
 from broker.coordination.led_partitions import partition_of
 from broker.groups.coordinator import OFFSETS_TOPIC
 from broker.transactions.coordinator import TRANSACTIONS_TOPIC
-from klamm.common.log.records import NewRecord
-from klamm.common.metadata.records import ResourceType
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.describe_share_group_offsets import (
+from klamm.metadata.records import ResourceType
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages.describe_share_group_offsets import (
     DescribeShareGroupOffsetsRequest,
     DescribeShareGroupOffsetsRequestGroup,
 )
+from klamm.storage.records import NewRecord
 from tests.sim.brokers.applications import IN, Transactional
 from tests.sim.brokers.copies import COMPACTED, IN_SYNC
 from tests.sim.brokers.groups import GroupScenario

@@ -11,8 +11,8 @@ from broker.replica.disk_watch import DiskWatch
 from broker.replica.loss_verdict import Evidence, Leader, LossVerdict, Standing
 from broker.replica.partition import Partition
 from controller.plan import partition_leaders
-from klamm.common.log import page_cache
-from klamm.common.log.log import Log
+from klamm.storage import page_cache
+from klamm.storage.log import Log
 from tests.sim.planting import Mutant, Patch
 
 SICK = "sick disks"

@@ -16,8 +16,8 @@ from itertools import count
 from pathlib import Path
 
 from broker.replica import cold_reads
-from klamm.common.log.records import NewRecord
-from klamm.common.metadata.image import PartitionImage
+from klamm.metadata.image import PartitionImage
+from klamm.storage.records import NewRecord
 from tests.sim import threads
 from tests.sim.brokers.broker import DATA, SimBroker
 from tests.sim.brokers.client import Client

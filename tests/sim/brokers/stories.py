@@ -15,17 +15,17 @@ from broker.coordination.led_partitions import partition_of
 from broker.groups.coordinator import OFFSETS_TOPIC
 from broker.transactions.coordinator import TRANSACTIONS_TOPIC
 from klamm.common.errors import ErrorCode
-from klamm.common.log.records import NewRecord
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.join_group import JoinGroupRequest, JoinGroupRequestProtocol
-from klamm.common.protocol.messages.leave_group import LeaveGroupRequest
-from klamm.common.protocol.messages.offset_fetch import OffsetFetchRequest, OffsetFetchRequestTopic
-from klamm.common.protocol.messages.sync_group import SyncGroupRequest
-from klamm.common.protocol.messages.txn_offset_commit import (
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages.join_group import JoinGroupRequest, JoinGroupRequestProtocol
+from klamm.protocol.messages.leave_group import LeaveGroupRequest
+from klamm.protocol.messages.offset_fetch import OffsetFetchRequest, OffsetFetchRequestTopic
+from klamm.protocol.messages.sync_group import SyncGroupRequest
+from klamm.protocol.messages.txn_offset_commit import (
     TxnOffsetCommitRequest,
     TxnOffsetCommitRequestPartition,
     TxnOffsetCommitRequestTopic,
 )
+from klamm.storage.records import NewRecord
 from tests.sim.brokers.applications import FENCED, IN, OUT, Transactional
 from tests.sim.brokers.client import Client, RefusedError, top_code
 from tests.sim.brokers.copies import IN_SYNC

@@ -21,7 +21,7 @@ from typing import Literal, NamedTuple, get_args
 
 from broker.listener.dispatch import Client
 from klamm.common.errors import KlammError
-from klamm.common.protocol.api import ApiKey
+from klamm.protocol.api import ApiKey
 from tests.sim.brokers.broker import SimBroker
 from tests.sim.brokers.network import Reply
 from tests.sim.brokers.stories import HEAD_START_S, STORIES

@@ -5,7 +5,7 @@ import asyncio
 from itertools import count
 
 from klamm.common.ids import NodeId
-from klamm.common.metadata.records import ResourceType
+from klamm.metadata.records import ResourceType
 from tests.sim.brokers.outages import TOPIC, Outages
 from tests.sim.brokers.world import BrokersWorld
 

@@ -13,11 +13,11 @@ from itertools import count
 
 from broker.quotas.replication import BURST_MS, PORTION_MS
 from broker.replica.partition import Partition
-from klamm.common.config.throttles import Side
 from klamm.common.ids import NodeId
-from klamm.common.log.records import NewRecord
-from klamm.common.metadata.image import PartitionImage
-from klamm.common.metadata.records import ResourceType
+from klamm.config.throttles import Side
+from klamm.metadata.image import PartitionImage
+from klamm.metadata.records import ResourceType
+from klamm.storage.records import NewRecord
 from tests.sim.brokers.client import Client
 from tests.sim.brokers.outages import Outages
 from tests.sim.brokers.world import BROKERS, BrokersWorld

@@ -13,11 +13,11 @@ from broker.coordination.coordinated_partition import CoordinatedPartition
 from broker.fetch import incremental
 from broker.listener import dispatch
 from broker.replica import fetcher, upkeep
-from klamm.common.config.broker import BrokerConfig
-from klamm.common.config.broker_keys import RACK_AWARE
 from klamm.common.errors import KlammError
 from klamm.common.ids import NodeId
-from klamm.common.log import segment_indexes
+from klamm.config.broker import BrokerConfig
+from klamm.config.broker_keys import RACK_AWARE
+from klamm.storage import segment_indexes
 from tests.sim.brokers.broker import Obstacle, SimBroker, SimClock
 from tests.sim.brokers.claims import FlushClaims
 from tests.sim.brokers.controllers import LeaseHeldError, SimulatedControllers

@@ -9,8 +9,8 @@ from pathlib import Path
 
 from controller.quorum.disk.startup_recovery import METADATA_LOG
 from klamm.common.ids import Offset
-from klamm.common.log.damaged_batch import whole_batch_in
-from klamm.common.log.verify import find_damage
+from klamm.storage.damaged_batch import whole_batch_in
+from klamm.storage.verify import find_damage
 from tests.sim.driver.clients import Clients
 from tests.sim.driver.settling import settle
 from tests.sim.driver.world import DriverWorld, Node

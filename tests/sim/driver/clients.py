@@ -6,7 +6,7 @@ import random
 from controller.quorum.quorum import Quorum
 from klamm.common.errors import CommitUnknownError, DefiniteError, UnreachableError
 from klamm.common.ids import Offset
-from klamm.common.log.records import NewRecord
+from klamm.storage.records import NewRecord
 from tests.sim.chance import exponential
 from tests.sim.driver.world import DriverWorld, Node
 from tests.sim.linearizability import Operation

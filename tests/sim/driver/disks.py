@@ -12,9 +12,9 @@ from uuid import UUID
 
 from controller.quorum.disk.bounds import read_bounds
 from controller.quorum.disk.startup_recovery import mark_new_disk
-from klamm.common import directory
-from klamm.common.directory import is_new
+from klamm import directory
 from klamm.common.ids import DirectoryId, NodeId
+from klamm.directory import is_new
 from tests.sim.disk import SimFiles
 
 CLUSTER = "simulated"

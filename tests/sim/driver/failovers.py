@@ -21,9 +21,9 @@ from controller.plan.topics import NewTopic
 from controller.plan.view import View
 from klamm.common.errors import KlammError
 from klamm.common.ids import NO_NODE, NodeId, Offset
-from klamm.common.metadata.features import supported
-from klamm.common.metadata.image import MetadataImage
-from klamm.common.metadata.records import Cause
+from klamm.metadata.features import supported
+from klamm.metadata.image import MetadataImage
+from klamm.metadata.records import Cause
 from tests.sim.chance import exponential
 from tests.sim.driver.world import DriverWorld
 from tests.sim.planting import Mutant, Patch, patched

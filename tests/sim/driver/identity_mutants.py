@@ -15,10 +15,10 @@ from controller.quorum.wire.service import QuorumService
 from controller.raft.membership import Refused
 from controller.raft.messages import Request
 from controller.raft.voters import AddVoter, ReplicaKey, Voter
-from klamm.common import directory
-from klamm.common.directory import MetaProperties
+from klamm import directory
 from klamm.common.ids import LOG_START, DirectoryId, NodeId
-from klamm.common.log.files import Files
+from klamm.directory import MetaProperties
+from klamm.storage.files import Files
 from klamm.v1 import quorum_pb2 as pb
 from tests.sim.planting import Mutant, Patch
 

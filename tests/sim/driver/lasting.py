@@ -18,8 +18,8 @@ from controller.raft import disk
 from controller.raft.events import Moment
 from controller.raft.state import Leader as RaftLeader
 from controller.raft.state import RaftState
-from klamm.common.controller_client.leader_search import Leader
 from klamm.common.ids import NO_EPOCH, NO_NODE
+from klamm.controller_client.leader_search import Leader
 from tests.sim.driver.fault_schedule import FaultSchedule
 from tests.sim.driver.states import States, ended
 from tests.sim.driver.subscribers import Subscriber

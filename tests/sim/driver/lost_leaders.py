@@ -6,8 +6,8 @@ import asyncio
 from contextlib import suppress
 
 from controller.quorum.wire.peers import _Peer
-from klamm.common.quorum.events import EventKind, LossReason
-from klamm.common.rpc import liveness
+from klamm.quorum_status.events import EventKind, LossReason
+from klamm.rpc import liveness
 from tests.sim.driver.world import DriverWorld, Node
 from tests.sim.planting import Mutant
 

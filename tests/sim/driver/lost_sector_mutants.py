@@ -1,8 +1,8 @@
 """Planted bugs of sectors that were not written before a power cut, and read as zeros."""
 
-from klamm.common.log import recovery
-from klamm.common.log.lost_sectors import was_not_written
-from klamm.common.log.recovery import Recoverer
+from klamm.storage import recovery
+from klamm.storage.lost_sectors import was_not_written
+from klamm.storage.recovery import Recoverer
 from tests.sim.planting import Mutant, Patch
 
 

@@ -22,12 +22,12 @@ from controller.raft.effects import Renounce, SaveQuorumState
 from controller.raft.state import SavedState
 from klamm.common.errors import StorageError
 from klamm.common.ids import Epoch, Offset
-from klamm.common.log.epochs import EpochChain
-from klamm.common.log.log import Log
-from klamm.common.log.record_batch import iter_batches
-from klamm.common.metadata.delta import MetadataDelta
-from klamm.common.metadata.records import ConfigRecord
-from klamm.common.quorum.events import LossReason
+from klamm.metadata.delta import MetadataDelta
+from klamm.metadata.records import ConfigRecord
+from klamm.quorum_status.events import LossReason
+from klamm.storage.epochs import EpochChain
+from klamm.storage.log import Log
+from klamm.storage.record_batch import iter_batches
 from klamm.v1 import quorum_pb2 as pb
 from tests.sim.driver import (
     failovers,

@@ -12,7 +12,7 @@ from collections.abc import Callable, Coroutine
 from hashlib import blake2b
 from typing import TYPE_CHECKING, Any
 
-from klamm.common.rpc import liveness
+from klamm.rpc import liveness
 from tests.sim.loop import SimulatedLoop
 
 if TYPE_CHECKING:
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 Work = Callable[..., Coroutine[Any, Any, None]]
 
 KEEPALIVE_S = 8.0
-"""A conversation ends if its messages do not arrive for this long (klamm/common/rpc/channel)."""
+"""A conversation ends if its messages do not arrive for this long (klamm/rpc/channel)."""
 
 RETRANSMIT_S = 0.2
 

@@ -16,7 +16,7 @@ from zlib import crc32
 
 from controller.quorum.ports import StateMachine
 from klamm.common.ids import Epoch, Offset, OffsetAndEpoch
-from klamm.common.log.record_batch import iter_batches, read_records
+from klamm.storage.record_batch import iter_batches, read_records
 
 EVENTS_KEPT = 30
 """Number of events that are shown when a check fails."""

@@ -24,7 +24,6 @@ from controller.active.controller import ActiveController
 from controller.plan import conditions
 from controller.plan.view import View
 from controller.server.freshness import Freshness
-from klamm.common.controller_client.client import ControllerClient
 from klamm.common.errors import (
     ApiError,
     CommitUnknownError,
@@ -34,15 +33,16 @@ from klamm.common.errors import (
     UnreachableError,
 )
 from klamm.common.ids import Offset
-from klamm.common.log.record_batch import peek_header, read_records
-from klamm.common.metadata.codec import cause_of
-from klamm.common.metadata.delta import MetadataDelta
-from klamm.common.metadata.image import MetadataImage
-from klamm.common.metadata.records import (
+from klamm.controller_client.client import ControllerClient
+from klamm.metadata.codec import cause_of
+from klamm.metadata.delta import MetadataDelta
+from klamm.metadata.image import MetadataImage
+from klamm.metadata.records import (
     MetadataRecord,
     PartitionChangeRecord,
     TopicsAlteredRecord,
 )
+from klamm.storage.record_batch import peek_header, read_records
 from klamm.v1 import admin_pb2 as admin
 from klamm.v1 import metadata_pb2 as metadata
 from klamm.v1.records_pb2 import CONFIG_RESOURCE_TYPE_TOPIC

@@ -3,7 +3,7 @@
 from controller.quorum.applier import Applier
 from controller.quorum.ports import StateMachine
 from klamm.common.ids import OffsetAndEpoch
-from klamm.common.log.snapshot import PartFile
+from klamm.storage.snapshot import PartFile
 from tests.sim.planting import Mutant, Patch
 
 

@@ -18,8 +18,8 @@ from controller.quorum.wire import downloads
 from controller.raft import download
 from klamm.common.errors import KlammError, StorageError
 from klamm.common.ids import Offset
-from klamm.common.log.record_batch import build_batch
-from klamm.common.log.records import NewRecord
+from klamm.storage.record_batch import build_batch
+from klamm.storage.records import NewRecord
 from tests.sim.chance import exponential
 from tests.sim.driver.world import DriverWorld, Node
 

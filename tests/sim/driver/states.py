@@ -25,13 +25,13 @@ from controller.server.admin_service import AdminService
 from controller.server.error_responder import ErrorResponder
 from controller.server.metadata_service import MetadataService
 from klamm.common.clock import Clock
-from klamm.common.config.controller import ControllerConfig
 from klamm.common.errors import CommitUnknownError, DefiniteError, KlammError
 from klamm.common.ids import Epoch, Offset, OffsetAndEpoch
-from klamm.common.metadata.codec import encode
-from klamm.common.metadata.image import MetadataImage
-from klamm.common.metadata.loader import MetadataLoader
-from klamm.common.metadata.records import Cause, ConfigRecord, MetadataRecord, ResourceType
+from klamm.config.controller import ControllerConfig
+from klamm.metadata.codec import encode
+from klamm.metadata.image import MetadataImage
+from klamm.metadata.loader import MetadataLoader
+from klamm.metadata.records import Cause, ConfigRecord, MetadataRecord, ResourceType
 from klamm.v1.admin_pb2_grpc import add_AdminServiceServicer_to_server
 from klamm.v1.metadata_pb2_grpc import add_MetadataServiceServicer_to_server
 from tests.sim.chance import exponential

@@ -9,11 +9,11 @@ from typing import TYPE_CHECKING
 from uuid import UUID
 
 from broker.control.metadata_subscription import MetadataFollower
-from klamm.common.controller_client.controllers import Controllers
 from klamm.common.ids import NodeId, Offset
-from klamm.common.metadata.delta import MetadataDelta
-from klamm.common.metadata.image import MetadataImage
-from klamm.common.metadata.loader import MetadataLoader
+from klamm.controller_client.controllers import Controllers
+from klamm.metadata.delta import MetadataDelta
+from klamm.metadata.image import MetadataImage
+from klamm.metadata.loader import MetadataLoader
 from tests.sim.driver.disks import CLUSTER
 from tests.sim.driver.transport import SimulatedTransport
 from tests.sim.driver.world import DriverWorld, Node

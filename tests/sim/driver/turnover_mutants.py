@@ -6,8 +6,8 @@ from broker.control.metadata_subscription import MetadataFollower
 from controller.quorum.wire.messages import WireRequest
 from controller.quorum.wire.service import QuorumService
 from controller.raft.voters import ReplicaKey
-from klamm.common.controller_client.leader_search import Leader
 from klamm.common.ids import NodeId
+from klamm.controller_client.leader_search import Leader
 from klamm.v1 import quorum_pb2 as pb
 from tests.sim.driver.states import STATES
 from tests.sim.planting import Mutant, Patch

@@ -18,13 +18,13 @@ from controller.quorum.quorum_config import QuorumConfig
 from controller.quorum.wire.addresses import FIRST_BOOTSTRAP
 from controller.raft.state import RaftConfig
 from controller.raft.voters import ReplicaKey, Voter, VoterSet
-from klamm.common.config.listeners import format_address
 from klamm.common.errors import CorruptLogError, StartError, StorageError
 from klamm.common.ids import DirectoryId, NodeId
-from klamm.common.log.record_batch import BatchHeader, iter_batches
-from klamm.common.log.records import CorruptBatchError
-from klamm.common.metadata.records import Endpoint
-from klamm.common.net import names
+from klamm.config.listeners import format_address
+from klamm.metadata.records import Endpoint
+from klamm.net import names
+from klamm.storage.record_batch import BatchHeader, iter_batches
+from klamm.storage.records import CorruptBatchError
 from tests.sim.disk import SimFiles
 from tests.sim.driver import voting
 from tests.sim.driver.disks import CLUSTER, DIRECTORY, Disk

@@ -19,8 +19,8 @@ from broker.groups.group_partition import AnyGroup, GroupEntry, GroupPartition
 from broker.groups.share import ShareGroup
 from broker.replica.producer_state import Marker
 from klamm.common.ids import TopicPartition
-from klamm.common.protocol import consumer_protocol
-from klamm.common.protocol.api import ApiKey
+from klamm.protocol import consumer_protocol
+from klamm.protocol.api import ApiKey
 from tests.sim.loading.group_state import Parts, offset_parts, stored_parts
 from tests.sim.loading.world import State, Step, World
 from tests.sim.offsets.broker import PARTITIONS

@@ -10,8 +10,8 @@ from unittest import mock
 
 from klamm.common.errors import ApiError
 from klamm.common.ids import Offset
-from klamm.common.log.log import Log
-from klamm.common.log.record_batch import iter_batches
+from klamm.storage.log import Log
+from klamm.storage.record_batch import iter_batches
 from tests.clock import FakeClock
 from tests.coordinator_errors import count_coordinator_errors
 from tests.sim.offsets.broker import SETTINGS, Broker

@@ -9,7 +9,7 @@ from controller.raft import messages as ms
 from controller.raft.state import Follower, Prospective, RaftState
 from controller.raft.voters import ReplicaKey, VoterHistory, VoterSet
 from klamm.common.ids import NO_NODE, OffsetAndEpoch
-from klamm.common.log.epochs import EpochChain
+from klamm.storage.epochs import EpochChain
 from tests.sim.model.values import (
     BEGIN,
     CHANGE,

@@ -29,7 +29,7 @@ from controller.raft.state import (
 from controller.raft.step import step
 from controller.raft.voters import ReplicaKey, Voter, VoterSet
 from klamm.common.ids import NO_NODE, DirectoryId, Epoch, NodeId, Offset
-from klamm.common.log.epochs import EpochChain
+from klamm.storage.epochs import EpochChain
 
 NOW = ev.Moment(now_ms=0, draw=0.0)
 FAR_MS = 1_000_000

@@ -16,12 +16,12 @@ from broker.replica.partition import Partition
 from broker.replica.producer_state import ProducerEpoch, last_end
 from broker.transactions.marker_log import MarkerLog
 from broker.transactions.verification import Verified
-from klamm.common.config.broker import BrokerConfig
 from klamm.common.ids import Epoch, NodeId, Offset, OffsetAndEpoch, TopicId, TopicPartition
-from klamm.common.metadata.image import MetadataImage, PartitionImage, TopicImage, TopicsImage
-from klamm.common.metadata.records import ResourceType
 from klamm.common.persistent_map import Map
-from klamm.common.protocol.api import ApiKey
+from klamm.config.broker import BrokerConfig
+from klamm.metadata.image import MetadataImage, PartitionImage, TopicImage, TopicsImage
+from klamm.metadata.records import ResourceType
+from klamm.protocol.api import ApiKey
 from tests.clock import FakeClock
 from tests.sim.disk import SimFiles
 from tests.sim.offsets.model import Topic

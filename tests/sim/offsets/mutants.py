@@ -14,9 +14,9 @@ from broker.groups.pending_offsets import PendingOffsets, UncommittedChanges
 from broker.replica.manager import TopicsDelta
 from klamm.common.errors import ApiError
 from klamm.common.ids import Offset, TopicId
-from klamm.common.log.record_batch import OFFSET_MAX
-from klamm.common.metadata.image import MetadataImage
-from klamm.common.protocol.schema import ZERO_UUID
+from klamm.metadata.image import MetadataImage
+from klamm.protocol.schema import ZERO_UUID
+from klamm.storage.record_batch import OFFSET_MAX
 from tests.sim.planting import Mutant, Patch
 
 _commit = GroupPartition.commit

@@ -16,8 +16,8 @@ from broker.groups.group_partition import GroupPartition
 from broker.replica.producer_state import TRANSACTION_V2, Marker
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import Offset, TopicPartition
-from klamm.common.log.record_batch import iter_batches, read_records
-from klamm.common.protocol.api import ApiKey
+from klamm.protocol.api import ApiKey
+from klamm.storage.record_batch import iter_batches, read_records
 from tests.clock import FakeClock
 from tests.coordinator_errors import count_coordinator_errors
 from tests.sim.offsets.broker import PARTITIONS, Broker

@@ -5,9 +5,9 @@ from dataclasses import replace
 from broker.replica.isr import IsrAnswer
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import Epoch, NodeId, Offset
-from klamm.common.metadata.image import MetadataImage, PartitionImage, TopicImage, TopicsImage
-from klamm.common.metadata.records import ResourceType
 from klamm.common.persistent_map import Map
+from klamm.metadata.image import MetadataImage, PartitionImage, TopicImage, TopicsImage
+from klamm.metadata.records import ResourceType
 from tests.clock import FakeClock
 from tests.sim.partition.consumer import ALL_BYTES
 from tests.sim.partition.model import Model, Settings

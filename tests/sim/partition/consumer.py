@@ -10,14 +10,14 @@ from broker.replica.context import FetchRow
 from broker.replica.manager import ReplicaManager
 from broker.replica.partition import Partition
 from klamm.common.ids import Offset
-from klamm.common.log.record_batch import iter_batches, read_records
-from klamm.common.log.records import ControlType, Record, control_type
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.list_offsets import (
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages.list_offsets import (
     ListOffsetsPartition,
     ListOffsetsRequest,
     ListOffsetsTopic,
 )
+from klamm.storage.record_batch import iter_batches, read_records
+from klamm.storage.records import ControlType, Record, control_type
 from tests.sim.partition.model import NO_PRODUCER, Kind, Model
 from tests.unit.broker.api.worlds import TOPIC, context
 

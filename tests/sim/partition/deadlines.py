@@ -3,7 +3,7 @@ every replica, and segments are closed neither too late nor too early."""
 
 from collections.abc import Iterable
 
-from klamm.common.config.keys import LONG_MAX
+from klamm.config.keys import LONG_MAX
 from tests.sim.partition.consumer import consume
 from tests.sim.partition.model import Entry, Kind
 from tests.sim.partition.world import TRANSACTIONAL, Stamp, World

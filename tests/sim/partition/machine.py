@@ -5,9 +5,9 @@ from typing import Any, get_args
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, rule
 
-from klamm.common.config.keys import LONG_MAX, ConfigKey, Kind
-from klamm.common.config.topic import value_violation
-from klamm.common.config.topic_keys import TOPIC_KEYS
+from klamm.config.keys import LONG_MAX, ConfigKey, Kind
+from klamm.config.topic import value_violation
+from klamm.config.topic_keys import TOPIC_KEYS
 from tests.sim.partition import deadlines
 from tests.sim.partition.model import NO_PRODUCER
 from tests.sim.partition.node import BROKER_WITH_STALE_SNAPSHOTS

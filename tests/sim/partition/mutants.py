@@ -13,16 +13,16 @@ from broker.replica.context import FetchRow
 from broker.replica.partition import Partition
 from broker.replica.partition_log import PartitionLog
 from broker.replica.producer_state_manager import ProducerStateManager
-from klamm.common.config.topic import TopicConfig
 from klamm.common.ids import Offset
-from klamm.common.log import cleaner, timestamp_lookup
-from klamm.common.log.cleaner import Cleaner
-from klamm.common.log.fillers import Filtered
-from klamm.common.log.log import LogConfig
-from klamm.common.log.record_batch import PURGED_HORIZON_MS, BatchHeader, with_records
-from klamm.common.log.segment import Segment
-from klamm.common.log.spans import Span
-from klamm.common.log.timestamp_lookup import FoundRecord
+from klamm.config.topic import TopicConfig
+from klamm.storage import cleaner, timestamp_lookup
+from klamm.storage.cleaner import Cleaner
+from klamm.storage.fillers import Filtered
+from klamm.storage.log import LogConfig
+from klamm.storage.record_batch import PURGED_HORIZON_MS, BatchHeader, with_records
+from klamm.storage.segment import Segment
+from klamm.storage.spans import Span
+from klamm.storage.timestamp_lookup import FoundRecord
 from tests.sim.planting import Mutant, Patch
 
 _log_config = partition_log.log_config

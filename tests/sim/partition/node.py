@@ -11,11 +11,11 @@ from unittest import mock
 from broker.replica import compaction, expiry, recovery_points
 from broker.replica.manager import ReplicaManager
 from broker.replica.partition import Partition
-from klamm.common.config.broker import BrokerConfig
 from klamm.common.ids import NodeId
-from klamm.common.log.cleaner import KEY_BYTES
-from klamm.common.log.log import Log
 from klamm.common.turns import Turns
+from klamm.config.broker import BrokerConfig
+from klamm.storage.cleaner import KEY_BYTES
+from klamm.storage.log import Log
 from tests.clock import FakeClock
 from tests.sim.disk import SimFiles
 from tests.sim.loop import SimulatedLoop

@@ -15,8 +15,8 @@ from broker.replica.context import Appended
 from broker.replica.producer_state import Marker, last_end
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import NO_EPOCH, Epoch, NodeId, Offset
-from klamm.common.log.record_batch import build_batch
-from klamm.common.log.records import NewRecord
+from klamm.storage.record_batch import build_batch
+from klamm.storage.records import NewRecord
 from tests.clock import FakeClock
 from tests.sim import disk
 from tests.sim.partition import consumer

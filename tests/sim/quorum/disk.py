@@ -7,7 +7,7 @@ from controller.raft.messages import FetchedBatch
 from controller.raft.state import HeldSnapshot, SavedState
 from controller.raft.voters import VoterHistory, VoterSet
 from klamm.common.ids import Epoch, Offset, OffsetAndEpoch
-from klamm.common.log.epochs import NOTHING_BEFORE, EpochChain
+from klamm.storage.epochs import NOTHING_BEFORE, EpochChain
 from tests.sim.quorum import decay
 from tests.sim.quorum.decay import Decay
 

@@ -14,7 +14,7 @@ from controller.raft.voters import (
     Voter,
     VoterChange,
 )
-from klamm.common.metadata.records import Endpoint
+from klamm.metadata.records import Endpoint
 from tests.sim.chance import exponential
 
 if TYPE_CHECKING:

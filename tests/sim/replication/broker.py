@@ -15,8 +15,8 @@ from broker.replica.leader import Active, LeaderState
 from broker.replica.loss_verdict import Evidence, LossVerdict, Saved, Standing
 from controller.plan.losses import LostReplica, ReportedEnd
 from klamm.common.ids import LOG_START, NO_NODE, Epoch, NodeId, Offset, TopicId
-from klamm.common.log.epochs import EpochChain
-from klamm.common.metadata.records import LogEnd, PartitionImage
+from klamm.metadata.records import LogEnd, PartitionImage
+from klamm.storage.epochs import EpochChain
 
 TOPIC = TopicId(UUID(int=7))
 NOW_MS = 0

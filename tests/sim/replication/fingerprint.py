@@ -9,7 +9,7 @@ from collections.abc import Hashable, Mapping
 from broker.replica.leader import LeaderState
 from controller.plan.losses import LostReplica, ReportedEnd
 from klamm.common.ids import NO_EPOCH, NodeId
-from klamm.common.metadata.records import LogEnd
+from klamm.metadata.records import LogEnd
 from tests.sim.replication.broker import Disk, Process
 from tests.sim.replication.world import BROKERS, World, records_of
 

@@ -18,7 +18,7 @@ from controller.plan.partition_leaders import Update
 from controller.plan.unclean_recovery import UNKNOWN_LENGTH, Brokers
 from controller.plan.view import View
 from klamm.common.ids import NO_NODE, NodeId, Offset
-from klamm.common.metadata.image import PartitionImage
+from klamm.metadata.image import PartitionImage
 from tests.sim.planting import Mutant
 from tests.sim.promise import Promise
 from tests.sim.replication import broker

@@ -12,7 +12,7 @@ import pytest
 from confluent_kafka import Consumer, KafkaError, KafkaException, Producer
 from tenacity import Retrying, stop_after_attempt
 
-from klamm.testing import Cluster
+from klamm_tools.testing import Cluster
 
 TIMEOUT_S = 10
 

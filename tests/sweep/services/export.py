@@ -11,7 +11,7 @@ from collections.abc import Callable
 import pytest
 from confluent_kafka import KafkaError, Message, Producer
 
-from klamm.testing import Cluster
+from klamm_tools.testing import Cluster
 
 Reports = dict[str, KafkaError | None]
 Wait = Callable[[Producer, str, Reports], object]

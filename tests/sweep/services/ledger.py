@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping
 import pytest
 from confluent_kafka import KafkaError, Message, Producer
 
-from klamm.testing import Cluster
+from klamm_tools.testing import Cluster
 
 
 def publish(bootstrap_servers: str, events: list[str], settings: Mapping[str, object]) -> set[str]:

@@ -12,7 +12,7 @@ import pytest
 from aiokafka import AIOKafkaConsumer, AIOKafkaProducer, TopicPartition
 from tenacity import AsyncRetrying, stop_after_attempt
 
-from klamm.testing import AsyncCluster
+from klamm_tools.testing import AsyncCluster
 
 
 async def work(bootstrap_servers: str, payments: str, receipts: str, *, commit_first: bool) -> None:

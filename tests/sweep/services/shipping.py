@@ -13,7 +13,7 @@ import pytest
 from aiokafka import AIOKafkaConsumer, TopicPartition
 from aiokafka.errors import KafkaError
 
-from klamm.testing import AsyncCluster
+from klamm_tools.testing import AsyncCluster
 
 
 async def work(bootstrap_servers: str, parcels: str, *, skip_printed: bool) -> list[str]:

@@ -14,7 +14,7 @@ import pytest
 from kafka import KafkaProducer
 from kafka.errors import KafkaError
 
-from klamm.testing import Cluster
+from klamm_tools.testing import Cluster
 
 
 def broken(producer: KafkaProducer, topic: str, user: str) -> HTTPStatus:

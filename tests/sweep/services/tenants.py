@@ -14,7 +14,7 @@ import pytest
 from kafka.admin import KafkaAdminClient
 from kafka.errors import KafkaConnectionError, KafkaError, TopicAlreadyExistsError
 
-from klamm.testing import Cluster
+from klamm_tools.testing import Cluster
 
 
 def create(admin: KafkaAdminClient, topic: str, if_exists: HTTPStatus) -> HTTPStatus:

@@ -12,7 +12,7 @@ import pytest
 from confluent_kafka import Consumer, KafkaError, KafkaException, Message, Producer
 from tenacity import Retrying, stop_after_attempt
 
-from klamm.testing import Cluster
+from klamm_tools.testing import Cluster
 
 
 def make(producer: Producer, upload: Message) -> None:

@@ -13,7 +13,7 @@ from http import HTTPStatus
 import pytest
 from confluent_kafka import KafkaException, Producer
 
-from klamm.testing import Cluster
+from klamm_tools.testing import Cluster
 
 TIMEOUT_S = 10
 

@@ -11,10 +11,10 @@ import pytest
 from broker import __main__ as entry_point
 from broker import collisions
 from broker.api.served import APIS
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.codec import REQUEST, message_layout
-from klamm.common.protocol.layout import FieldLayout
-from klamm.common.protocol.schema import ZERO_UUID, Kind
+from klamm.protocol.api import ApiKey
+from klamm.protocol.codec import REQUEST, message_layout
+from klamm.protocol.layout import FieldLayout
+from klamm.protocol.schema import ZERO_UUID, Kind
 from tests.unit.broker.api.costly_requests import (
     Requests,
     arrays,
@@ -36,7 +36,7 @@ def salted(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(UUID, "__hash__", UUID.__hash__)  # It is restored after the test.
     monkeypatch.setattr(entry_point, "collect_rarely", Mock())
     monkeypatch.setattr("klamm.common.event_loop.prefer_event_loop", Mock())
-    monkeypatch.setattr("klamm.common.node.main", Mock())
+    monkeypatch.setattr("klamm.node.main", Mock())
     monkeypatch.setenv("GRPC_VERBOSITY", "NONE")
     entry_point.main()
 

@@ -19,9 +19,9 @@ from broker.groups.group_partition import GroupPartition
 from broker.transactions import state, transaction_partition
 from broker.transactions.state import Status, Transaction
 from klamm.common.errors import ApiError, ErrorCode
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.find_coordinator import FindCoordinatorRequest
-from klamm.common.protocol.messages.sync_group import SyncGroupRequest
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages.find_coordinator import FindCoordinatorRequest
+from klamm.protocol.messages.sync_group import SyncGroupRequest
 from klamm.v1 import admin_pb2 as pb
 from tests.coordinator_errors import count_coordinator_errors
 from tests.deadline import wait_until

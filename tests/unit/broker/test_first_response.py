@@ -13,9 +13,9 @@ from typing import Any
 import pytest
 
 from klamm.common.ids import Offset
-from klamm.common.metadata.image import MetadataImage
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.metadata import MetadataRequest
+from klamm.metadata.image import MetadataImage
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages.metadata import MetadataRequest
 from klamm.v1 import controller_pb2
 from tests.deadline import wait_until
 from tests.process.raw_broker import RawBroker

@@ -3,7 +3,7 @@
 import pytest
 
 from broker.app import warn_of_shared_id
-from klamm.common.config.broker import BrokerConfig
+from klamm.config.broker import BrokerConfig
 
 VOTERS = "1@a:9093,2@b:9093"
 

@@ -24,11 +24,11 @@ from klamm.common.errors import (
     UnreachableError,
 )
 from klamm.common.ids import NO_NODE, Epoch, NodeId, Offset, OffsetAndEpoch
-from klamm.common.log.epochs import EpochChain
-from klamm.common.log.record_batch import build_batch, iter_batches
-from klamm.common.log.records import NewRecord
-from klamm.common.quorum.reasons import NoVote
-from klamm.common.rpc.status import CompactedError
+from klamm.quorum_status.reasons import NoVote
+from klamm.rpc.status import CompactedError
+from klamm.storage.epochs import EpochChain
+from klamm.storage.record_batch import build_batch, iter_batches
+from klamm.storage.records import NewRecord
 from klamm.v1 import quorum_pb2
 
 ME = NodeId(1)

@@ -18,12 +18,12 @@ from controller.quorum.ports import Peer
 from controller.quorum.quorum_config import QuorumConfig
 from controller.server.grpc_server import GrpcServer
 from controller.server.liveness_service import NAME, LivenessService
-from klamm.common.config.controller import ControllerConfig
 from klamm.common.errors import StartError
 from klamm.common.ids import DirectoryId, NodeId
-from klamm.common.quorum import wording
-from klamm.common.rpc import liveness
-from klamm.common.rpc.transport import FAILURES_BEFORE_WARNING, Transport
+from klamm.config.controller import ControllerConfig
+from klamm.quorum_status import wording
+from klamm.rpc import liveness
+from klamm.rpc.transport import FAILURES_BEFORE_WARNING, Transport
 from klamm.v1.controller_pb2_grpc import (
     add_LivenessServiceServicer_to_server,
 )

@@ -9,13 +9,13 @@ import pytest
 from controller.first_start import check_unformatted_directory, use_initial_controllers
 from controller.quorum.disk.bounds import read_bounds
 from controller.quorum.disk.startup_recovery import NEW_DISK
-from klamm.common.config.controller import ControllerConfig
-from klamm.common.config.load import Arguments, load_controller
-from klamm.common.directory import DataDirectory
 from klamm.common.errors import StartError
 from klamm.common.ids import format_uuid
-from klamm.common.log.files import SystemFiles
-from klamm.kafka_cli import storage
+from klamm.config.controller import ControllerConfig
+from klamm.config.load import Arguments, load_controller
+from klamm.directory import DataDirectory
+from klamm.storage.files import SystemFiles
+from klamm_tools.kafka_cli import storage
 
 ALONE = {"controller.quorum.voters": "1@127.0.0.1:9093"}
 JOINS = {

@@ -5,7 +5,7 @@ tests/process/operations/test_alerts.py runs them, if Prometheus is installed.
 
 import re
 
-from klamm.common.telemetry.metrics import TABLE
+from klamm.telemetry.metrics import TABLE
 from tests.process.doc_pages import ROOT
 
 RULES = (ROOT / "deploy" / "prometheus" / "alerts.yml").read_text()

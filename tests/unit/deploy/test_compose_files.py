@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 import yaml
 
-from klamm.cli import container
-from klamm.local_cluster.processes.ports import FREE_PORTS
+from klamm_tools.cli import container
+from klamm_tools.local_cluster.processes.ports import FREE_PORTS
 
 ROOT = Path(__file__).resolve().parents[3]
 CLUSTER = ROOT / "deploy" / "docker-compose.yml"

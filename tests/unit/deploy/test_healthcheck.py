@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 
 from klamm.common.errors import StartError
-from klamm.common.net.health import HealthServer, Pages
 from klamm.common.not_ready import NotReady
-from klamm.local_cluster.processes import layout
+from klamm.net.health import HealthServer, Pages
+from klamm_tools.local_cluster.processes import layout
 
 SCRIPT = Path(__file__).parents[3] / "deploy" / "healthcheck.py"
 NO_VOTE = ["no vote"]

@@ -7,7 +7,7 @@ from google.protobuf.message_factory import GetMessageClass
 
 from controller.server.call_authorizer import METHODS
 from docgen.__main__ import REFERENCE
-from klamm.common.metadata.image import MetadataImage
+from klamm.metadata.image import MetadataImage
 from klamm.v1.records_pb2 import ConfigResourceType
 from tests.grpc_calls import calls_of
 

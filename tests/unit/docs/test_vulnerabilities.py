@@ -34,7 +34,7 @@ SECRETS = re.compile(r"password|proof|signature|stored|secret|nonce")
 def test_secrets_are_compared_in_constant_time() -> None:
     """With hmac.compare_digest instead of ==."""
     places = [
-        *(ROOT / "klamm/common/security").glob("*.py"),
+        *(ROOT / "klamm/security").glob("*.py"),
         ROOT / "broker/listener/authentication.py",
     ]
     found = [

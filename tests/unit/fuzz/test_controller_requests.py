@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from controller.plan import producer_ids
-from klamm.common.metadata import codec
+from klamm.metadata import codec
 from tests.fuzz.controller_requests import (
     CALLS,
     SEPARATOR,

@@ -14,16 +14,16 @@ from broker.quotas.connections import ConnectionQuotas
 from broker.shares.configs import share_configs
 from controller.quorum.quorum import Quorum
 from controller.server import validation
-from klamm.common.config.topic import TopicConfig
-from klamm.common.config.topic_keys import TOPIC_KEYS
-from klamm.common.metadata import quotas, records, snapshot
-from klamm.common.metadata.access import ScramCredential, ScramUser
-from klamm.common.metadata.image import MetadataImage
-from klamm.common.metadata.records import ConfigRecord, ResourceType
-from klamm.common.protocol import codec
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.produce import ProduceResponse
-from klamm.common.security import scram
+from klamm.config.topic import TopicConfig
+from klamm.config.topic_keys import TOPIC_KEYS
+from klamm.metadata import quotas, records, snapshot
+from klamm.metadata.access import ScramCredential, ScramUser
+from klamm.metadata.image import MetadataImage
+from klamm.metadata.records import ConfigRecord, ResourceType
+from klamm.protocol import codec
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages.produce import ProduceResponse
+from klamm.security import scram
 from klamm.v1 import quorum_pb2
 from tests.fuzz import stored_values, whole_controller
 from tests.fuzz.controller_requests import cluster

@@ -10,12 +10,12 @@ from collections.abc import Callable, Mapping
 
 import pytest
 
-from klamm.common.config.group_keys import GROUP_KEYS
-from klamm.common.config.keys import Kind
-from klamm.common.config.throttles import Side
-from klamm.common.config.topic_keys import TOPIC_KEYS
-from klamm.common.metadata.image import MetadataImage
-from klamm.common.metadata.records import ResourceType
+from klamm.config.group_keys import GROUP_KEYS
+from klamm.config.keys import Kind
+from klamm.config.throttles import Side
+from klamm.config.topic_keys import TOPIC_KEYS
+from klamm.metadata.image import MetadataImage
+from klamm.metadata.records import ResourceType
 from tests.fuzz.odd_values import SPELLINGS
 from tests.fuzz.stored_values import GROUP, RESOURCES, ROUNDS, TOPIC, stored_in_round
 from tests.sim import loop

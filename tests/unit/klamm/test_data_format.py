@@ -10,20 +10,20 @@ import pytest
 from controller.quorum import control_records
 from controller.quorum.disk.startup_recovery import METADATA_LOG, check_data_format
 from controller.recovery.__main__ import main as recovery
-from klamm import server
-from klamm.cli import app
-from klamm.common.config.load import Arguments, read_file
 from klamm.common.data_format import FORMAT, FORMAT_KEY, UNNUMBERED, FormatError
-from klamm.common.directory import LOCK, META_PROPERTIES, DataDirectory
 from klamm.common.errors import StartError
 from klamm.common.ids import NodeId
-from klamm.common.log.checksummed_text import encode_lines
-from klamm.common.log.files import SystemFiles
-from klamm.container import plan, volumes
-from klamm.container.machine import RealMachine
-from klamm.kafka_cli import command, storage
-from klamm.local_cluster.processes import cluster_file
-from klamm.local_cluster.processes.cluster import LocalCluster
+from klamm.config.load import Arguments, read_file
+from klamm.directory import LOCK, META_PROPERTIES, DataDirectory
+from klamm.storage.checksummed_text import encode_lines
+from klamm.storage.files import SystemFiles
+from klamm_tools import server
+from klamm_tools.cli import app
+from klamm_tools.container import plan, volumes
+from klamm_tools.container.machine import RealMachine
+from klamm_tools.kafka_cli import command, storage
+from klamm_tools.local_cluster.processes import cluster_file
+from klamm_tools.local_cluster.processes.cluster import LocalCluster
 from tests.unit.controller.recovery.directories import SOURCE, prepare
 
 Told = pytest.CaptureFixture[str]
@@ -102,8 +102,8 @@ def test_raising_the_number_refuses_the_data_of_today(
 ) -> None:
     path = used(tmp_path / "data", FORMAT)
     open_directory(path)
-    for module in ("directory", "data_format"):
-        monkeypatch.setattr(f"klamm.common.{module}.FORMAT", FORMAT + 1)
+    for module in ("directory", "common.data_format"):
+        monkeypatch.setattr(f"klamm.{module}.FORMAT", FORMAT + 1)
     with pytest.raises(FormatError, match=EARLIER):
         open_directory(path)
 

@@ -9,9 +9,9 @@ from broker.api.context import Encoded, RequestContext
 from broker.api.error_responses import error_response
 from broker.api.served import APIS
 from klamm.common.errors import ApiError
-from klamm.common.protocol import codec
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.describe_configs import (
+from klamm.protocol import codec
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages.describe_configs import (
     DescribeConfigsRequest,
     DescribeConfigsResource,
 )
@@ -35,7 +35,7 @@ def context_of(key: ApiKey, version: int, listener: str = "PLAINTEXT") -> Reques
 
 def message(key: ApiKey, values: dict[str, Any]) -> Any:
     """Convert dicts and lists to a request."""
-    module = import_module(f"klamm.common.protocol.messages.{key.name.lower()}")
+    module = import_module(f"klamm.protocol.messages.{key.name.lower()}")
 
     def made(kind: type, given: dict[str, Any]) -> Any:
         return kind(**{name: _made(kind, name, value) for name, value in given.items()})

@@ -12,9 +12,9 @@ from pathlib import Path
 from typing import Any
 
 from broker.replica.producer_state import Marker, last_end
-from klamm.common.metadata.records import ConfigRecord, ResourceType
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.share_fetch import FetchPartition, FetchTopic
+from klamm.metadata.records import ConfigRecord, ResourceType
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages.share_fetch import FetchPartition, FetchTopic
 from tests.costs import measured, quick_collections
 from tests.deadline import DEADLINE_MS, DEADLINE_S, wait_until
 from tests.unit.broker.api.asking import ask

@@ -16,13 +16,13 @@ from typing import Any
 
 from broker import records_thread
 from klamm.common.errors import ErrorCode
-from klamm.common.metadata.access import AclOperation, AclResourceType, PatternType, Permission
-from klamm.common.metadata.records import ResourceType
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.codec import REQUEST, encode_request, message_layout
-from klamm.common.protocol.header import request_frame
-from klamm.common.protocol.layout import FieldLayout, StructLayout
-from klamm.common.protocol.schema import STRING_BYTES_MAX, ZERO_UUID, Kind
+from klamm.metadata.access import AclOperation, AclResourceType, PatternType, Permission
+from klamm.metadata.records import ResourceType
+from klamm.protocol.api import ApiKey
+from klamm.protocol.codec import REQUEST, encode_request, message_layout
+from klamm.protocol.header import request_frame
+from klamm.protocol.layout import FieldLayout, StructLayout
+from klamm.protocol.schema import STRING_BYTES_MAX, ZERO_UUID, Kind
 from tests.costs import Cost, measured
 from tests.deadline import DEADLINE_S, wait_until
 from tests.unit.broker.api.asking import message

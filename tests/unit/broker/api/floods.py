@@ -20,11 +20,11 @@ from typing import Any, NamedTuple
 from broker.api.metadata import TOPICS_ASKED_MAX
 from broker.api.served import APIS
 from klamm.common import event_loop
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.codec import CONTROL_BYTES_MAX, REQUEST, message_layout
-from klamm.common.protocol.layout import FieldLayout, StructLayout
-from klamm.common.protocol.reader import ELEMENTS_MAX
-from klamm.common.protocol.schema import Kind
+from klamm.protocol.api import ApiKey
+from klamm.protocol.codec import CONTROL_BYTES_MAX, REQUEST, message_layout
+from klamm.protocol.layout import FieldLayout, StructLayout
+from klamm.protocol.reader import ELEMENTS_MAX
+from klamm.protocol.schema import Kind
 from tests.deadline import wait_until
 from tests.unit.broker.api import large_state
 from tests.unit.broker.api.costly_requests import (

@@ -9,7 +9,7 @@ from uuid import UUID
 
 from broker.api.context import Admin
 from klamm.common.ids import Offset, TopicId
-from klamm.common.metadata.access import (
+from klamm.metadata.access import (
     CLUSTER,
     AccessControlEntry,
     AclOperation,
@@ -19,8 +19,8 @@ from klamm.common.metadata.access import (
     ScramCredential,
     ScramMechanism,
 )
-from klamm.common.metadata.quotas import PRODUCER_BYTE_RATE, entity
-from klamm.common.metadata.records import (
+from klamm.metadata.quotas import PRODUCER_BYTE_RATE, entity
+from klamm.metadata.records import (
     AccessControlEntryRecord,
     ClientQuotaRecord,
     ConfigRecord,
@@ -30,8 +30,8 @@ from klamm.common.metadata.records import (
     TopicRecord,
     UserScramCredentialRecord,
 )
-from klamm.common.protocol.api import ApiKey
-from klamm.common.security.principals import ANONYMOUS
+from klamm.protocol.api import ApiKey
+from klamm.security.principals import ANONYMOUS
 from tests.unit.broker.api.asking import message
 from tests.unit.broker.api.costly_requests import TOPIC, prepare
 from tests.unit.broker.api.one_broker import ME, FakeControllers, FakeMetadata, OneBroker, RawClient

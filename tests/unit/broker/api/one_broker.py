@@ -34,8 +34,6 @@ from controller.plan.decision import Decision
 from controller.plan.view import View
 from controller.server.admin_service import AdminService
 from klamm.common.clock import SystemClock
-from klamm.common.config.broker import BrokerConfig
-from klamm.common.config.controller import ControllerConfig
 from klamm.common.errors import (
     ApiError,
     CommitUnknownError,
@@ -44,11 +42,12 @@ from klamm.common.errors import (
     UnreachableError,
 )
 from klamm.common.ids import Epoch, NodeId, Offset, OffsetAndEpoch, TopicId
-from klamm.common.log.files import SystemFiles
-from klamm.common.metadata.delta import MetadataDelta
-from klamm.common.metadata.features import METADATA_VERSION
-from klamm.common.metadata.image import MetadataImage
-from klamm.common.metadata.records import (
+from klamm.config.broker import BrokerConfig
+from klamm.config.controller import ControllerConfig
+from klamm.metadata.delta import MetadataDelta
+from klamm.metadata.features import METADATA_VERSION
+from klamm.metadata.image import MetadataImage
+from klamm.metadata.records import (
     BrokerRegistrationChangeRecord,
     Endpoint,
     FeatureLevelRecord,
@@ -58,9 +57,10 @@ from klamm.common.metadata.records import (
     RegisterBrokerRecord,
     TopicRecord,
 )
-from klamm.common.protocol import codec, header
-from klamm.common.protocol.api import ApiKey
-from klamm.common.security.acls import Authorizer
+from klamm.protocol import codec, header
+from klamm.protocol.api import ApiKey
+from klamm.security.acls import Authorizer
+from klamm.storage.files import SystemFiles
 from klamm.v1 import admin_pb2 as pb
 from klamm.v1 import quorum_pb2
 from tests.deadline import DEADLINE_S

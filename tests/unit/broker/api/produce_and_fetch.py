@@ -6,8 +6,8 @@ from uuid import UUID
 from broker.api import fetch, produce
 from broker.api.context import ConnectionState
 from klamm.common.ids import NodeId
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.fetch import (
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages.fetch import (
     FetchPartition,
     FetchRequest,
     FetchResponse,
@@ -15,7 +15,7 @@ from klamm.common.protocol.messages.fetch import (
     PartitionData,
     ReplicaState,
 )
-from klamm.common.protocol.messages.produce import (
+from klamm.protocol.messages.produce import (
     PartitionProduceData,
     PartitionProduceResponse,
     ProduceRequest,

@@ -8,36 +8,36 @@ import pytest
 
 from klamm.common.errors import ErrorCode, UnreachableError
 from klamm.common.ids import NodeId
-from klamm.common.metadata.records import PartitionImage, ResourceType
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.codec import REQUEST, message_class
-from klamm.common.protocol.messages.add_raft_voter import AddRaftVoterRequest, Listener
-from klamm.common.protocol.messages.alter_configs import (
+from klamm.metadata.records import PartitionImage, ResourceType
+from klamm.protocol.api import ApiKey
+from klamm.protocol.codec import REQUEST, message_class
+from klamm.protocol.messages.add_raft_voter import AddRaftVoterRequest, Listener
+from klamm.protocol.messages.alter_configs import (
     AlterableConfig,
     AlterConfigsRequest,
     AlterConfigsResource,
 )
-from klamm.common.protocol.messages.alter_replica_log_dirs import (
+from klamm.protocol.messages.alter_replica_log_dirs import (
     AlterReplicaLogDir,
     AlterReplicaLogDirsRequest,
     AlterReplicaLogDirTopic,
 )
-from klamm.common.protocol.messages.create_partitions import (
+from klamm.protocol.messages.create_partitions import (
     CreatePartitionsRequest,
     CreatePartitionsTopic,
 )
-from klamm.common.protocol.messages.describe_log_dirs import (
+from klamm.protocol.messages.describe_log_dirs import (
     DescribableLogDirTopic,
     DescribeLogDirsRequest,
 )
-from klamm.common.protocol.messages.describe_producers import DescribeProducersRequest, TopicRequest
-from klamm.common.protocol.messages.describe_quorum import (
+from klamm.protocol.messages.describe_producers import DescribeProducersRequest, TopicRequest
+from klamm.protocol.messages.describe_quorum import (
     DescribeQuorumRequest,
     RequestPartitionData,
     RequestTopicData,
 )
-from klamm.common.protocol.messages.remove_raft_voter import RemoveRaftVoterRequest
-from klamm.common.protocol.messages.unregister_broker import UnregisterBrokerRequest
+from klamm.protocol.messages.remove_raft_voter import RemoveRaftVoterRequest
+from klamm.protocol.messages.unregister_broker import UnregisterBrokerRequest
 from klamm.v1 import admin_pb2 as pb
 from tests.deadline import wait_until
 from tests.unit.broker.api.asking import ask, versions

@@ -14,40 +14,40 @@ from broker.api import error_responses
 from broker.api.authorization import authorized
 from broker.api.context import RequestContext
 from broker.api.served import APIS
-from klamm.common.config.security import AuthorizerConfig
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import TopicId
-from klamm.common.metadata.access import (
+from klamm.common.persistent_map import Map
+from klamm.config.security import AuthorizerConfig
+from klamm.metadata.access import (
     AccessControlEntry,
     AclOperation,
     AclResourceType,
     PatternType,
     Permission,
 )
-from klamm.common.metadata.records import FeatureLevelRecord, TopicRecord
-from klamm.common.persistent_map import Map
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages import describe_share_group_offsets as shares
-from klamm.common.protocol.messages.consumer_group_describe import (
+from klamm.metadata.records import FeatureLevelRecord, TopicRecord
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages import describe_share_group_offsets as shares
+from klamm.protocol.messages.consumer_group_describe import (
     Assignment,
     ConsumerGroupDescribeResponse,
     DescribedGroup,
     Member,
     TopicPartitions,
 )
-from klamm.common.protocol.messages.create_topics import (
+from klamm.protocol.messages.create_topics import (
     CreatableTopicConfigs,
     CreatableTopicResult,
     CreateTopicsResponse,
 )
-from klamm.common.protocol.messages.fetch import ReplicaState
-from klamm.common.protocol.messages.offset_fetch import (
+from klamm.protocol.messages.fetch import ReplicaState
+from klamm.protocol.messages.offset_fetch import (
     OffsetFetchResponse,
     OffsetFetchResponseGroup,
     OffsetFetchResponsePartitions,
     OffsetFetchResponseTopics,
 )
-from klamm.common.security.acls import Authorizer
+from klamm.security.acls import Authorizer
 from tests.unit.broker.api.asking import ask, message
 from tests.unit.broker.api.one_broker import FakeMetadata, OneBroker
 

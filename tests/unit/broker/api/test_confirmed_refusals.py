@@ -19,14 +19,14 @@ from broker.transactions import transaction_partition
 from broker.transactions.coordinator import TRANSACTIONS_TOPIC
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import NodeId
-from klamm.common.metadata.records import (
+from klamm.metadata.records import (
     ConfigRecord,
     PartitionChange,
     PartitionChangeRecord,
     ResourceType,
 )
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.results import error_finder
+from klamm.protocol.api import ApiKey
+from klamm.protocol.results import error_finder
 from klamm.v1 import admin_pb2 as pb
 from tests.deadline import DEADLINE_S, wait_until
 from tests.unit.broker.api.asking import ask, message

@@ -19,10 +19,10 @@ from broker.groups import topic_patterns
 from broker.replica import admission
 from klamm.common import turns
 from klamm.common.errors import ApiError, ErrorCode
-from klamm.common.log.compression import Compression
-from klamm.common.metadata.records import ConfigRecord, ResourceType
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.codec import REQUEST, message_layout
+from klamm.metadata.records import ConfigRecord, ResourceType
+from klamm.protocol.api import ApiKey
+from klamm.protocol.codec import REQUEST, message_layout
+from klamm.storage.compression import Compression
 from tests.costs import quick_collections
 from tests.deadline import DEADLINE_MS, DEADLINE_S
 from tests.unit.broker.api.asking import message

@@ -10,8 +10,8 @@ from broker.replica.context import FetchRow
 from broker.replica.disk.checkpoint_files import HIGH_WATERMARKS, LOG_STARTS
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import NodeId, Offset
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.delete_records import (
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages.delete_records import (
     DeleteRecordsPartition,
     DeleteRecordsPartitionResult,
     DeleteRecordsRequest,

@@ -9,15 +9,15 @@ from broker.api import fetch
 from broker.api.context import LastAnswerError
 from broker.replica.partition import FOLLOWED_MS
 from klamm.common.errors import ErrorCode
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.fetch import (
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages.fetch import (
     FetchPartition,
     FetchRequest,
     FetchResponse,
     FetchTopic,
     PartitionData,
 )
-from klamm.common.protocol.messages.produce import ProduceResponse
+from klamm.protocol.messages.produce import ProduceResponse
 from tests.deadline import DEADLINE_S
 from tests.unit.broker.api.produce_and_fetch import (
     fetch_from,

@@ -8,19 +8,19 @@ from typing import Any
 import pytest
 
 from broker.control.dynamic_config import DynamicConfigPublisher
-from klamm.common.config.broker import BrokerConfig
 from klamm.common.errors import ErrorCode
-from klamm.common.metadata.image import EMPTY
-from klamm.common.metadata.records import ConfigRecord, ResourceType
-from klamm.common.metadata.snapshot import difference
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.api_versions import ApiVersionsRequest
-from klamm.common.protocol.messages.incremental_alter_configs import (
+from klamm.config.broker import BrokerConfig
+from klamm.metadata.image import EMPTY
+from klamm.metadata.records import ConfigRecord, ResourceType
+from klamm.metadata.snapshot import difference
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages.api_versions import ApiVersionsRequest
+from klamm.protocol.messages.incremental_alter_configs import (
     AlterableConfig,
     AlterConfigsResource,
     IncrementalAlterConfigsRequest,
 )
-from klamm.common.protocol.messages.list_config_resources import ListConfigResourcesRequest
+from klamm.protocol.messages.list_config_resources import ListConfigResourcesRequest
 from tests.unit.broker.api.asking import ask, describe_configs
 from tests.unit.broker.api.one_broker import ME, FakeMetadata, OneBroker, RawClient
 

@@ -8,10 +8,10 @@ import pytest
 
 from broker.api.error_responses import error_response
 from klamm.common.errors import ErrorCode
-from klamm.common.protocol import codec
-from klamm.common.protocol.api import ApiKey
+from klamm.protocol import codec
+from klamm.protocol.api import ApiKey
 from tests.unit.broker.api.asking import message
-from tests.unit.klamm.common.protocol.random_messages import random_message
+from tests.unit.klamm.protocol.random_messages import random_message
 
 CODE = ErrorCode.NOT_COORDINATOR
 

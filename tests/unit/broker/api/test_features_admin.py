@@ -7,12 +7,12 @@ import pytest
 from broker.api import api_versions
 from broker.api.context import RequestContext
 from klamm.common.errors import ApiError, ErrorCode, UnreachableError
-from klamm.common.metadata.features import ALWAYS_ON, METADATA_VERSION, advertised
-from klamm.common.metadata.records import FeatureLevelRecord
-from klamm.common.protocol import codec
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.api_versions import ApiVersionsRequest
-from klamm.common.protocol.messages.update_features import FeatureUpdateKey, UpdateFeaturesRequest
+from klamm.metadata.features import ALWAYS_ON, METADATA_VERSION, advertised
+from klamm.metadata.records import FeatureLevelRecord
+from klamm.protocol import codec
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages.api_versions import ApiVersionsRequest
+from klamm.protocol.messages.update_features import FeatureUpdateKey, UpdateFeaturesRequest
 from tests.unit.broker.api.asking import ask, versions
 from tests.unit.broker.api.one_broker import OneBroker
 

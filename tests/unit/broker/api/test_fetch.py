@@ -13,11 +13,11 @@ import pytest
 from broker.api import fetch
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import NodeId, Offset
-from klamm.common.log.record_batch import iter_batches
-from klamm.common.protocol.messages.fetch import (
+from klamm.protocol.messages.fetch import (
     FetchResponse,
     ReplicaState,
 )
+from klamm.storage.record_batch import iter_batches
 from tests.deadline import DEADLINE_S
 from tests.unit.broker.api.produce_and_fetch import fetch_from, fetched_row
 from tests.unit.broker.api.worlds import (

@@ -8,8 +8,8 @@ from broker.api import fetch
 from broker.fetch import incremental
 from broker.fetch.session import FINAL_EPOCH
 from klamm.common.ids import NO_NODE, NodeId
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.fetch import (
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages.fetch import (
     FetchPartition,
     FetchRequest,
     FetchResponse,

@@ -15,9 +15,9 @@ from broker.replica.context import FetchRow
 from broker.replica.partition import Partition
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import Epoch, NodeId, Offset
-from klamm.common.log.record_batch import iter_batches
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.fetch import (
+from klamm.common.turns import Turns
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages.fetch import (
     FetchPartition,
     FetchRequest,
     FetchResponse,
@@ -26,7 +26,7 @@ from klamm.common.protocol.messages.fetch import (
     PartitionData,
     ReplicaState,
 )
-from klamm.common.turns import Turns
+from klamm.storage.record_batch import iter_batches
 from tests.unit.broker.api.worlds import (
     EPOCHS,
     ME,

@@ -5,12 +5,12 @@ from uuid import uuid4
 import pytest
 
 from klamm.common.errors import ErrorCode, UnreachableError
-from klamm.common.metadata.records import BrokerRegistrationChangeRecord, ClusterUidRecord
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.describe_cluster import DescribeClusterRequest
-from klamm.common.protocol.messages.find_coordinator import FindCoordinatorRequest
-from klamm.common.protocol.messages.init_producer_id import InitProducerIdRequest
-from klamm.common.protocol.schema import ZERO_UUID
+from klamm.metadata.records import BrokerRegistrationChangeRecord, ClusterUidRecord
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages.describe_cluster import DescribeClusterRequest
+from klamm.protocol.messages.find_coordinator import FindCoordinatorRequest
+from klamm.protocol.messages.init_producer_id import InitProducerIdRequest
+from klamm.protocol.schema import ZERO_UUID
 from tests.unit.broker.api.asking import ask, versions
 from tests.unit.broker.api.one_broker import ME, OneBroker
 

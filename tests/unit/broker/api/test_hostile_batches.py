@@ -18,25 +18,25 @@ from crc32c import crc32c
 from broker.api import list_offsets, produce
 from broker.api.context import ConnectionState
 from klamm.common.errors import ErrorCode
-from klamm.common.log import timestamp_lookup
-from klamm.common.log.compression import Compression, compress
-from klamm.common.log.record_batch import HEADER_BYTES
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.list_offsets import (
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages.list_offsets import (
     LATEST,
     ListOffsetsPartition,
     ListOffsetsPartitionResponse,
     ListOffsetsRequest,
     ListOffsetsTopic,
 )
-from klamm.common.protocol.messages.produce import (
+from klamm.protocol.messages.produce import (
     PartitionProduceData,
     PartitionProduceResponse,
     ProduceRequest,
     ProduceResponse,
     TopicProduceData,
 )
-from klamm.common.protocol.schema import Buffer
+from klamm.protocol.schema import Buffer
+from klamm.storage import timestamp_lookup
+from klamm.storage.compression import Compression, compress
+from klamm.storage.record_batch import HEADER_BYTES
 from tests.deadline import DEADLINE_S
 from tests.unit.broker.api.worlds import ME, TOPIC, Replicas, batch, context, partition_image
 

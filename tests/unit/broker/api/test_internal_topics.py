@@ -3,7 +3,7 @@
 import pytest
 
 from broker.api import auto_create
-from klamm.common.config.broker import BrokerConfig
+from klamm.config.broker import BrokerConfig
 
 
 @pytest.mark.parametrize("name", ["__consumer_offsets", "__transaction_state"])

@@ -15,8 +15,8 @@ import pytest
 from broker.api.served import APIS
 from klamm.common import event_loop
 from klamm.common.errors import ErrorCode
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.results import error_finder
+from klamm.protocol.api import ApiKey
+from klamm.protocol.results import error_finder
 from tests.costs import quick_collections
 from tests.deadline import DEADLINE_S
 from tests.unit.broker.api.asking import message

@@ -9,14 +9,14 @@ import pytest
 from broker import records_thread
 from broker.api import list_offsets, offset_for_leader_epoch
 from klamm.common.errors import ErrorCode
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.list_offsets import (
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages.list_offsets import (
     ListOffsetsPartition,
     ListOffsetsPartitionResponse,
     ListOffsetsRequest,
     ListOffsetsTopic,
 )
-from klamm.common.protocol.messages.offset_for_leader_epoch import (
+from klamm.protocol.messages.offset_for_leader_epoch import (
     EpochEndOffset,
     OffsetForLeaderEpochRequest,
     OffsetForLeaderPartition,

@@ -18,17 +18,17 @@ import pytest
 from broker.api import fetch, list_offsets
 from broker.api.context import ConnectionState
 from broker.replica import cold_reads
-from klamm.admin_client import records as admin_records
 from klamm.common.errors import ApiError, ErrorCode
-from klamm.common.log import page_cache
-from klamm.common.log.record_batch import iter_batches
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic
-from klamm.common.protocol.messages.list_offsets import (
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic
+from klamm.protocol.messages.list_offsets import (
     ListOffsetsPartition,
     ListOffsetsRequest,
     ListOffsetsTopic,
 )
+from klamm.storage import page_cache
+from klamm.storage.record_batch import iter_batches
+from klamm_tools.admin_client import records as admin_records
 from tests.deadline import DEADLINE_S, wait_until
 from tests.unit.broker.api.produce_and_fetch import fetch_from, fetched_row, request, row, send
 from tests.unit.broker.api.worlds import ME, TOPIC, TWO, Replicas, batch, context, partition_image

@@ -7,7 +7,7 @@ from uuid import UUID
 import pytest
 
 from klamm.common.ids import TopicId
-from klamm.common.metadata.access import (
+from klamm.metadata.access import (
     CLUSTER,
     AccessControlEntry,
     AclOperation,
@@ -15,14 +15,14 @@ from klamm.common.metadata.access import (
     PatternType,
     Permission,
 )
-from klamm.common.metadata.records import AccessControlEntryRecord, TopicRecord
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.describe_cluster import DescribeClusterRequest
-from klamm.common.protocol.messages.describe_topic_partitions import (
+from klamm.metadata.records import AccessControlEntryRecord, TopicRecord
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages.describe_cluster import DescribeClusterRequest
+from klamm.protocol.messages.describe_topic_partitions import (
     DescribeTopicPartitionsRequest,
     TopicRequest,
 )
-from klamm.common.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
+from klamm.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
 from tests.unit.broker.api.asking import ask, versions
 from tests.unit.broker.api.one_broker import ME, OneBroker
 

@@ -8,10 +8,8 @@ from uuid import UUID
 import pytest
 
 from klamm.common.ids import Epoch, NodeId, Offset, TopicId
-from klamm.common.log.record_batch import build_batch
-from klamm.common.log.records import NewRecord
-from klamm.common.metadata.quotas import entity
-from klamm.common.metadata.records import (
+from klamm.metadata.quotas import entity
+from klamm.metadata.records import (
     ClientQuotaRecord,
     PartitionChange,
     PartitionChangeRecord,
@@ -19,21 +17,23 @@ from klamm.common.metadata.records import (
     PartitionRecord,
     TopicRecord,
 )
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.fetch import (
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages.fetch import (
     FetchPartition,
     FetchRequest,
     FetchResponse,
     FetchTopic,
 )
-from klamm.common.protocol.messages.metadata import MetadataRequest, MetadataResponse
-from klamm.common.protocol.messages.produce import (
+from klamm.protocol.messages.metadata import MetadataRequest, MetadataResponse
+from klamm.protocol.messages.produce import (
     PartitionProduceData,
     ProduceRequest,
     ProduceResponse,
     TopicProduceData,
 )
-from klamm.common.telemetry.metrics import BROKER
+from klamm.storage.record_batch import build_batch
+from klamm.storage.records import NewRecord
+from klamm.telemetry.metrics import BROKER
 from tests.unit.broker.api.one_broker import ME, OneBroker, RawClient
 
 TOPIC = TopicId(UUID(int=9))

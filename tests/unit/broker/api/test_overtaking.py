@@ -10,7 +10,7 @@ from broker.replica.follower import FetchAnswer
 from broker.replica.refused_batches import GIVEN_UP_MS
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import Epoch, Offset, TopicId
-from klamm.common.log.record_batch import assign_offsets
+from klamm.storage.record_batch import assign_offsets
 from tests.unit.broker.api.produce_and_fetch import request, row, send
 from tests.unit.broker.api.worlds import (
     ME,

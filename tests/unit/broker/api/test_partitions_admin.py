@@ -7,20 +7,20 @@ import pytest
 
 from klamm.common.errors import ErrorCode, UnreachableError
 from klamm.common.ids import NO_NODE, NodeId, TopicId
-from klamm.common.metadata.records import (
+from klamm.metadata.records import (
     PartitionChange,
     PartitionChangeRecord,
     PartitionImage,
     PartitionRecord,
     TopicRecord,
 )
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.describe_topic_partitions import (
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages.describe_topic_partitions import (
     Cursor,
     DescribeTopicPartitionsRequest,
     TopicRequest,
 )
-from klamm.common.protocol.messages.elect_leaders import ElectLeadersRequest, TopicPartitions
+from klamm.protocol.messages.elect_leaders import ElectLeadersRequest, TopicPartitions
 from klamm.v1 import admin_pb2 as pb
 from tests.unit.broker.api.asking import ask, versions
 from tests.unit.broker.api.one_broker import OneBroker

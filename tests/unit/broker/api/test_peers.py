@@ -9,7 +9,7 @@ import pytest
 
 from broker.peers import Peer, Peers
 from klamm.common.ids import NodeId
-from klamm.common.protocol.messages.produce import ProduceRequest
+from klamm.protocol.messages.produce import ProduceRequest
 from tests.deadline import DEADLINE_S
 from tests.sim.loop import SimulatedLoop
 

@@ -16,18 +16,18 @@ from broker.api.produce import UnacknowledgedProduceError
 from broker.replica import admission
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import Epoch, NodeId, Offset, TopicId
-from klamm.common.log.compression import Compression
-from klamm.common.log.record_batch import build_batch, read_header, read_records
-from klamm.common.log.records import NewRecord
-from klamm.common.metadata.image import TopicImage, TopicsImage
 from klamm.common.persistent_map import Map
-from klamm.common.protocol.messages.produce import (
+from klamm.metadata.image import TopicImage, TopicsImage
+from klamm.protocol.messages.produce import (
     PartitionProduceData,
     PartitionProduceResponse,
     ProduceRequest,
     ProduceResponse,
     TopicProduceData,
 )
+from klamm.storage.compression import Compression
+from klamm.storage.record_batch import build_batch, read_header, read_records
+from klamm.storage.records import NewRecord
 from tests.deadline import wait_until
 from tests.unit.broker.api.produce_and_fetch import follow, request, row, send
 from tests.unit.broker.api.worlds import (

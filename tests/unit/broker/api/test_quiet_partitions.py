@@ -20,10 +20,10 @@ from broker.replica.partition import Partition
 from broker.replica.producer_state import Marker, last_end
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import Epoch, Offset, TopicId
-from klamm.common.log.record_batch import build_batch, iter_batches
-from klamm.common.log.records import NewRecord
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic
+from klamm.storage.record_batch import build_batch, iter_batches
+from klamm.storage.records import NewRecord
 from tests.deadline import DEADLINE_MS
 from tests.unit.broker.api.worlds import (
     EPOCHS,

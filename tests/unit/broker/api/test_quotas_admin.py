@@ -5,15 +5,15 @@ from typing import Any
 import pytest
 
 from klamm.common.errors import ErrorCode, UnreachableError
-from klamm.common.metadata.quotas import entity
-from klamm.common.metadata.records import ClientQuotaRecord
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.alter_client_quotas import (
+from klamm.metadata.quotas import entity
+from klamm.metadata.records import ClientQuotaRecord
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages.alter_client_quotas import (
     AlterClientQuotasRequest,
     OpData,
     RequestEntryData,
 )
-from klamm.common.protocol.messages.describe_client_quotas import (
+from klamm.protocol.messages.describe_client_quotas import (
     ComponentData,
     DescribeClientQuotasRequest,
     EntityData,

@@ -3,14 +3,14 @@
 import pytest
 
 from klamm.common.errors import ErrorCode, UnreachableError
-from klamm.common.metadata.records import PartitionImage
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.alter_partition_reassignments import (
+from klamm.metadata.records import PartitionImage
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages.alter_partition_reassignments import (
     AlterPartitionReassignmentsRequest,
     ReassignablePartition,
     ReassignableTopic,
 )
-from klamm.common.protocol.messages.list_partition_reassignments import (
+from klamm.protocol.messages.list_partition_reassignments import (
     ListPartitionReassignmentsRequest,
     ListPartitionReassignmentsTopics,
 )

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from klamm.common.errors import ErrorCode
-from klamm.common.protocol.api import ApiKey
+from klamm.protocol.api import ApiKey
 from tests.unit.broker.api.asking import ask, message
 from tests.unit.broker.api.one_broker import OneBroker
 

@@ -16,22 +16,22 @@ from broker.api.context import ConnectionState
 from broker.replica.partition import Partition
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import Epoch, Offset
-from klamm.common.log.compression import Compression
-from klamm.common.log.index import NO_TIMESTAMP
-from klamm.common.log.record_batch import build_batch, peek_header, read_records
-from klamm.common.log.records import NewRecord
-from klamm.common.log.timestamps import state_timestamp
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.list_offsets import (
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages.list_offsets import (
     ListOffsetsPartition,
     ListOffsetsRequest,
     ListOffsetsTopic,
 )
-from klamm.common.protocol.messages.produce import (
+from klamm.protocol.messages.produce import (
     PartitionProduceData,
     ProduceRequest,
     TopicProduceData,
 )
+from klamm.storage.compression import Compression
+from klamm.storage.index import NO_TIMESTAMP
+from klamm.storage.record_batch import build_batch, peek_header, read_records
+from klamm.storage.records import NewRecord
+from klamm.storage.timestamps import state_timestamp
 from tests.clock import FakeClock
 from tests.unit.broker.api.worlds import ME, TOPIC, Replicas, context, partition_image
 

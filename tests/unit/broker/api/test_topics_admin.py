@@ -15,19 +15,19 @@ from klamm.common.errors import (
     OverloadedError,
     UnreachableError,
 )
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.create_partitions import (
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages.create_partitions import (
     CreatePartitionsRequest,
     CreatePartitionsTopic,
 )
-from klamm.common.protocol.messages.create_topics import (
+from klamm.protocol.messages.create_topics import (
     CreatableReplicaAssignment,
     CreatableTopic,
     CreatableTopicConfig,
     CreateTopicsRequest,
 )
-from klamm.common.protocol.messages.delete_topics import DeleteTopicsRequest, DeleteTopicState
-from klamm.common.rpc.status import BadRequestError
+from klamm.protocol.messages.delete_topics import DeleteTopicsRequest, DeleteTopicState
+from klamm.rpc.status import BadRequestError
 from tests.deadline import DEADLINE_MS
 from tests.unit.broker.api.asking import ask, versions
 from tests.unit.broker.api.one_broker import OneBroker

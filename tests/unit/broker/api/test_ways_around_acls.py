@@ -7,18 +7,18 @@ from pathlib import Path
 import pytest
 
 from klamm.common.errors import ErrorCode
-from klamm.common.metadata.access import (
+from klamm.metadata.access import (
     AccessControlEntry,
     AclOperation,
     AclResourceType,
     PatternType,
     Permission,
 )
-from klamm.common.metadata.records import AccessControlEntryRecord
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.metadata import MetadataRequest
-from klamm.common.protocol.schema import ZERO_UUID
-from klamm.local_cluster.processes.certificate_authority import Authority
+from klamm.metadata.records import AccessControlEntryRecord
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages.metadata import MetadataRequest
+from klamm.protocol.schema import ZERO_UUID
+from klamm_tools.local_cluster.processes.certificate_authority import Authority
 from tests.unit.broker.api.asking import message
 from tests.unit.broker.api.one_broker import OneBroker, RawClient, write_topic
 from tests.unit.broker.api.worlds import batch

@@ -13,21 +13,21 @@ from broker.quotas.clients import ClientQuotas
 from broker.replica.isr import IsrAnswer, IsrChange
 from broker.replica.manager import ReplicaManager, TopicsDelta
 from broker.replica.partition import Partition
-from klamm.common.config.broker import BrokerConfig
 from klamm.common.ids import NO_EPOCH, Epoch, NodeId, Offset, TopicId
-from klamm.common.log.files import SystemFiles
-from klamm.common.log.record_batch import build_batch
-from klamm.common.log.records import NewRecord
-from klamm.common.metadata.image import (
+from klamm.common.persistent_map import Map
+from klamm.config.broker import BrokerConfig
+from klamm.metadata.image import (
     BrokerImage,
     MetadataImage,
     PartitionImage,
     TopicImage,
     TopicsImage,
 )
-from klamm.common.metadata.records import Endpoint, LogEnd, ResourceType
-from klamm.common.persistent_map import Map
-from klamm.common.protocol.api import ApiKey
+from klamm.metadata.records import Endpoint, LogEnd, ResourceType
+from klamm.protocol.api import ApiKey
+from klamm.storage.files import SystemFiles
+from klamm.storage.record_batch import build_batch
+from klamm.storage.records import NewRecord
 from tests.clock import FakeClock
 
 ME = NodeId(1)

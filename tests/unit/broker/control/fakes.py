@@ -10,14 +10,14 @@ from typing import Any
 
 from broker.app import serve
 from controller.server.grpc_server import GrpcServer
-from klamm.common.config.broker import BrokerConfig
-from klamm.common.config.sources import from_file
 from klamm.common.data_format import FORMAT, FORMAT_KEY
-from klamm.common.directory import DataDirectory
 from klamm.common.ids import NO_NODE, Epoch, NodeId, Offset
-from klamm.common.log.record_batch import build_batch, iter_batches
-from klamm.common.log.records import NewRecord
-from klamm.common.metadata.image import MetadataImage
+from klamm.config.broker import BrokerConfig
+from klamm.config.sources import from_file
+from klamm.directory import DataDirectory
+from klamm.metadata.image import MetadataImage
+from klamm.storage.record_batch import build_batch, iter_batches
+from klamm.storage.records import NewRecord
 from klamm.v1 import controller_pb2, metadata_pb2
 from klamm.v1 import quorum_pb2 as pb
 from klamm.v1.controller_pb2_grpc import (
@@ -31,7 +31,7 @@ from klamm.v1.metadata_pb2_grpc import (
 from klamm.v1.quorum_pb2_grpc import QuorumServiceServicer, add_QuorumServiceServicer_to_server
 from tests.deadline import wait_until
 from tests.unit.controller.plan.views import cluster, with_topic
-from tests.unit.klamm.common.metadata.files import snapshot_of
+from tests.unit.klamm.metadata.files import snapshot_of
 
 CLUSTER = "abc"
 

@@ -13,9 +13,9 @@ import pytest
 from broker.replica.disk.strays import HISTORY_ID
 from klamm.common.errors import StartError, UnknownRecordError
 from klamm.common.ids import DirectoryId, Offset
-from klamm.common.log.checkpoint import read_whole
-from klamm.common.log.files import SystemFiles
-from klamm.common.metadata.image import EMPTY, MetadataImage
+from klamm.metadata.image import EMPTY, MetadataImage
+from klamm.storage.checkpoint import read_whole
+from klamm.storage.files import SystemFiles
 from tests.deadline import DEADLINE_S, wait_until
 from tests.unit.broker.control.fakes import (
     FORMER,

@@ -6,8 +6,8 @@ import pytest
 
 from broker.control.first_sync import FirstSync
 from klamm.common.ids import NO_NODE, Epoch, NodeId, TopicId
-from klamm.common.metadata.image import PartitionImage, TopicImage, TopicsImage
 from klamm.common.persistent_map import Map
+from klamm.metadata.image import PartitionImage, TopicImage, TopicsImage
 
 ME = NodeId(1)
 OTHER = NodeId(2)

@@ -6,12 +6,12 @@ from uuid import uuid4
 import pytest
 
 from broker.control import initial_topics
-from klamm.common.config.initial_topics import parse_topics
 from klamm.common.errors import ErrorCode, StartError, UnreachableError
 from klamm.common.ids import NodeId, Offset, TopicId
-from klamm.common.metadata.delta import MetadataDelta
-from klamm.common.metadata.image import EMPTY, BrokerImage
-from klamm.common.metadata.records import TopicRecord
+from klamm.config.initial_topics import parse_topics
+from klamm.metadata.delta import MetadataDelta
+from klamm.metadata.image import EMPTY, BrokerImage
+from klamm.metadata.records import TopicRecord
 from klamm.v1 import admin_pb2 as pb
 from tests.deadline import DEADLINE_MS
 

@@ -2,7 +2,7 @@
 
 from broker.control.lease import LeaderLease
 from klamm.common.ids import Offset
-from klamm.common.rpc.liveness import LEASE_MS, LEASE_WANTED_MS, SESSION_GRACE_MS
+from klamm.rpc.liveness import LEASE_MS, LEASE_WANTED_MS, SESSION_GRACE_MS
 
 
 def granted(sent_ms: int) -> LeaderLease:

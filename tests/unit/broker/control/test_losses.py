@@ -10,7 +10,7 @@ from broker.control.losses import LossReports
 from controller.server import requests
 from klamm.common.errors import UnreachableError
 from klamm.common.ids import Epoch, NodeId, Offset, TopicId
-from klamm.common.metadata.records import LogEnd
+from klamm.metadata.records import LogEnd
 from klamm.v1 import controller_pb2 as pb
 from tests.deadline import DEADLINE_S
 

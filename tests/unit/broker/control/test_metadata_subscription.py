@@ -13,18 +13,18 @@ import pytest
 
 from broker.control import metadata_subscription as subject
 from broker.control.metadata_subscription import MetadataFollower
-from klamm.common.controller_client.controllers import Controllers
 from klamm.common.errors import StartError
 from klamm.common.ids import NO_NODE, Epoch, NodeId, Offset, OffsetAndEpoch
-from klamm.common.log.record_batch import iter_batches
-from klamm.common.metadata.image import MetadataImage
-from klamm.common.metadata.snapshot_batches import SnapshotReader
-from klamm.common.rpc.transport import Transport
+from klamm.controller_client.controllers import Controllers
+from klamm.metadata.image import MetadataImage
+from klamm.metadata.snapshot_batches import SnapshotReader
+from klamm.rpc.transport import Transport
+from klamm.storage.record_batch import iter_batches
 from klamm.v1 import quorum_pb2 as pb
 from tests.deadline import DEADLINE_MS, DEADLINE_S, wait_until
 from tests.unit.broker.control.fakes import CLUSTER, FakeController, FakeLog
-from tests.unit.klamm.common.metadata.files import snapshot_of
-from tests.unit.klamm.common.metadata.histories import history
+from tests.unit.klamm.metadata.files import snapshot_of
+from tests.unit.klamm.metadata.histories import history
 
 
 class Loader:

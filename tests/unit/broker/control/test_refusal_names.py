@@ -3,7 +3,7 @@
 import pytest
 
 from broker.control.snapshots import raise_if_refused
-from klamm.common.rpc.status import ConnectionLostError
+from klamm.rpc.status import ConnectionLostError
 from klamm.v1 import quorum_pb2 as pb
 
 

@@ -11,15 +11,15 @@ from uuid import UUID
 import pytest
 
 from broker.control.session import NOT_REGISTERED, BrokerSession, Registration, SessionTimes
-from klamm.common.controller_client.client import ControllerClient
 from klamm.common.errors import ApiError, ErrorCode, KlammError, StartError
 from klamm.common.ids import DirectoryId, NodeId, Offset
-from klamm.common.metadata.codec import features_from_proto
-from klamm.common.metadata.features import supported
-from klamm.common.rpc import liveness
+from klamm.controller_client.client import ControllerClient
+from klamm.metadata.codec import features_from_proto
+from klamm.metadata.features import supported
+from klamm.rpc import liveness
 from tests.clock import FakeClock
 from tests.deadline import DEADLINE_MS, DEADLINE_S, wait_until
-from tests.unit.klamm.common.controller_client.fakes import (
+from tests.unit.klamm.controller_client.fakes import (
     FakeController,
     Leadership,
     three_controllers,

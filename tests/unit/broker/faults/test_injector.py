@@ -13,20 +13,20 @@ from broker.api.served import APIS
 from broker.faults.injector import Faults
 from broker.peers import tcp_connector
 from klamm.common.errors import ErrorCode
-from klamm.common.faults.fault import Fault
-from klamm.common.faults.recorded import AffectedPartition, ReadStart
 from klamm.common.ids import NodeId
-from klamm.common.log.record_batch import read_records
-from klamm.common.protocol import codec, header
-from klamm.common.protocol.api import ApiKey
-from klamm.local_cluster.processes.fault_service import FaultService, InjectedFault
-from klamm.local_cluster.processes.state import socket_path
+from klamm.faults.fault import Fault
+from klamm.faults.recorded import AffectedPartition, ReadStart
+from klamm.protocol import codec, header
+from klamm.protocol.api import ApiKey
+from klamm.storage.record_batch import read_records
 from klamm.v1 import admin_pb2 as pb
+from klamm_tools.local_cluster.processes.fault_service import FaultService, InjectedFault
+from klamm_tools.local_cluster.processes.state import socket_path
 from tests.deadline import DEADLINE_MS, wait_until
 from tests.unit.broker.api.asking import message
 from tests.unit.broker.api.one_broker import OneBroker, RawClient
 from tests.unit.broker.api.worlds import batch as producers_batch
-from tests.unit.klamm.common.log.logs import batch
+from tests.unit.klamm.storage.logs import batch
 
 AUTHORIZER = "org.apache.kafka.metadata.authorizer.StandardAuthorizer"
 

@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.find_coordinator import FindCoordinatorRequest
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages.find_coordinator import FindCoordinatorRequest
 from klamm.v1 import admin_pb2 as pb
 from tests.unit.broker.api.asking import ask
 from tests.unit.broker.api.one_broker import OneBroker

@@ -8,15 +8,15 @@ from broker.advanced_clock import AdvancedClock
 from broker.groups.coordinator import GroupCoordinator
 from klamm.common.clock import SystemClock
 from klamm.common.errors import ErrorCode
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.heartbeat import HeartbeatRequest
-from klamm.common.protocol.messages.join_group import JoinGroupRequest, JoinGroupRequestProtocol
-from klamm.common.protocol.messages.offset_commit import (
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages.heartbeat import HeartbeatRequest
+from klamm.protocol.messages.join_group import JoinGroupRequest, JoinGroupRequestProtocol
+from klamm.protocol.messages.offset_commit import (
     OffsetCommitRequest,
     OffsetCommitRequestPartition,
     OffsetCommitRequestTopic,
 )
-from klamm.common.protocol.messages.offset_fetch import (
+from klamm.protocol.messages.offset_fetch import (
     OffsetFetchRequest,
     OffsetFetchRequestGroup,
     OffsetFetchRequestTopic,

@@ -13,12 +13,12 @@ from broker.groups import classic
 from broker.groups.classic import ClassicGroup
 from broker.groups.group import NEVER_MS, Client, GroupLimits, GroupState, Now
 from klamm.common.errors import ApiError, ErrorCode
-from klamm.common.protocol.messages.join_group import (
+from klamm.protocol.messages.join_group import (
     JoinGroupRequest,
     JoinGroupRequestProtocol,
     JoinGroupResponse,
 )
-from klamm.common.protocol.messages.sync_group import (
+from klamm.protocol.messages.sync_group import (
     SyncGroupRequest,
     SyncGroupRequestAssignment,
     SyncGroupResponse,

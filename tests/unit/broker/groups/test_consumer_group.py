@@ -18,14 +18,14 @@ from broker.groups.consumer import STATIC_LEAVE_EPOCH, ConsumerGroup, by_name
 from broker.groups.consumer_records import CURRENT
 from broker.groups.group import Client, GroupKey, GroupLimits, Now
 from klamm.common.errors import ApiError, ErrorCode
-from klamm.common.log.records import NewRecord
-from klamm.common.protocol import consumer_protocol
-from klamm.common.protocol.messages.consumer_group_heartbeat import (
+from klamm.protocol import consumer_protocol
+from klamm.protocol.messages.consumer_group_heartbeat import (
     ConsumerGroupHeartbeatRequest,
     TopicPartitions,
 )
-from klamm.common.protocol.messages.join_group import JoinGroupRequest, JoinGroupRequestProtocol
-from klamm.common.protocol.messages.sync_group import SyncGroupRequest
+from klamm.protocol.messages.join_group import JoinGroupRequest, JoinGroupRequestProtocol
+from klamm.protocol.messages.sync_group import SyncGroupRequest
+from klamm.storage.records import NewRecord
 from tests.unit.broker.api.worlds import topics_image
 
 SESSION_MS = 10_000

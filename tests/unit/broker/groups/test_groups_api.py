@@ -12,14 +12,14 @@ from broker.groups.coordinator import OFFSETS_TOPIC
 from broker.groups.group_records import Committed, SeenTopic
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import NodeId
-from klamm.common.metadata.records import RemoveTopicRecord
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.delete_groups import DeleteGroupsRequest
-from klamm.common.protocol.messages.describe_groups import DescribeGroupsRequest
-from klamm.common.protocol.messages.join_group import JoinGroupRequestProtocol
-from klamm.common.protocol.messages.leave_group import LeaveGroupRequest, MemberIdentity
-from klamm.common.protocol.messages.list_groups import ListGroupsRequest
-from klamm.common.protocol.messages.sync_group import SyncGroupRequest, SyncGroupRequestAssignment
+from klamm.metadata.records import RemoveTopicRecord
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages.delete_groups import DeleteGroupsRequest
+from klamm.protocol.messages.describe_groups import DescribeGroupsRequest
+from klamm.protocol.messages.join_group import JoinGroupRequestProtocol
+from klamm.protocol.messages.leave_group import LeaveGroupRequest, MemberIdentity
+from klamm.protocol.messages.list_groups import ListGroupsRequest
+from klamm.protocol.messages.sync_group import SyncGroupRequest, SyncGroupRequestAssignment
 from klamm.v1 import admin_pb2 as pb
 from tests.deadline import DEADLINE_S, wait_until
 from tests.unit.broker.api.asking import ask, versions

@@ -9,9 +9,9 @@ import pytest
 
 from broker.groups.share import ShareGroup
 from klamm.common.errors import ErrorCode
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.consumer_protocol import Subscription, encode_subscription
-from klamm.common.protocol.messages.join_group import JoinGroupRequestProtocol
+from klamm.protocol.api import ApiKey
+from klamm.protocol.consumer_protocol import Subscription, encode_subscription
+from klamm.protocol.messages.join_group import JoinGroupRequestProtocol
 from tests.deadline import wait_until
 from tests.unit.broker.api.asking import ask, message
 from tests.unit.broker.api.costly_requests import TOPIC, prepare

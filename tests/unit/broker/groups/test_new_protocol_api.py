@@ -9,34 +9,34 @@ import pytest
 from broker.coordination import coordinated_partition
 from broker.groups.group import GroupKey
 from broker.groups.group_partition import GroupPartition
-from klamm.common.config.security import AuthorizerConfig
 from klamm.common.errors import ErrorCode
-from klamm.common.log.records import Record
-from klamm.common.metadata.access import (
+from klamm.config.security import AuthorizerConfig
+from klamm.metadata.access import (
     AccessControlEntry,
     AclOperation,
     AclResourceType,
     PatternType,
     Permission,
 )
-from klamm.common.metadata.records import AccessControlEntryRecord, ConfigRecord, ResourceType
-from klamm.common.protocol import consumer_protocol
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.consumer_protocol import Subscription, TopicPartitions
-from klamm.common.protocol.messages.consumer_group_describe import ConsumerGroupDescribeRequest
-from klamm.common.protocol.messages.consumer_group_heartbeat import ConsumerGroupHeartbeatRequest
-from klamm.common.protocol.messages.delete_groups import DeleteGroupsRequest
-from klamm.common.protocol.messages.describe_groups import DescribeGroupsRequest
-from klamm.common.protocol.messages.join_group import JoinGroupRequestProtocol
-from klamm.common.protocol.messages.leave_group import LeaveGroupRequest, MemberIdentity
-from klamm.common.protocol.messages.list_groups import ListGroupsRequest
-from klamm.common.protocol.messages.offset_delete import (
+from klamm.metadata.records import AccessControlEntryRecord, ConfigRecord, ResourceType
+from klamm.protocol import consumer_protocol
+from klamm.protocol.api import ApiKey
+from klamm.protocol.consumer_protocol import Subscription, TopicPartitions
+from klamm.protocol.messages.consumer_group_describe import ConsumerGroupDescribeRequest
+from klamm.protocol.messages.consumer_group_heartbeat import ConsumerGroupHeartbeatRequest
+from klamm.protocol.messages.delete_groups import DeleteGroupsRequest
+from klamm.protocol.messages.describe_groups import DescribeGroupsRequest
+from klamm.protocol.messages.join_group import JoinGroupRequestProtocol
+from klamm.protocol.messages.leave_group import LeaveGroupRequest, MemberIdentity
+from klamm.protocol.messages.list_groups import ListGroupsRequest
+from klamm.protocol.messages.offset_delete import (
     OffsetDeleteRequest,
     OffsetDeleteRequestPartition,
     OffsetDeleteRequestTopic,
 )
-from klamm.common.protocol.messages.sync_group import SyncGroupRequest, SyncGroupRequestAssignment
-from klamm.common.security.acls import Authorizer
+from klamm.protocol.messages.sync_group import SyncGroupRequest, SyncGroupRequestAssignment
+from klamm.security.acls import Authorizer
+from klamm.storage.records import Record
 from klamm.v1 import admin_pb2 as pb
 from tests.unit.broker.api.asking import ask, versions
 from tests.unit.broker.api.one_broker import OneBroker

@@ -13,11 +13,11 @@ from broker.groups.group import Client, GroupLimits, GroupState, Now
 from broker.groups.share import ShareGroup, validate
 from broker.groups.share_records import NOT_BEGUN, DeliveriesValue
 from klamm.common.errors import ApiError, ErrorCode
-from klamm.common.protocol.messages.share_group_heartbeat import (
+from klamm.protocol.messages.share_group_heartbeat import (
     ShareGroupHeartbeatRequest,
     ShareGroupHeartbeatResponse,
 )
-from klamm.common.protocol.messages.write_share_group_state import StateBatch
+from klamm.protocol.messages.write_share_group_state import StateBatch
 from tests.unit.broker.api.worlds import topics_image
 
 A, B = (UUID(int=int.from_bytes(name)) for name in (b"a", b"b"))

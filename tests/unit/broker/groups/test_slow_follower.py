@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from klamm.common.errors import ErrorCode
-from klamm.common.protocol.api import ApiKey
+from klamm.protocol.api import ApiKey
 from tests.clock import FakeClock
 from tests.sim.offsets.broker import PARTITIONS, Broker
 from tests.sim.offsets.model import Topic

@@ -3,8 +3,8 @@
 import socket
 from typing import Any
 
-from klamm.common.protocol import codec, header
-from klamm.common.protocol.api import ApiKey
+from klamm.protocol import codec, header
+from klamm.protocol.api import ApiKey
 
 
 def frame(key: ApiKey, version: int, request: object) -> bytes:

@@ -15,16 +15,16 @@ from broker.long_work import LongWork
 from broker.quotas.clients import ClientQuotas
 from broker.quotas.connections import ConnectionQuotas
 from klamm.common.clock import SystemClock
-from klamm.common.config.broker import BrokerConfig
-from klamm.common.metadata.image import EMPTY
-from klamm.common.protocol import codec, header
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.find_coordinator import (
+from klamm.config.broker import BrokerConfig
+from klamm.metadata.image import EMPTY
+from klamm.protocol import codec, header
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages.find_coordinator import (
     FindCoordinatorRequest,
     FindCoordinatorResponse,
 )
-from klamm.common.protocol.messages.sasl_authenticate import SaslAuthenticateRequest
-from klamm.common.protocol.messages.sasl_handshake import SaslHandshakeRequest
+from klamm.protocol.messages.sasl_authenticate import SaslAuthenticateRequest
+from klamm.protocol.messages.sasl_handshake import SaslHandshakeRequest
 from tests.unit.broker.api.one_broker import RawClient
 
 COORDINATOR = ApiKey.FIND_COORDINATOR

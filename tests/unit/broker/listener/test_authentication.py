@@ -9,14 +9,14 @@ from unittest.mock import Mock
 import pytest
 
 from broker.listener.authentication import Authentication, AuthenticationError, Authenticator
-from klamm.admin_client.users import SALT_BYTES
-from klamm.common.config.security import ListenerSecurity, SaslConfig
 from klamm.common.errors import ApiError, ErrorCode
-from klamm.common.metadata.access import ScramCredential, ScramMechanism, ScramUser
-from klamm.common.protocol.api import ApiKey
-from klamm.common.security import scram
-from klamm.common.security.scram import ClientSession
-from klamm.common.security.tokens import Token
+from klamm.config.security import ListenerSecurity, SaslConfig
+from klamm.metadata.access import ScramCredential, ScramMechanism, ScramUser
+from klamm.protocol.api import ApiKey
+from klamm.security import scram
+from klamm.security.scram import ClientSession
+from klamm.security.tokens import Token
+from klamm_tools.admin_client.users import SALT_BYTES
 from tests.clock import FakeClock
 
 SCRAM = "SCRAM-SHA-256"

@@ -15,19 +15,19 @@ import pytest
 
 from broker.listener import listeners
 from broker.listener.authentication import OPEN_APIS, REQUESTS_MAX
-from klamm.common.metadata.quotas import REQUEST_PERCENTAGE, entity
-from klamm.common.metadata.records import ClientQuotaRecord
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.codec import REQUEST
-from klamm.common.protocol.messages.api_versions import ApiVersionsRequest
-from klamm.common.protocol.messages.metadata import MetadataRequest
-from klamm.common.protocol.messages.sasl_authenticate import SaslAuthenticateRequest
-from klamm.common.protocol.messages.sasl_handshake import SaslHandshakeRequest
-from klamm.local_cluster.processes.certificate_authority import Authority
+from klamm.metadata.quotas import REQUEST_PERCENTAGE, entity
+from klamm.metadata.records import ClientQuotaRecord
+from klamm.protocol.api import ApiKey
+from klamm.protocol.codec import REQUEST
+from klamm.protocol.messages.api_versions import ApiVersionsRequest
+from klamm.protocol.messages.metadata import MetadataRequest
+from klamm.protocol.messages.sasl_authenticate import SaslAuthenticateRequest
+from klamm.protocol.messages.sasl_handshake import SaslHandshakeRequest
+from klamm_tools.local_cluster.processes.certificate_authority import Authority
 from tests.deadline import DEADLINE_S, wait_until
 from tests.unit.broker.api.one_broker import OneBroker, RawClient
 from tests.unit.broker.listener.live import SASL_KEYS, log_in
-from tests.unit.klamm.common.protocol.random_messages import random_message
+from tests.unit.klamm.protocol.random_messages import random_message
 
 
 @pytest.fixture

@@ -13,10 +13,10 @@ from pathlib import Path
 import pytest
 
 from broker.listener.connection import Connection
-from klamm.common.config.client import client_security
-from klamm.common.net.kafka_link import KafkaLink
-from klamm.common.protocol.messages.metadata import MetadataRequest
-from klamm.local_cluster.processes.certificate_authority import Authority
+from klamm.config.client import client_security
+from klamm.net.kafka_link import KafkaLink
+from klamm.protocol.messages.metadata import MetadataRequest
+from klamm_tools.local_cluster.processes.certificate_authority import Authority
 from tests.deadline import DEADLINE_MS, wait_until
 from tests.unit.broker.api.one_broker import OneBroker
 from tests.unit.broker.listener.live import SASL_KEYS

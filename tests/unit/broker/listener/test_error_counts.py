@@ -10,9 +10,9 @@ import pytest
 
 from broker.api.declaration import ELEMENTS_AT_ONCE
 from klamm.common.errors import ErrorCode
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic
-from klamm.common.protocol.messages.produce import (
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic
+from klamm.protocol.messages.produce import (
     PartitionProduceData,
     PartitionProduceResponse,
     ProduceRequest,
@@ -20,8 +20,8 @@ from klamm.common.protocol.messages.produce import (
     TopicProduceData,
     TopicProduceResponse,
 )
-from klamm.common.protocol.results import error_finder
-from klamm.common.telemetry import metrics
+from klamm.protocol.results import error_finder
+from klamm.telemetry import metrics
 from tests.unit.broker.api.one_broker import OneBroker
 from tests.unit.broker.listener.live import connect, listening
 

@@ -4,8 +4,8 @@ from typing import Any
 
 import pytest
 
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.api_versions import ApiVersionsRequest
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages.api_versions import ApiVersionsRequest
 from tests.unit.broker.listener.live import COORDINATOR, VERSION, answer, ask, connect, listening
 
 

@@ -11,14 +11,14 @@ from typing import Any
 import pytest
 
 from broker.listener.listeners import Listeners
-from klamm.common.log.files import SystemFile
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.fetch import (
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages.fetch import (
     FetchableTopicResponse,
     FetchRequest,
     FetchResponse,
     PartitionData,
 )
+from klamm.storage.files import SystemFile
 from tests.deadline import DEADLINE_S
 from tests.unit.broker.api.one_broker import RawClient
 from tests.unit.broker.listener.live import connect, listening

@@ -13,12 +13,12 @@ from random import Random
 
 import pytest
 
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.codec import REQUEST, encode_request
-from klamm.common.protocol.header import request_frame
-from klamm.common.protocol.messages.metadata import MetadataRequest
+from klamm.protocol.api import ApiKey
+from klamm.protocol.codec import REQUEST, encode_request
+from klamm.protocol.header import request_frame
+from klamm.protocol.messages.metadata import MetadataRequest
 from tests.unit.broker.api.one_broker import OneBroker, RawClient
-from tests.unit.klamm.common.protocol.random_messages import random_message
+from tests.unit.klamm.protocol.random_messages import random_message
 
 CONNECTIONS = 400
 FRAMES = 4

@@ -10,9 +10,9 @@ import pytest
 from broker.listener import listeners
 from broker.listener.intake import UNSENT_BYTES_MAX
 from broker.listener.listeners import Listeners
-from klamm.common.config.broker import BrokerConfig
 from klamm.common.errors import StartError
-from klamm.common.net import descriptors
+from klamm.config.broker import BrokerConfig
+from klamm.net import descriptors
 from tests.deadline import DEADLINE_S, wait_until
 from tests.unit.broker.listener.live import (
     COORDINATOR,
@@ -241,7 +241,7 @@ async def test_the_start_does_not_wait_forever_for_a_name_server(
     async def silent(*_: object, **__: object) -> None:
         await asyncio.Event().wait()
 
-    monkeypatch.setattr("klamm.common.net.listening.LOOKUP_TIMEOUT_S", 0.01)
+    monkeypatch.setattr("klamm.net.listening.LOOKUP_TIMEOUT_S", 0.01)
     monkeypatch.setattr(asyncio.get_running_loop(), "getaddrinfo", silent)
     listeners = Listeners(BrokerConfig.for_tests(listeners="PLAINTEXT://db.example:0"))
     with pytest.raises(StartError, match=r"db.example:0.*no name server is responding"):

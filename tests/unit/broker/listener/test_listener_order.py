@@ -7,10 +7,10 @@ from typing import Any
 import pytest
 
 from broker.listener.intake import REQUESTS_IN_FLIGHT_MAX
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.errors import MalformedFrameError
-from klamm.common.protocol.messages.api_versions import ApiVersionsRequest
-from klamm.common.protocol.messages.delete_groups import DeleteGroupsRequest, DeleteGroupsResponse
+from klamm.protocol.api import ApiKey
+from klamm.protocol.errors import MalformedFrameError
+from klamm.protocol.messages.api_versions import ApiVersionsRequest
+from klamm.protocol.messages.delete_groups import DeleteGroupsRequest, DeleteGroupsResponse
 from tests.deadline import wait_until
 from tests.unit.broker.listener.live import (
     COORDINATOR,

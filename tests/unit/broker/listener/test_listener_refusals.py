@@ -10,11 +10,11 @@ import pytest
 from broker.api.produce import MIN_VERSION, UnacknowledgedProduceError
 from broker.listener import listeners
 from klamm.common.errors import ApiError, ErrorCode, UnreachableError
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.errors import MalformedFrameError
-from klamm.common.protocol.header import read_response_header
-from klamm.common.protocol.messages.api_versions import ApiVersionsRequest
-from klamm.common.protocol.messages.produce import (
+from klamm.protocol.api import ApiKey
+from klamm.protocol.errors import MalformedFrameError
+from klamm.protocol.header import read_response_header
+from klamm.protocol.messages.api_versions import ApiVersionsRequest
+from klamm.protocol.messages.produce import (
     PartitionProduceData,
     ProduceRequest,
     ProduceResponse,

@@ -14,10 +14,10 @@ from broker.listener.pieces import (
     pieces,
 )
 from klamm.common.errors import ErrorCode
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.codec import decode_response
-from klamm.common.protocol.header import read_response_header
-from klamm.common.protocol.messages.alter_partition_reassignments import (
+from klamm.protocol.api import ApiKey
+from klamm.protocol.codec import decode_response
+from klamm.protocol.header import read_response_header
+from klamm.protocol.messages.alter_partition_reassignments import (
     AlterPartitionReassignmentsRequest,
     AlterPartitionReassignmentsResponse,
     ReassignablePartition,
@@ -25,13 +25,13 @@ from klamm.common.protocol.messages.alter_partition_reassignments import (
     ReassignableTopic,
     ReassignableTopicResponse,
 )
-from klamm.common.protocol.messages.api_versions import ApiVersionsRequest
-from klamm.common.protocol.messages.find_coordinator import (
+from klamm.protocol.messages.api_versions import ApiVersionsRequest
+from klamm.protocol.messages.find_coordinator import (
     Coordinator,
     FindCoordinatorRequest,
     FindCoordinatorResponse,
 )
-from klamm.common.protocol.messages.list_offsets import (
+from klamm.protocol.messages.list_offsets import (
     ListOffsetsPartition,
     ListOffsetsPartitionResponse,
     ListOffsetsRequest,
@@ -39,13 +39,13 @@ from klamm.common.protocol.messages.list_offsets import (
     ListOffsetsTopic,
     ListOffsetsTopicResponse,
 )
-from klamm.common.protocol.messages.produce import (
+from klamm.protocol.messages.produce import (
     PartitionProduceData,
     ProduceRequest,
     ProduceResponse,
     TopicProduceData,
 )
-from klamm.common.protocol.results import results_of
+from klamm.protocol.results import results_of
 from tests.deadline import wait_until
 from tests.unit.broker.api.one_broker import RawClient
 from tests.unit.broker.listener.live import COORDINATOR, connect, listening

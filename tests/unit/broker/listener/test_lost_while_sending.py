@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.fetch import (
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages.fetch import (
     FetchableTopicResponse,
     FetchRequest,
     FetchResponse,

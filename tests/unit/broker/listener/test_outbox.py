@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from broker.listener.outbox import JOINED_BYTES_MAX, PIECE_BYTES_MAX, Outbox
-from klamm.common.log.files import SystemFile
+from klamm.storage.files import SystemFile
 
 
 class Transport:

@@ -11,8 +11,8 @@ from hypothesis import strategies as st
 
 from broker.listener import connection
 from broker.listener.queued import Lease, QueuedRequests
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.produce import (
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages.produce import (
     PartitionProduceData,
     ProduceRequest,
     ProduceResponse,

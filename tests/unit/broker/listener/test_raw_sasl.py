@@ -12,18 +12,18 @@ import pytest
 from broker.listener import authentication, listeners
 from broker.listener.authentication import FAILED_TOKEN, REQUESTS_MAX
 from klamm.common.clock import SystemClock
-from klamm.common.metadata.access import ScramMechanism
-from klamm.common.metadata.records import UserScramCredentialRecord
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.api_versions import ApiVersionsRequest
-from klamm.common.protocol.messages.metadata import MetadataRequest
-from klamm.common.protocol.messages.sasl_authenticate import SaslAuthenticateRequest
-from klamm.common.protocol.messages.sasl_handshake import SaslHandshakeRequest
-from klamm.common.security import scram
+from klamm.metadata.access import ScramMechanism
+from klamm.metadata.records import UserScramCredentialRecord
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages.api_versions import ApiVersionsRequest
+from klamm.protocol.messages.metadata import MetadataRequest
+from klamm.protocol.messages.sasl_authenticate import SaslAuthenticateRequest
+from klamm.protocol.messages.sasl_handshake import SaslHandshakeRequest
+from klamm.security import scram
 from tests.fuzz.mutation import mutate
 from tests.unit.broker.api.one_broker import OneBroker, RawClient
 from tests.unit.broker.listener.live import SASL_KEYS
-from tests.unit.klamm.common.security.issuer import publish, signed
+from tests.unit.klamm.security.issuer import publish, signed
 
 SCRAM = {mechanism.name.replace("_", "-"): mechanism for mechanism in ScramMechanism}
 MECHANISMS = ("PLAIN", *SCRAM, "OAUTHBEARER")

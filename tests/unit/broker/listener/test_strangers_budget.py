@@ -19,15 +19,15 @@ from broker.api import sasl
 from broker.api.context import Handler
 from broker.listener import frames, listeners
 from broker.listener.authentication import FAILED_TOKEN
-from klamm.common.net import health, strangers, turns
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.api_versions import ApiVersionsRequest
-from klamm.common.protocol.messages.sasl_authenticate import SaslAuthenticateRequest
-from klamm.common.protocol.messages.sasl_handshake import SaslHandshakeRequest
+from klamm.net import health, strangers, turns
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages.api_versions import ApiVersionsRequest
+from klamm.protocol.messages.sasl_authenticate import SaslAuthenticateRequest
+from klamm.protocol.messages.sasl_handshake import SaslHandshakeRequest
 from tests.deadline import DEADLINE_MS, DEADLINE_S, wait_until
 from tests.unit.broker.listener.blocking import ask, frame
 from tests.unit.broker.listener.live import SASL_KEYS, connect, listening
-from tests.unit.klamm.common.security.issuer import publish
+from tests.unit.klamm.security.issuer import publish
 from tests.unit.ports import AUTHORITY, health_port, keystore
 
 CLIENTS = 20

@@ -11,10 +11,10 @@ from broker.quotas.clients import ClientQuotas
 from broker.quotas.connections import ConnectionQuotas
 from broker.quotas.rate import Windows
 from klamm.common.ids import Epoch, Offset, OffsetAndEpoch
-from klamm.common.metadata.delta import MetadataDelta
-from klamm.common.metadata.image import EMPTY
-from klamm.common.metadata.quotas import entity
-from klamm.common.metadata.records import ClientQuotaRecord
+from klamm.metadata.delta import MetadataDelta
+from klamm.metadata.image import EMPTY
+from klamm.metadata.quotas import entity
+from klamm.metadata.records import ClientQuotaRecord
 from tests.unit.broker.api.one_broker import RawClient
 from tests.unit.broker.listener.live import COORDINATOR, VERSION, answer, ask, connect, listening
 

@@ -11,12 +11,12 @@ from typing import Any
 import pytest
 
 from broker.api import sasl
-from klamm.common.net import turns
-from klamm.common.net.turns import SHARE, TURN_S_MAX, ConnectionTurns
-from klamm.common.protocol import codec, header
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.delete_groups import DeleteGroupsRequest
-from klamm.local_cluster.processes.certificate_authority import Authority
+from klamm.net import turns
+from klamm.net.turns import SHARE, TURN_S_MAX, ConnectionTurns
+from klamm.protocol import codec, header
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages.delete_groups import DeleteGroupsRequest
+from klamm_tools.local_cluster.processes.certificate_authority import Authority
 from tests.deadline import wait_until
 from tests.unit.broker.listener.live import (
     COORDINATOR,

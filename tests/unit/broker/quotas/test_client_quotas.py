@@ -8,12 +8,12 @@ import pytest
 from broker.quotas.clients import ClientQuotas
 from broker.quotas.connections import ConnectionQuotas
 from broker.quotas.rate import RATES_MAX, Rate, Rates, Windows
-from klamm.common.config.listeners import normal_address
 from klamm.common.ids import Epoch, Offset, OffsetAndEpoch
-from klamm.common.metadata.delta import MetadataDelta
-from klamm.common.metadata.image import EMPTY
-from klamm.common.metadata.quotas import Client, entity
-from klamm.common.metadata.records import ClientQuotaRecord, QuotaEntity
+from klamm.config.listeners import normal_address
+from klamm.metadata.delta import MetadataDelta
+from klamm.metadata.image import EMPTY
+from klamm.metadata.quotas import Client, entity
+from klamm.metadata.records import ClientQuotaRecord, QuotaEntity
 
 PRODUCE = "producer_byte_rate"
 FETCH = "consumer_byte_rate"

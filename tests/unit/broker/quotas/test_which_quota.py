@@ -2,7 +2,7 @@
 
 import pytest
 
-from klamm.common.metadata.quotas import Client, client_of, entity, limit_of
+from klamm.metadata.quotas import Client, client_of, entity, limit_of
 
 KEY = "producer_byte_rate"
 ADA = Client("ada", "app")

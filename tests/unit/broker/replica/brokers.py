@@ -16,9 +16,9 @@ from broker.replica.link import Link
 from broker.replica.partition import Partition
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import Epoch, NodeId, Offset, TopicId
-from klamm.common.metadata.image import PartitionImage
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.fetch import FetchRequest, FetchResponse
+from klamm.metadata.image import PartitionImage
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages.fetch import FetchRequest, FetchResponse
 from tests.unit.broker.api.worlds import (
     EPOCHS,
     ME,

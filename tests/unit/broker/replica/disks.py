@@ -8,11 +8,11 @@ import pytest
 
 from broker.replica.compaction import Compaction
 from broker.replica.partition import Partition
-from klamm.common import node
+from klamm import node
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import Epoch, Offset
-from klamm.common.log.record_batch import build_batch
-from klamm.common.log.records import NewRecord
+from klamm.storage.record_batch import build_batch
+from klamm.storage.records import NewRecord
 from tests.deadline import wait_until
 from tests.sim.disk import SimFiles
 from tests.unit.broker.api.worlds import ME, Replicas, batch, partition_image

@@ -9,9 +9,9 @@ from broker.replica.follower import FetchAnswer
 from broker.replica.partition import Partition
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import LOG_START, Epoch, Offset, OffsetAndEpoch, TopicPartition
-from klamm.common.log.record_batch import BatchHeader, build_batch, iter_batches, read_records
-from klamm.common.log.records import NewRecord
 from klamm.common.turns import Turns
+from klamm.storage.record_batch import BatchHeader, build_batch, iter_batches, read_records
+from klamm.storage.records import NewRecord
 from tests.clock import FakeClock
 from tests.sim.disk import SimFiles
 from tests.unit.broker.api.worlds import ME, TOPIC, TWO, Replicas, partition_image

@@ -9,9 +9,9 @@ from broker.replica import aborted_transactions
 from broker.replica.aborted_transactions import Aborted
 from broker.replica.producer_state_manager import ProducerStateManager
 from klamm.common.ids import Epoch, Offset
-from klamm.common.log.checksummed_text import add_checksum, decode_json
-from klamm.common.log.log import Log
-from klamm.common.log.record_batch import empty_batch
+from klamm.storage.checksummed_text import add_checksum, decode_json
+from klamm.storage.log import Log
+from klamm.storage.record_batch import empty_batch
 from tests.sim.disk import SimFiles
 
 COUNT = 20_000

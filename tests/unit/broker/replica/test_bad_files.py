@@ -11,9 +11,9 @@ from broker.replica.disk.last_use import BROKER_EPOCH
 from broker.replica.disk.log_directory import FLUSHED_LOGS, PARTITION_METADATA, PRODUCERS_SNAPSHOT
 from broker.replica.disk.strays import HISTORY_ID
 from klamm.common.errors import StartError
-from klamm.common.log import checkpoint
-from klamm.common.log.checkpoint import CHECKPOINT_BYTES_MAX, CLEAN_SHUTDOWN
-from klamm.common.log.checksummed_text import add_checksum
+from klamm.storage import checkpoint
+from klamm.storage.checkpoint import CHECKPOINT_BYTES_MAX, CLEAN_SHUTDOWN
+from klamm.storage.checksummed_text import add_checksum
 from tests.unit.broker.api.worlds import TOPIC, Replicas, partition_image
 from tests.unit.broker.replica.brokers import append, started
 from tests.unit.broker.replica.disks import DATA, serving

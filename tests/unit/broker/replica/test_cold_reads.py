@@ -8,7 +8,7 @@ import pytest
 
 from broker.replica import cold_reads
 from broker.replica.cold_reads import THREADS, ColdReads, Lane, Rehearsal
-from klamm.common.log.page_cache import NotCachedError
+from klamm.storage.page_cache import NotCachedError
 from tests.clock import FakeClock
 from tests.deadline import DEADLINE_S, wait_until
 

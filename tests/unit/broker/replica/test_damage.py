@@ -15,9 +15,9 @@ from broker.replica.disk.checkpoint_files import HIGH_WATERMARKS
 from broker.replica.follower import FetchAnswer
 from klamm.common.errors import ApiError, ErrorCode, StorageError
 from klamm.common.ids import NO_NODE, NodeId, Offset
-from klamm.common.log.checkpoint import write_offsets
-from klamm.common.log.files import SystemFiles
-from klamm.common.log.record_batch import LENGTH_END, MAGIC_AT
+from klamm.storage.checkpoint import write_offsets
+from klamm.storage.files import SystemFiles
+from klamm.storage.record_batch import LENGTH_END, MAGIC_AT
 from tests.deadline import wait_until
 from tests.unit.broker.api.worlds import EPOCHS, ME, THREE, TWO, Replicas, partition_image
 from tests.unit.broker.replica.brokers import OTHER_ID, append, restarted, started

@@ -14,7 +14,7 @@ from broker.replica.disk_reserve import PARTITION_BYTES, DiskReserve, Priority
 from broker.replica.follower import FetchAnswer
 from klamm.common.errors import DISK_FULL, ApiError, ErrorCode, NoSpaceError
 from klamm.common.ids import Epoch, Offset
-from klamm.common.log.record_batch import assign_offsets
+from klamm.storage.record_batch import assign_offsets
 from tests.deadline import wait_until
 from tests.sim.disk import SimFiles
 from tests.unit.broker.api.worlds import ME, TOPIC, TWO, Replicas, batch, partition_image

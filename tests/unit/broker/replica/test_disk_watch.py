@@ -9,7 +9,7 @@ import pytest
 
 from broker.replica.disk_watch import DiskWatch
 from klamm.common.errors import StartError
-from klamm.common.log.files import SystemFiles
+from klamm.storage.files import SystemFiles
 from tests.sim.disk import SimFiles
 from tests.sim.loop import SimulatedLoop
 

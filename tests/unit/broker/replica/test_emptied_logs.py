@@ -11,10 +11,10 @@ from broker.replica.partition import Partition
 from broker.replica.producer_state import NO_OFFSET
 from broker.replica.producer_state_manager import ProducerStateManager
 from klamm.common.ids import NO_EPOCH, NO_NODE, Epoch, NodeId, Offset, OffsetAndEpoch
-from klamm.common.log.epochs import EpochChain
-from klamm.common.log.record_batch import peek_header
-from klamm.common.metadata.image import PartitionImage
 from klamm.common.turns import Turns
+from klamm.metadata.image import PartitionImage
+from klamm.storage.epochs import EpochChain
+from klamm.storage.record_batch import peek_header
 from tests.sim.disk import SimFiles
 from tests.unit.broker.api.worlds import EPOCHS, ME, TWO, Replicas, batch, partition_image
 from tests.unit.broker.replica.brokers import response_to_fetch

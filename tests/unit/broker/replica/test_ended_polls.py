@@ -7,7 +7,7 @@ import pytest
 
 from broker.fetch.session import INITIAL_EPOCH
 from broker.replica.fetcher import ENDED_POLL_MS
-from klamm.common.protocol.messages.fetch import FetchRequest, FetchResponse
+from klamm.protocol.messages.fetch import FetchRequest, FetchResponse
 from tests.deadline import DEADLINE_MS, wait_until
 from tests.unit.broker.api.worlds import ME, TOPIC_ID, TWO, batch, partition_image
 from tests.unit.broker.replica.brokers import OTHER_ID, LocalLink, lead, two_brokers

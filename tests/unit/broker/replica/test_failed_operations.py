@@ -23,12 +23,12 @@ from broker.replica.disk.log_directory import PARTITION_METADATA, PRODUCERS_SNAP
 from broker.replica.follower import FetchAnswer
 from broker.replica.partition import Partition
 from broker.replica.producer_state import Marker, last_end
-from klamm.common import node
+from klamm import node
 from klamm.common.errors import ErrorCode, StartError, StorageError
 from klamm.common.ids import Epoch, Offset, OffsetAndEpoch
-from klamm.common.log.record_batch import assign_offsets, build_batch, iter_batches, read_records
-from klamm.common.log.records import NewRecord
-from klamm.common.log.segment import Segment, log_path
+from klamm.storage.record_batch import assign_offsets, build_batch, iter_batches, read_records
+from klamm.storage.records import NewRecord
+from klamm.storage.segment import Segment, log_path
 from tests.deadline import wait_until
 from tests.sim.disk import OPERATIONS, SimFiles
 from tests.sim.planting import patched

@@ -11,8 +11,8 @@ import pytest
 from broker.replica.disk.last_use import BROKER_EPOCH
 from klamm.common.errors import StartError
 from klamm.common.ids import NO_NODE
-from klamm.common.log.checkpoint import CLEAN_SHUTDOWN
 from klamm.common.request_limits import INCARNATIONS_MAX
+from klamm.storage.checkpoint import CLEAN_SHUTDOWN
 from tests.sim.disk import PowerCutError, SimFiles
 from tests.unit.broker.api.worlds import EPOCHS, ME, THREE, TWO, Replicas, partition_image
 from tests.unit.broker.replica.disks import DATA, save_checkpoints, serving, start

@@ -8,7 +8,7 @@ from pathlib import Path
 from broker.replica.fenced import JUST_FENCED_MS
 from broker.replica.link import Link
 from broker.replica.manager import SUSPICION_MS_MAX
-from klamm.common.protocol.messages.fetch import FetchRequest, FetchResponse
+from klamm.protocol.messages.fetch import FetchRequest, FetchResponse
 from tests.deadline import wait_until
 from tests.unit.broker.api.worlds import EPOCHS, ME, TWO, Replicas, partition_image
 

@@ -17,11 +17,11 @@ from broker.replica.follower import FetchAnswer, FetchPosition
 from broker.replica.link import FETCH_VERSION, Link
 from broker.replica.throttles import FollowerThrottle
 from klamm.common import turns
-from klamm.common.config.broker import BrokerConfig
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import NO_EPOCH, Epoch, NodeId, Offset, TopicId, TopicPartition
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.fetch import (
+from klamm.config.broker import BrokerConfig
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages.fetch import (
     FetchableTopicResponse,
     FetchRequest,
     FetchResponse,

@@ -12,7 +12,7 @@ import pytest
 
 from broker.replica import flushing
 from broker.replica.flushing import FlushQueue
-from klamm.common import node
+from klamm import node
 from tests.deadline import DEADLINE_S, wait_until
 
 

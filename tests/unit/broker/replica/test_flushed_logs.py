@@ -12,14 +12,14 @@ from broker.replica.disk.checkpoint_files import RECOVERY_POINTS
 from broker.replica.disk.log_directory import LogDirectory, Stored
 from broker.replica.retention import summary
 from klamm.common.clock import SystemClock
-from klamm.common.config.topic import TopicConfig
 from klamm.common.ids import LOG_START, Epoch, Offset, TopicId, TopicPartition
-from klamm.common.log import epoch_checkpoint
-from klamm.common.log.checkpoint import write_offsets
-from klamm.common.log.epoch_checkpoint import LEADER_EPOCH_CHECKPOINT
-from klamm.common.log.files import SystemFile, SystemFiles
-from klamm.common.log.log import Log
-from klamm.common.log.record_batch import assign_offsets
+from klamm.config.topic import TopicConfig
+from klamm.storage import epoch_checkpoint
+from klamm.storage.checkpoint import write_offsets
+from klamm.storage.epoch_checkpoint import LEADER_EPOCH_CHECKPOINT
+from klamm.storage.files import SystemFile, SystemFiles
+from klamm.storage.log import Log
+from klamm.storage.record_batch import assign_offsets
 from tests.sim.disk import SimFiles
 from tests.unit.broker.api.worlds import batch
 

@@ -26,7 +26,7 @@ from broker.replica.follower import (
 )
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import NO_EPOCH, Epoch, NodeId, Offset, OffsetAndEpoch
-from klamm.common.log.epochs import EpochChain
+from klamm.storage.epochs import EpochChain
 
 LOG = EpochChain().append(Epoch(0), 3).append(Epoch(2), 2)
 STATE = FollowerState(

@@ -2,7 +2,7 @@
 
 from broker.replica.gauges import by_topic
 from broker.replica.producer_state import NO_OFFSET, Marker
-from klamm.common.telemetry import metrics
+from klamm.telemetry import metrics
 from tests.unit.broker.api.worlds import ME, TWO, Replicas, batch, partition_image
 
 TIMEOUT_MS = 900_000

@@ -12,7 +12,7 @@ from broker.replica.follower import FetchAnswer, FollowerState
 from broker.replica.partition import Partition
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import Epoch, Offset, OffsetAndEpoch
-from klamm.common.log.record_batch import assign_offsets
+from klamm.storage.record_batch import assign_offsets
 from tests.sim.disk import SimFiles
 from tests.unit.broker.api.worlds import ME, TWO, Replicas, batch, partition_image
 from tests.unit.broker.replica.brokers import append

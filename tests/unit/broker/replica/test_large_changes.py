@@ -10,10 +10,11 @@ import pytest
 
 from broker.control.publications import STEPS_AT_ONCE, AppliedMetadata, Publications
 from broker.replica.disk.pending_partitions import MADE_AT_ONCE
-from klamm.common import node, turns
-from klamm.common.metadata.image import PartitionImage, TopicsImage
-from klamm.common.metadata.loader import MetadataLoader
-from klamm.common.telemetry.logs import LINES_OF_A_CHANGE_MAX
+from klamm import node
+from klamm.common import turns
+from klamm.metadata.image import PartitionImage, TopicsImage
+from klamm.metadata.loader import MetadataLoader
+from klamm.telemetry.logs import LINES_OF_A_CHANGE_MAX
 from tests.deadline import DEADLINE_MS, DEADLINE_S
 from tests.unit.broker.api.worlds import TOPIC, TWO, Delta, Replicas, partition_image
 

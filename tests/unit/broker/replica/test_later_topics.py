@@ -12,12 +12,12 @@ import pytest
 from broker.replica import expiry, recovery_points
 from broker.replica.disk.checkpoint_files import HIGH_WATERMARKS, LOG_STARTS, RECOVERY_POINTS
 from broker.replica.partition import Partition
-from klamm.common import node
+from klamm import node
 from klamm.common.ids import Offset, TopicPartition
-from klamm.common.log.checkpoint import read_offsets
-from klamm.common.log.files import SystemFiles
-from klamm.common.log.record_batch import BatchHeader, build_batch, peek_header
-from klamm.common.log.records import NewRecord
+from klamm.storage.checkpoint import read_offsets
+from klamm.storage.files import SystemFiles
+from klamm.storage.record_batch import BatchHeader, build_batch, peek_header
+from klamm.storage.records import NewRecord
 from tests.deadline import DEADLINE_S, wait_until
 from tests.unit.broker.api.worlds import ME, TOPIC, Replicas, partition_image
 from tests.unit.broker.replica.brokers import OTHER_ID, append, started

@@ -12,15 +12,15 @@ from broker.api import fetch
 from broker.replica.fetcher import Fetcher
 from broker.replica.link import FETCH_VERSION, Link, tcp_connector
 from broker.replica.throttles import FollowerThrottle
-from klamm.common import node
+from klamm import node
 from klamm.common.clock import SystemClock
-from klamm.common.config.security import PLAIN_TEXT
 from klamm.common.errors import TOO_MANY_OPEN_FILES
 from klamm.common.ids import NodeId
-from klamm.common.net.kafka_link import FRAME_BYTES_MAX
-from klamm.common.protocol import codec, header
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.fetch import FetchRequest
+from klamm.config.security import PLAIN_TEXT
+from klamm.net.kafka_link import FRAME_BYTES_MAX
+from klamm.protocol import codec, header
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages.fetch import FetchRequest
 from tests.clock import FakeClock
 from tests.deadline import DEADLINE_MS, DEADLINE_S, wait_until
 from tests.sim.disk import SimFiles
@@ -211,7 +211,7 @@ async def test_an_unreachable_leader_is_logged_once_and_so_is_its_return(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, error: str
 ) -> None:
     """The last error is that of a follower that finds itself at the leader's `localhost`."""
-    for module in ("klamm.common.telemetry.logs", "broker.replica.fetcher"):
+    for module in ("klamm.telemetry.logs", "broker.replica.fetcher"):
         monkeypatch.setattr(f"{module}.QUIET_S", 0.05)
     caplog.set_level("INFO")
     (tmp_path / "1").mkdir()

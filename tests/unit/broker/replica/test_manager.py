@@ -12,8 +12,8 @@ from broker.replica.isr import IsrAnswer
 from broker.replica.loss_verdict import Saved
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import NO_NODE, Epoch, Offset, TopicId, TopicPartition
-from klamm.common.metadata.records import ResourceType
 from klamm.common.persistent_map import Map
+from klamm.metadata.records import ResourceType
 from tests.deadline import DEADLINE_MS, wait_until
 from tests.unit.broker.api.worlds import (
     EPOCHS,

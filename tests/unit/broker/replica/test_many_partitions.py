@@ -17,10 +17,10 @@ import pytest
 from broker.replica.disk.log_directory import LogDirectory, Stored
 from broker.replica.disk.pending_partitions import MADE_AT_ONCE
 from klamm.common.clock import SystemClock
-from klamm.common.config.topic import TopicConfig
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import Offset, TopicId, TopicPartition
-from klamm.common.log.files import SystemFile, SystemFiles
+from klamm.config.topic import TopicConfig
+from klamm.storage.files import SystemFile, SystemFiles
 from tests.deadline import DEADLINE_S
 from tests.sim.disk import SimFiles
 from tests.unit.broker.api.worlds import THREE, TWO, Replicas, batch, partition_image

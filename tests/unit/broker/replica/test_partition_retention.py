@@ -18,7 +18,7 @@ from broker.replica.partition import Partition
 from broker.replica.retention import SegmentSummary, expired_before
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import NO_EPOCH, Epoch, Offset, TopicId
-from klamm.common.log.index import NO_TIMESTAMP
+from klamm.storage.index import NO_TIMESTAMP
 from tests.deadline import wait_until
 from tests.unit.broker.api.worlds import ME, TWO, Replicas, batch, partition_image
 from tests.unit.broker.replica.brokers import OTHER_ID, append, restarted, started, two_brokers

@@ -21,12 +21,12 @@ from broker.replica.follower import FetchAnswer
 from broker.replica.loss_verdict import Saved
 from klamm.common.errors import DISK_FULL, TOO_MANY_OPEN_FILES, ApiError, ErrorCode, StartError
 from klamm.common.ids import Epoch, Offset, TopicPartition
-from klamm.common.log.checkpoint import CLEAN_SHUTDOWN, write_offsets
-from klamm.common.log.epoch_checkpoint import LEADER_EPOCH_CHECKPOINT
-from klamm.common.log.record_batch import assign_offsets
-from klamm.common.log.segment_indexes import BLOCK_BYTES
-from klamm.common.log.timestamp_lookup import youngest_batch
 from klamm.common.turns import Turns
+from klamm.storage.checkpoint import CLEAN_SHUTDOWN, write_offsets
+from klamm.storage.epoch_checkpoint import LEADER_EPOCH_CHECKPOINT
+from klamm.storage.record_batch import assign_offsets
+from klamm.storage.segment_indexes import BLOCK_BYTES
+from klamm.storage.timestamp_lookup import youngest_batch
 from tests.deadline import wait_until
 from tests.sim.disk import SimFiles
 from tests.unit.broker.api.worlds import ME, TOPIC, TWO, Replicas, batch, partition_image

@@ -17,10 +17,10 @@ from broker.replica.disk.marks import Mark
 from broker.replica.partition import Partition
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import LOG_START, Offset
-from klamm.common.log.checkpoint import read_offsets
-from klamm.common.log.record_batch import read_records
-from klamm.common.log.segment_indexes import BLOCK_RECORDS
 from klamm.common.turns import Turns
+from klamm.storage.checkpoint import read_offsets
+from klamm.storage.record_batch import read_records
+from klamm.storage.segment_indexes import BLOCK_RECORDS
 from tests.sim.disk import SimFiles
 from tests.unit.broker.api.worlds import partition_image
 from tests.unit.broker.replica.power_cuts import (

@@ -9,10 +9,10 @@ import pytest
 
 from broker.replica.disk.checkpoint_files import RECOVERY_POINTS
 from broker.replica.disk.last_use import ACTIVE_BROKERS
-from klamm.common import node
+from klamm import node
 from klamm.common.ids import NO_NODE, Offset, TopicPartition
-from klamm.common.log import checkpoint
-from klamm.common.metadata.records import UncleanRecovery
+from klamm.metadata.records import UncleanRecovery
+from klamm.storage import checkpoint
 from tests.deadline import wait_until
 from tests.sim.disk import SimFiles
 from tests.unit.broker.api.worlds import (

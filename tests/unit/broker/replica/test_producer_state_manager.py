@@ -9,9 +9,9 @@ from hypothesis import strategies as st
 from broker.replica import producer_state_manager
 from broker.replica.producer_state_manager import ProducerStateManager
 from klamm.common.ids import Epoch, Offset
-from klamm.common.log.log import Log
-from klamm.common.log.record_batch import build_batch, iter_batches
-from klamm.common.log.records import NewRecord
+from klamm.storage.log import Log
+from klamm.storage.record_batch import build_batch, iter_batches
+from klamm.storage.records import NewRecord
 from tests.sim.disk import SimFiles
 
 NOW_MS = 5

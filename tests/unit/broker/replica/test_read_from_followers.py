@@ -10,11 +10,11 @@ import pytest
 from broker.api import fetch
 from broker.replica import read_replica
 from broker.replica.leader import Follower
-from klamm.common.config.broker_keys import RACK_AWARE
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import NO_NODE, NodeId, Offset
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.fetch import (
+from klamm.config.broker_keys import RACK_AWARE
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages.fetch import (
     FetchPartition,
     FetchRequest,
     FetchTopic,

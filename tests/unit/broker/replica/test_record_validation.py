@@ -13,22 +13,22 @@ from broker.api import produce
 from broker.api.context import ConnectionState
 from broker.replica.admission import InvalidRecordsError, prepare
 from broker.shares.reading import Originals
-from klamm.common.config.topic import TopicConfig
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import Offset
-from klamm.common.log.cleaner import Cleaner, LatestOffsets
-from klamm.common.log.compression import Compression, compress
-from klamm.common.log.record_batch import (
+from klamm.config.topic import TopicConfig
+from klamm.protocol.api import ApiKey
+from klamm.storage.cleaner import Cleaner, LatestOffsets
+from klamm.storage.compression import Compression, compress
+from klamm.storage.record_batch import (
     HEADER_BYTES,
     peek_header,
     scan_batch,
     walk_records,
     with_records,
 )
-from klamm.common.log.records import INT64_MAX, CorruptBatchError
-from klamm.common.log.timestamp_lookup import first_not_older
-from klamm.common.log.timestamps import timestamps_of
-from klamm.common.protocol.api import ApiKey
+from klamm.storage.records import INT64_MAX, CorruptBatchError
+from klamm.storage.timestamp_lookup import first_not_older
+from klamm.storage.timestamps import timestamps_of
 from tests.fuzz.record_scans import compare, varint
 from tests.unit.broker.api.produce_and_fetch import request, row
 from tests.unit.broker.api.worlds import Replicas, batch, context, partition_image

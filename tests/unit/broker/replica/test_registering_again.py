@@ -6,7 +6,7 @@ import asyncio
 import pytest
 
 from broker.replica.disk.last_use import BROKER_EPOCH, parse_epoch
-from klamm.common import node
+from klamm import node
 from klamm.common.ids import NO_NODE, Epoch
 from tests.deadline import wait_until
 from tests.unit.broker.api.worlds import ME, TWO, Replicas, partition_image

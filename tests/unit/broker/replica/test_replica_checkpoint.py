@@ -10,7 +10,7 @@ from broker.replica.disk.log_directory import LogDirectory
 from broker.replica.loss_verdict import Saved
 from klamm.common.clock import SystemClock
 from klamm.common.ids import Offset, TopicPartition
-from klamm.common.log.files import SystemFiles
+from klamm.storage.files import SystemFiles
 from tests.deadline import DEADLINE_S
 
 

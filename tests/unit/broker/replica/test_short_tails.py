@@ -11,11 +11,11 @@ from broker.replica import expiry, recovery_points
 from broker.replica.disk import log_directory
 from broker.replica.partition import Partition
 from klamm.common.ids import Epoch, Offset
-from klamm.common.log.log import Log
-from klamm.common.log.page_cache import NotCachedError, cached_only
-from klamm.common.log.record_batch import build_batch
-from klamm.common.log.records import NewRecord
-from klamm.common.log.segment_indexes import BLOCK_RECORDS, SegmentIndexes
+from klamm.storage.log import Log
+from klamm.storage.page_cache import NotCachedError, cached_only
+from klamm.storage.record_batch import build_batch
+from klamm.storage.records import NewRecord
+from klamm.storage.segment_indexes import BLOCK_RECORDS, SegmentIndexes
 from tests.clock import FakeClock
 from tests.unit.broker.api.worlds import ME, Replicas, partition_image
 from tests.unit.broker.replica.power_cuts import COMPACTED, DATA, NAME, Broker, restarted

@@ -14,9 +14,9 @@ from broker.replica import expiry
 from broker.replica.flushing import flush_in_thread
 from klamm.common.errors import NoSpaceError
 from klamm.common.ids import Epoch, Offset
-from klamm.common.log.log import Log, LogConfig
-from klamm.common.log.record_batch import build_batch
-from klamm.common.log.records import NewRecord
+from klamm.storage.log import Log, LogConfig
+from klamm.storage.record_batch import build_batch
+from klamm.storage.records import NewRecord
 from tests.deadline import DEADLINE_S, wait_until
 from tests.sim.disk import SimFiles
 from tests.unit.broker.replica.disks import CompactedPartition

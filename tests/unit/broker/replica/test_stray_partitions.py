@@ -15,12 +15,12 @@ import pytest
 from broker.replica.disk.checkpoint_files import HIGH_WATERMARKS
 from broker.replica.disk.log_directory import PARTITION_METADATA
 from broker.replica.disk.strays import ASSIGNMENTS_SUFFIX, HISTORY_ID
-from klamm.cli.partition_files import PartitionFiles
-from klamm.common import node
+from klamm import node
 from klamm.common.errors import StartError
 from klamm.common.ids import EPOCH_JUMP, NO_NODE, Epoch, Offset
-from klamm.common.metadata import assignment_counts
-from klamm.common.metadata.records import AssignmentCount
+from klamm.metadata import assignment_counts
+from klamm.metadata.records import AssignmentCount
+from klamm_tools.cli.partition_files import PartitionFiles
 from tests.deadline import wait_until
 from tests.sim.disk import SimFiles
 from tests.unit.broker.api.worlds import ME, TOPIC, TWO, Replicas, partition_image

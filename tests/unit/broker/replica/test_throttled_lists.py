@@ -5,9 +5,9 @@ import time
 import pytest
 
 from broker.replica.throttles import FollowerThrottle
-from klamm.common.config.throttles import Side
 from klamm.common.ids import NodeId, TopicPartition
-from klamm.common.metadata.records import ConfigRecord, ResourceType
+from klamm.config.throttles import Side
+from klamm.metadata.records import ConfigRecord, ResourceType
 from tests.clock import FakeClock
 from tests.deadline import wait_until
 from tests.unit.controller.plan.views import cluster, replayed

@@ -27,9 +27,9 @@ from broker.replica.producer_state import (
 from broker.replica.producer_state_manager import ProducerStateManager
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import Epoch, Offset
-from klamm.common.log.log import Log
-from klamm.common.log.record_batch import build_batch, empty_batch, iter_batches
-from klamm.common.log.records import NewRecord
+from klamm.storage.log import Log
+from klamm.storage.record_batch import build_batch, empty_batch, iter_batches
+from klamm.storage.records import NewRecord
 from tests.sim.disk import SimFiles
 
 PID = 7

@@ -15,10 +15,10 @@ from broker.replica.disk.log_directory import (
     write_producers,
 )
 from klamm.common.clock import SystemClock
-from klamm.common.config.topic import TopicConfig
 from klamm.common.errors import StorageError
 from klamm.common.ids import Epoch, Offset, TopicId, TopicPartition
-from klamm.common.log.record_batch import assign_offsets
+from klamm.config.topic import TopicConfig
+from klamm.storage.record_batch import assign_offsets
 from tests.sim.disk import SimFiles
 from tests.unit.broker.api.worlds import Replicas, batch
 

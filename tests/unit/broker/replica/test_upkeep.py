@@ -10,12 +10,12 @@ import pytest
 from broker.replica import expiry, retention
 from klamm.common.errors import StorageError
 from klamm.common.ids import Epoch, Offset
-from klamm.common.log.cleaner import Cleaner
-from klamm.common.log.record_batch import build_batch
-from klamm.common.log.records import NewRecord
-from klamm.common.log.segment import Segment
-from klamm.common.log.segments import Segments
-from klamm.common.telemetry import metrics
+from klamm.storage.cleaner import Cleaner
+from klamm.storage.record_batch import build_batch
+from klamm.storage.records import NewRecord
+from klamm.storage.segment import Segment
+from klamm.storage.segments import Segments
+from klamm.telemetry import metrics
 from tests.unit.broker.api.worlds import ME, Replicas, partition_image
 
 SETTINGS = {

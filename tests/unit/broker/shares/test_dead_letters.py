@@ -13,9 +13,9 @@ from broker.shares.dead_letters import WRITERS_MAX, DeadLetters
 from broker.shares.deliveries import Run
 from broker.shares.reading import Originals
 from klamm.common.ids import Epoch, Offset
-from klamm.common.log.compression import Compression
-from klamm.common.log.record_batch import build_batch
-from klamm.common.log.records import NewRecord
+from klamm.storage.compression import Compression
+from klamm.storage.record_batch import build_batch
+from klamm.storage.records import NewRecord
 from tests.deadline import wait_until
 from tests.sim.loop import SimulatedLoop
 from tests.unit.broker.api.worlds import ME, Replicas, batch, partition_image

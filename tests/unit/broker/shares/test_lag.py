@@ -9,10 +9,10 @@ import pytest
 
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import NodeId
-from klamm.common.metadata.records import PartitionImage
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages import alter_share_group_offsets as altering
-from klamm.common.protocol.messages import describe_share_group_offsets as describing
+from klamm.metadata.records import PartitionImage
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages import alter_share_group_offsets as altering
+from klamm.protocol.messages import describe_share_group_offsets as describing
 from klamm.v1 import admin_pb2 as pb
 from tests.deadline import DEADLINE_S
 from tests.unit.broker.api.one_broker import OneBroker, RawClient, write_topic

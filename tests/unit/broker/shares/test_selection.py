@@ -7,8 +7,8 @@ import pytest
 from broker.shares.deliveries import Deliveries, Run, State
 from broker.shares.selection import Piece, Room, Selection
 from klamm.common.ids import Epoch, Offset
-from klamm.common.log.record_batch import HEADER_BYTES, build_batch
-from klamm.common.log.records import CorruptBatchError, NewRecord
+from klamm.storage.record_batch import HEADER_BYTES, build_batch
+from klamm.storage.records import CorruptBatchError, NewRecord
 
 END = 60
 

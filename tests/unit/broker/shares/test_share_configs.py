@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from broker.shares.configs import share_configs
-from klamm.common.config.group_keys import violations
+from klamm.config.group_keys import violations
 from tests.unit.broker.api.one_broker import OneBroker
 
 

@@ -20,24 +20,24 @@ from broker.shares.reading import Originals
 from broker.shares.stored_state import StoredState
 from klamm.common.errors import ApiError, ErrorCode, NoSpaceError
 from klamm.common.ids import Epoch, Offset
-from klamm.common.log.record_batch import build_batch, iter_batches, read_records
-from klamm.common.log.records import ControlType, NewRecord, control_key
-from klamm.common.metadata.records import ConfigRecord, ResourceType
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.describe_share_group_offsets import (
+from klamm.metadata.records import ConfigRecord, ResourceType
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages.describe_share_group_offsets import (
     DescribeShareGroupOffsetsRequest,
     DescribeShareGroupOffsetsRequestGroup,
 )
-from klamm.common.protocol.messages.offset_delete import OffsetDeleteRequest
-from klamm.common.protocol.messages.offset_fetch import OffsetFetchRequest, OffsetFetchRequestGroup
-from klamm.common.protocol.messages.share_acknowledge import (
+from klamm.protocol.messages.offset_delete import OffsetDeleteRequest
+from klamm.protocol.messages.offset_fetch import OffsetFetchRequest, OffsetFetchRequestGroup
+from klamm.protocol.messages.share_acknowledge import (
     AcknowledgementBatch,
     AcknowledgePartition,
     AcknowledgeTopic,
     ShareAcknowledgeRequest,
 )
-from klamm.common.protocol.messages.share_fetch import FetchPartition, FetchTopic, ShareFetchRequest
-from klamm.common.protocol.messages.share_group_heartbeat import ShareGroupHeartbeatRequest
+from klamm.protocol.messages.share_fetch import FetchPartition, FetchTopic, ShareFetchRequest
+from klamm.protocol.messages.share_group_heartbeat import ShareGroupHeartbeatRequest
+from klamm.storage.record_batch import build_batch, iter_batches, read_records
+from klamm.storage.records import ControlType, NewRecord, control_key
 from klamm.v1 import admin_pb2 as pb
 from tests.deadline import DEADLINE_MS, DEADLINE_S, wait_until
 from tests.unit.broker.api.one_broker import OneBroker, RawClient

@@ -6,8 +6,8 @@ from pathlib import Path
 import pytest
 
 from broker.transactions import transaction_partition
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.find_coordinator import FindCoordinatorRequest
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages.find_coordinator import FindCoordinatorRequest
 from klamm.v1 import admin_pb2 as pb
 from tests.deadline import DEADLINE_S
 from tests.unit.broker.api.asking import ask

@@ -13,38 +13,38 @@ from broker.transactions.wiring import Transactions
 from klamm.common.clock import SystemClock
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import Epoch, Offset
-from klamm.common.log.record_batch import build_batch, iter_batches, read_records
-from klamm.common.log.records import NewRecord
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.add_offsets_to_txn import AddOffsetsToTxnRequest
-from klamm.common.protocol.messages.add_partitions_to_txn import (
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages.add_offsets_to_txn import AddOffsetsToTxnRequest
+from klamm.protocol.messages.add_partitions_to_txn import (
     AddPartitionsToTxnRequest,
     AddPartitionsToTxnTopic,
 )
-from klamm.common.protocol.messages.describe_transactions import DescribeTransactionsRequest
-from klamm.common.protocol.messages.end_txn import EndTxnRequest
-from klamm.common.protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic
-from klamm.common.protocol.messages.init_producer_id import InitProducerIdRequest
-from klamm.common.protocol.messages.list_offsets import (
+from klamm.protocol.messages.describe_transactions import DescribeTransactionsRequest
+from klamm.protocol.messages.end_txn import EndTxnRequest
+from klamm.protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic
+from klamm.protocol.messages.init_producer_id import InitProducerIdRequest
+from klamm.protocol.messages.list_offsets import (
     ListOffsetsPartition,
     ListOffsetsRequest,
     ListOffsetsTopic,
 )
-from klamm.common.protocol.messages.offset_fetch import (
+from klamm.protocol.messages.offset_fetch import (
     OffsetFetchRequest,
     OffsetFetchRequestGroup,
     OffsetFetchRequestTopics,
 )
-from klamm.common.protocol.messages.produce import (
+from klamm.protocol.messages.produce import (
     PartitionProduceData,
     ProduceRequest,
     TopicProduceData,
 )
-from klamm.common.protocol.messages.txn_offset_commit import (
+from klamm.protocol.messages.txn_offset_commit import (
     TxnOffsetCommitRequest,
     TxnOffsetCommitRequestPartition,
     TxnOffsetCommitRequestTopic,
 )
+from klamm.storage.record_batch import build_batch, iter_batches, read_records
+from klamm.storage.records import NewRecord
 from tests.deadline import DEADLINE_S
 from tests.unit.broker.api.asking import ask, context_of
 from tests.unit.broker.api.one_broker import OneBroker

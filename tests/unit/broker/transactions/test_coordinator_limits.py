@@ -10,18 +10,18 @@ import pytest
 from broker.coordination import memory
 from broker.transactions.coordinator import TRANSACTIONS_TOPIC
 from klamm.common.errors import ErrorCode
-from klamm.common.metadata.records import ConfigRecord, ResourceType
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.consumer_group_heartbeat import ConsumerGroupHeartbeatRequest
-from klamm.common.protocol.messages.delete_groups import DeleteGroupsRequest
-from klamm.common.protocol.messages.init_producer_id import InitProducerIdRequest
-from klamm.common.protocol.messages.join_group import JoinGroupRequestProtocol
-from klamm.common.protocol.messages.offset_commit import (
+from klamm.metadata.records import ConfigRecord, ResourceType
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages.consumer_group_heartbeat import ConsumerGroupHeartbeatRequest
+from klamm.protocol.messages.delete_groups import DeleteGroupsRequest
+from klamm.protocol.messages.init_producer_id import InitProducerIdRequest
+from klamm.protocol.messages.join_group import JoinGroupRequestProtocol
+from klamm.protocol.messages.offset_commit import (
     OffsetCommitRequest,
     OffsetCommitRequestPartition,
     OffsetCommitRequestTopic,
 )
-from klamm.common.telemetry import metrics
+from klamm.telemetry import metrics
 from klamm.v1 import admin_pb2 as pb
 from tests.deadline import DEADLINE_S, wait_until
 from tests.unit.broker.api.asking import ask, message

@@ -9,11 +9,11 @@ from broker.coordination.led_partitions import partition_of
 from broker.groups.coordinator import OFFSETS_TOPIC
 from broker.replica.producer_state import EPOCH_MAX, ProducerEpoch
 from klamm.common.errors import ErrorCode
-from klamm.common.metadata.records import RemoveTopicRecord
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.leave_group import LeaveGroupRequest
-from klamm.common.protocol.messages.sync_group import SyncGroupRequest
-from klamm.common.protocol.messages.write_txn_markers import (
+from klamm.metadata.records import RemoveTopicRecord
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages.leave_group import LeaveGroupRequest
+from klamm.protocol.messages.sync_group import SyncGroupRequest
+from klamm.protocol.messages.write_txn_markers import (
     WritableTxnMarker,
     WritableTxnMarkerTopic,
     WriteTxnMarkersRequest,

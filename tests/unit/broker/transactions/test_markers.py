@@ -8,7 +8,7 @@ from broker.peers import Peers
 from broker.replica.producer_state import Marker
 from broker.transactions.markers import MarkerSender
 from klamm.common.ids import NodeId, TopicPartition
-from klamm.common.protocol.messages.write_txn_markers import (
+from klamm.protocol.messages.write_txn_markers import (
     WritableTxnMarkerPartitionResult,
     WritableTxnMarkerResult,
     WritableTxnMarkerTopicResult,

@@ -18,19 +18,19 @@ from broker.transactions.state import Transaction
 from klamm.common import turns
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import NO_NODE, TopicPartition
-from klamm.common.metadata.records import (
+from klamm.metadata.records import (
     ConfigRecord,
     PartitionChange,
     PartitionChangeRecord,
     RemoveTopicRecord,
     ResourceType,
 )
-from klamm.common.protocol.api import ApiKey
-from klamm.common.protocol.messages.delete_groups import DeleteGroupsRequest
-from klamm.common.protocol.messages.describe_producers import DescribeProducersRequest, TopicRequest
-from klamm.common.protocol.messages.find_coordinator import FindCoordinatorRequest
-from klamm.common.protocol.messages.init_producer_id import InitProducerIdRequest
-from klamm.common.protocol.messages.list_transactions import ListTransactionsRequest
+from klamm.protocol.api import ApiKey
+from klamm.protocol.messages.delete_groups import DeleteGroupsRequest
+from klamm.protocol.messages.describe_producers import DescribeProducersRequest, TopicRequest
+from klamm.protocol.messages.find_coordinator import FindCoordinatorRequest
+from klamm.protocol.messages.init_producer_id import InitProducerIdRequest
+from klamm.protocol.messages.list_transactions import ListTransactionsRequest
 from tests.deadline import DEADLINE_S, wait_until
 from tests.unit.broker.api.asking import ask, versions
 from tests.unit.broker.api.one_broker import OneBroker

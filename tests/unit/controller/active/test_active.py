@@ -17,9 +17,9 @@ from klamm.common.errors import (
     OverloadedError,
 )
 from klamm.common.ids import NodeId, Offset
-from klamm.common.metadata.features import METADATA_VERSION_LEVEL
-from klamm.common.metadata.image import PartitionImage, TopicImage
-from klamm.common.metadata.records import ResourceType
+from klamm.metadata.features import METADATA_VERSION_LEVEL
+from klamm.metadata.image import PartitionImage, TopicImage
+from klamm.metadata.records import ResourceType
 from tests.deadline import DEADLINE_MS
 from tests.unit.controller.active.world import CAUSE, ActiveWorld, refused, run_ready_tasks
 from tests.unit.controller.fake_quorum import incarnation

@@ -1,7 +1,7 @@
 """The metadata count the decisions that assign replicas, for each leadership."""
 
-from klamm.common.metadata import assignment_counts
-from klamm.common.metadata.delta import MetadataDelta
+from klamm.metadata import assignment_counts
+from klamm.metadata.delta import MetadataDelta
 from tests.unit.controller.active.world import ActiveWorld
 
 

@@ -11,9 +11,9 @@ from controller.active import auto_join
 from controller.quorum.control_records import voter_to_wire
 from controller.quorum.quorum_config import QuorumConfig
 from controller.raft.voters import Voter, VoterSet
-from klamm.common.config.controller import ControllerConfig
 from klamm.common.ids import NO_NODE, DirectoryId, NodeId
-from klamm.common.rpc.transport import Transport
+from klamm.config.controller import ControllerConfig
+from klamm.rpc.transport import Transport
 from klamm.v1.admin_pb2 import ChangeVotersRequest
 from klamm.v1.quorum_pb2 import DescribeQuorumResponse, ReplicaState
 from tests.unit.controller.fake_quorum import ME, FakeQuorum

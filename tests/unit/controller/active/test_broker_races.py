@@ -12,7 +12,7 @@ from controller.plan import brokers, failover
 from controller.plan.topics import NewTopic
 from klamm.common.errors import ErrorCode, NotControllerError, OverloadedError
 from klamm.common.ids import DirectoryId, NodeId, Offset
-from klamm.common.rpc.liveness import BROKER_SILENCE_MS, FIRST_CONTACT_MS, LEASE_COPY_MS, LEASE_MS
+from klamm.rpc.liveness import BROKER_SILENCE_MS, FIRST_CONTACT_MS, LEASE_COPY_MS, LEASE_MS
 from tests.deadline import DEADLINE_MS, wait_until
 from tests.unit.controller.active.world import CAUSE, ActiveWorld, refused, run_ready_tasks
 

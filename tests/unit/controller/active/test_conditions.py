@@ -14,8 +14,8 @@ from controller.plan.reassignment import Reassignment
 from controller.plan.topics import NewTopic
 from klamm.common.errors import CommitUnknownError, ErrorCode, UnreachableError
 from klamm.common.ids import Offset
-from klamm.common.metadata.records import PartitionImage, ResourceType
-from klamm.common.rpc.liveness import LEASE_MS
+from klamm.metadata.records import PartitionImage, ResourceType
+from klamm.rpc.liveness import LEASE_MS
 from tests.deadline import DEADLINE_MS
 from tests.unit.controller.active.world import CAUSE, ActiveWorld, refused, run_ready_tasks
 from tests.unit.controller.plan.views import nodes

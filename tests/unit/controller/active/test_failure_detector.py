@@ -8,7 +8,7 @@ import pytest
 from controller.active.failure_detector import FailureDetector
 from controller.plan.brokers import ProcessState
 from klamm.common.ids import NodeId, Offset
-from klamm.common.metadata.image import BrokerImage
+from klamm.metadata.image import BrokerImage
 
 TIMEOUT_MS = 9_000
 BROKERS = {

@@ -10,14 +10,14 @@ from controller.quorum.ports import Peer
 from controller.raft.voters import Voter, VoterSet
 from klamm.common.errors import ApiError, ErrorCode, NotControllerError
 from klamm.common.ids import NodeId
-from klamm.common.metadata.features import (
+from klamm.metadata.features import (
     METADATA_VERSION,
     METADATA_VERSION_LEVEL,
     Supported,
     SupportedFeature,
     supported,
 )
-from klamm.common.metadata.records import Cause
+from klamm.metadata.records import Cause
 from tests.unit.controller.active.world import ActiveWorld
 from tests.unit.controller.fake_quorum import ME
 

@@ -5,7 +5,7 @@ import pytest
 from controller.plan.configs import Alteration, AlterResource, Operation
 from controller.plan.topics import NewTopic
 from klamm.common.errors import ErrorCode
-from klamm.common.metadata.records import ResourceType
+from klamm.metadata.records import ResourceType
 from tests.unit.controller.active.world import CAUSE, ActiveWorld, refused
 
 KEY = "leader.replication.throttled.replicas"

@@ -14,9 +14,9 @@ from controller.plan.topics import CreateResult, Defaults, NewTopic
 from controller.quorum.control_records import snapshot_pieces
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import NO_NODE, NodeId, TopicId
-from klamm.common.metadata.delta import replay
-from klamm.common.metadata.records import PartitionChange, PartitionChangeRecord, ResourceType
 from klamm.common.request_limits import PARTITIONS_MAX
+from klamm.metadata.delta import replay
+from klamm.metadata.records import PartitionChange, PartitionChangeRecord, ResourceType
 from tests.clock import use_up_a_turn
 from tests.deadline import DEADLINE_MS
 from tests.sim.driver.failovers import small_parts

@@ -8,7 +8,7 @@ import pytest
 
 from controller.active.metadata_progress import MetadataProgress
 from klamm.common.ids import NodeId, Offset
-from klamm.common.metadata.image import BrokerImage
+from klamm.metadata.image import BrokerImage
 from klamm.v1.quorum_pb2 import DescribeQuorumResponse
 from tests.fuzz.whole_controller import WholeController
 from tests.unit.controller.active.small_cluster import call, run

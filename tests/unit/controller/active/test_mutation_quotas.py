@@ -7,7 +7,7 @@ from controller.plan.more_partitions import GrowResult, MorePartitions
 from controller.plan.topics import CreateResult, Defaults, DeleteResult, NewTopic
 from controller.plan.view import View
 from klamm.common.errors import ApiError, ErrorCode
-from klamm.common.metadata.quotas import Client, entity
+from klamm.metadata.quotas import Client, entity
 from tests.clock import FakeClock
 from tests.unit.controller.plan.views import TOPIC, cluster, with_topic
 

@@ -8,7 +8,7 @@ from controller.active.periodic_tasks import PLANNING_RETRY_MS, PlanningError
 from controller.plan import leaders, partition_leaders
 from controller.plan.view import View
 from klamm.common.errors import ApiError, ErrorCode
-from klamm.common.metadata.records import ResourceType
+from klamm.metadata.records import ResourceType
 from klamm.v1.quorum_pb2 import DescribeQuorumResponse
 from tests.fuzz.controller_requests import cluster
 from tests.fuzz.whole_controller import CONFIG, WholeController

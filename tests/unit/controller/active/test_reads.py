@@ -12,7 +12,7 @@ from controller.plan.configs import Alteration, AlterResource, Operation
 from controller.plan.topics import NewTopic
 from klamm.common.errors import ApiError, NotControllerError, UnreachableError
 from klamm.common.ids import Epoch, NodeId, Offset
-from klamm.common.metadata.records import ResourceType
+from klamm.metadata.records import ResourceType
 from tests.deadline import DEADLINE_MS
 from tests.unit.controller.active.world import CAUSE, ActiveWorld, run_ready_tasks
 

@@ -11,11 +11,11 @@ from controller.active.controller import ActiveController
 from controller.plan.brokers import Registration
 from controller.plan.topics import CreateResult, NewTopic
 from controller.quorum.ports import LogMovedError
-from klamm.common.config.controller import ControllerConfig
 from klamm.common.errors import ErrorCode, NotControllerError, OverloadedError
 from klamm.common.ids import NO_NODE, Epoch, NodeId, Offset
-from klamm.common.log.records import NewRecord
-from klamm.common.metadata.records import Cause
+from klamm.config.controller import ControllerConfig
+from klamm.metadata.records import Cause
+from klamm.storage.records import NewRecord
 from tests.clock import FakeClock
 from tests.deadline import DEADLINE_MS, DEADLINE_S
 from tests.unit.controller.active.world import run_ready_tasks

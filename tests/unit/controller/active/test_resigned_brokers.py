@@ -2,7 +2,7 @@
 
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import NodeId
-from klamm.common.metadata.image import PartitionImage
+from klamm.metadata.image import PartitionImage
 from klamm.v1.controller_pb2 import AlterPartitionResponse
 from klamm.v1.quorum_pb2 import DescribeQuorumResponse
 from tests.fuzz.whole_controller import WholeController

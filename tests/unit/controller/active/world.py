@@ -11,11 +11,11 @@ import pytest
 from controller.active.controller import ActiveController, HeartbeatResult
 from controller.plan.brokers import Registration
 from controller.plan.topics import CreateResult, NewTopic
-from klamm.common.config.controller import ControllerConfig
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import NodeId, Offset
-from klamm.common.metadata.records import Cause, Endpoint
 from klamm.common.turns import ITERATIONS_OF_OTHERS
+from klamm.config.controller import ControllerConfig
+from klamm.metadata.records import Cause, Endpoint
 from tests.clock import FakeClock
 from tests.deadline import DEADLINE_MS
 from tests.unit.controller.fake_quorum import FakeQuorum, incarnation

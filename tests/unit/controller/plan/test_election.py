@@ -11,8 +11,8 @@ from controller.plan.election import Election, Outcome
 from controller.plan.offline_reasons import lasting_offline_reason, offline_reason
 from controller.plan.unclean_recovery import Brokers
 from klamm.common.ids import NO_NODE, Epoch, NodeId, Offset
-from klamm.common.metadata.records import LogEnd, PartitionImage, UncleanRecovery
 from klamm.common.persistent_map import Map
+from klamm.metadata.records import LogEnd, PartitionImage, UncleanRecovery
 from tests.unit.controller.plan.views import cluster, nodes
 
 DOCUMENTED = {

@@ -10,7 +10,8 @@ from controller.plan.access import (
 from controller.plan.view import View
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import Epoch, Offset, OffsetAndEpoch
-from klamm.common.metadata.access import (
+from klamm.common.persistent_map import Map
+from klamm.metadata.access import (
     AccessControlEntry,
     AclFilter,
     AclOperation,
@@ -20,9 +21,8 @@ from klamm.common.metadata.access import (
     ScramCredential,
     ScramMechanism,
 )
-from klamm.common.metadata.image import MetadataImage
-from klamm.common.metadata.records import MetadataRecord, UserScramCredentialRecord
-from klamm.common.persistent_map import Map
+from klamm.metadata.image import MetadataImage
+from klamm.metadata.records import MetadataRecord, UserScramCredentialRecord
 
 EMPTY = View(MetadataImage(features=Map({"metadata.version": 24})))
 READ = AccessControlEntry(

@@ -12,8 +12,8 @@ from controller.plan.topics import usable_brokers
 from controller.plan.view import View
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import NO_NODE, DirectoryId, NodeId, Offset
-from klamm.common.metadata.features import supported
-from klamm.common.metadata.records import (
+from klamm.metadata.features import supported
+from klamm.metadata.records import (
     BrokerRegistrationChangeRecord,
     ConfigRecord,
     RegisterBrokerRecord,

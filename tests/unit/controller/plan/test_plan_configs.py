@@ -7,7 +7,7 @@ from controller.plan.configs import Alteration, AlterResource, Operation
 from controller.plan.view import View
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import NodeId, Offset
-from klamm.common.metadata.records import ConfigRecord, ResourceType, TopicsAlteredRecord
+from klamm.metadata.records import ConfigRecord, ResourceType, TopicsAlteredRecord
 from tests.unit.controller.plan.views import cluster, replayed, with_topic
 
 VIEW = with_topic(cluster(), ((1,), (1,), 1))

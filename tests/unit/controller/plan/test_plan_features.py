@@ -12,7 +12,7 @@ from controller.plan.view import View
 from klamm.common.data_format import FORMAT, FORMAT_KEY
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import NodeId, Offset
-from klamm.common.metadata.features import (
+from klamm.metadata.features import (
     METADATA_VERSION,
     RELEASES,
     Supported,
@@ -20,7 +20,7 @@ from klamm.common.metadata.features import (
     lacking,
     supported,
 )
-from klamm.common.metadata.records import FeatureLevelRecord, RegisterBrokerRecord
+from klamm.metadata.records import FeatureLevelRecord, RegisterBrokerRecord
 from tests.unit.controller.plan.views import registered, replayed
 
 OTHER = "other.version"

@@ -21,8 +21,8 @@ from controller.plan.reassignment import Reassignment
 from controller.plan.topics import Defaults, NewTopic
 from controller.plan.view import View
 from klamm.common.ids import NO_NODE, Epoch, NodeId, Offset, OffsetAndEpoch
-from klamm.common.metadata.delta import MetadataDelta
-from klamm.common.metadata.records import MetadataRecord, PartitionChangeRecord
+from klamm.metadata.delta import MetadataDelta
+from klamm.metadata.records import MetadataRecord, PartitionChangeRecord
 from tests.sim.driver.failovers import small_parts
 from tests.sim.planting import Mutant, planted
 from tests.unit.controller.plan.views import cluster, replayed

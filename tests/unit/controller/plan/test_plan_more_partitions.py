@@ -10,7 +10,7 @@ from controller.plan.view import View
 from controller.recovery.epoch_bump import bump_epochs, epoch_jump
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import NodeId
-from klamm.common.metadata import snapshot
+from klamm.metadata import snapshot
 from tests.unit.controller.plan.views import TOPIC, cluster, nodes, replayed, with_topic
 
 DRAW = Random(0).randrange

@@ -11,7 +11,7 @@ from controller.plan.losses import LostReplica
 from controller.plan.view import View
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import NO_EPOCH, NO_NODE, Epoch, NodeId
-from klamm.common.metadata.records import (
+from klamm.metadata.records import (
     ConfigRecord,
     MetadataRecord,
     ResourceType,

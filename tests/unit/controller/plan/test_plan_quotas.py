@@ -8,7 +8,7 @@ from controller.plan import quotas
 from controller.plan.quotas import AlterQuotas
 from controller.plan.view import View
 from klamm.common.errors import ErrorCode
-from klamm.common.metadata.records import QuotaEntity
+from klamm.metadata.records import QuotaEntity
 from tests.unit.controller.plan.views import cluster, replayed
 
 VIEW = cluster()

@@ -15,8 +15,8 @@ from controller.plan.reassignment import Reassignment
 from controller.plan.view import View
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import NO_NODE, NodeId, TopicId
-from klamm.common.metadata.image import PartitionImage
-from klamm.common.metadata.records import (
+from klamm.metadata.image import PartitionImage
+from klamm.metadata.records import (
     ConfigRecord,
     PartitionChange,
     PartitionChangeRecord,

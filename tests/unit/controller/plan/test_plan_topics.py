@@ -13,7 +13,7 @@ from controller.plan.topics import CreateResult, Defaults, NewTopic
 from controller.plan.view import View
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import TopicId
-from klamm.common.metadata.records import ResourceType
+from klamm.metadata.records import ResourceType
 from tests.unit.controller.plan.views import TOPIC, cluster, nodes, replayed, with_topic
 
 

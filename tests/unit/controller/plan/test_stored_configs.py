@@ -10,10 +10,10 @@ from controller.plan import brokers, configs
 from controller.plan.configs import Alteration, AlterResource, Operation
 from controller.plan.partition_leaders import Rules, rules_of
 from controller.plan.view import View
-from klamm.common.config.client_metrics_keys import PATTERNS_BYTES_MAX
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import TopicId
-from klamm.common.metadata.records import ConfigRecord, ResourceType
+from klamm.config.client_metrics_keys import PATTERNS_BYTES_MAX
+from klamm.metadata.records import ConfigRecord, ResourceType
 from tests.unit.controller.plan.views import cluster, nodes, replayed, with_topic
 
 THROTTLED = ("leader.replication.throttled.replicas", "follower.replication.throttled.replicas")

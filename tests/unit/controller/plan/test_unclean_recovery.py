@@ -13,9 +13,9 @@ from controller.plan.reassignment import Reassignment
 from controller.plan.view import View
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import NO_EPOCH, NO_NODE, DirectoryId, Epoch, NodeId, Offset
-from klamm.common.metadata import codec, features, snapshot
-from klamm.common.metadata.image import PartitionImage
-from klamm.common.metadata.records import (
+from klamm.metadata import codec, features, snapshot
+from klamm.metadata.image import PartitionImage
+from klamm.metadata.records import (
     NO_RECOVERY,
     ConfigRecord,
     LogEnd,

@@ -5,9 +5,9 @@ from uuid import UUID
 
 from controller.plan.view import View
 from klamm.common.ids import DirectoryId, Epoch, NodeId, Offset, OffsetAndEpoch, TopicId
-from klamm.common.metadata.features import METADATA_VERSION, METADATA_VERSION_LEVEL, supported
-from klamm.common.metadata.image import PartitionImage
-from klamm.common.metadata.records import (
+from klamm.metadata.features import METADATA_VERSION, METADATA_VERSION_LEVEL, supported
+from klamm.metadata.image import PartitionImage
+from klamm.metadata.records import (
     BrokerRegistrationChangeRecord,
     Endpoint,
     FeatureLevelRecord,

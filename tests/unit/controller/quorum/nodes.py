@@ -20,11 +20,11 @@ from controller.raft.voters import Voter, VoterSet
 from controller.server.grpc_server import GrpcServer
 from klamm.common.clock import SystemClock
 from klamm.common.ids import DirectoryId, Epoch, NodeId, Offset, OffsetAndEpoch
-from klamm.common.log.files import SystemFiles
-from klamm.common.log.record_batch import build_batch, iter_batches, read_records
-from klamm.common.log.records import NewRecord
-from klamm.common.log.snapshot import format_name
-from klamm.common.metadata.records import Endpoint
+from klamm.metadata.records import Endpoint
+from klamm.storage.files import SystemFiles
+from klamm.storage.record_batch import build_batch, iter_batches, read_records
+from klamm.storage.records import NewRecord
+from klamm.storage.snapshot import format_name
 from tests.deadline import DEADLINE_MS, DEADLINE_S, wait_until
 
 CLUSTER = "quorum-test"

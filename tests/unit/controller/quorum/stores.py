@@ -13,10 +13,10 @@ from controller.raft.state import SavedState
 from controller.raft.voters import ReplicaKey, Voter, VoterSet
 from klamm.common.clock import SystemClock
 from klamm.common.ids import DirectoryId, Epoch, NodeId, Offset, OffsetAndEpoch
-from klamm.common.log.log import Log, LogConfig
-from klamm.common.log.record_batch import build_batch
-from klamm.common.log.records import NewRecord
-from klamm.common.log.snapshot import format_name
+from klamm.storage.log import Log, LogConfig
+from klamm.storage.record_batch import build_batch
+from klamm.storage.records import NewRecord
+from klamm.storage.snapshot import format_name
 from tests.sim.disk import SimFiles
 from tests.unit.controller.quorum.nodes import snapshot_bytes
 

@@ -8,11 +8,11 @@ import pytest
 
 from controller.quorum.applier import Applier
 from controller.raft.effects import Claim, Commit, LoadSnapshot, Renounce
-from klamm.common import node
+from klamm import node
 from klamm.common.errors import CommitUnknownError, StorageError
 from klamm.common.ids import Epoch, Offset, OffsetAndEpoch
-from klamm.common.log.record_batch import build_batch
-from klamm.common.log.records import NewRecord
+from klamm.storage.record_batch import build_batch
+from klamm.storage.records import NewRecord
 from tests.deadline import DEADLINE_S
 from tests.unit.controller.quorum.nodes import Machine
 from tests.unit.controller.quorum.stores import at, data_of

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from controller.quorum.disk.bounds import Bounds, BoundsFile, read_bounds
 from klamm.common.ids import Epoch, Offset
-from klamm.common.log.files import SystemFiles
+from klamm.storage.files import SystemFiles
 from tests.deadline import DEADLINE_S
 
 OVERLAP_S = 0.1

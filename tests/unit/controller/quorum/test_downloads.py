@@ -13,8 +13,8 @@ from controller.quorum.wire.downloads import HELD_AFTER_CHUNK_MS, Downloads
 from controller.raft.state import HeldSnapshot
 from controller.raft.voters import ReplicaKey
 from klamm.common.ids import NO_NODE, DirectoryId, Epoch, NodeId, Offset, OffsetAndEpoch
-from klamm.common.log.files import SystemFiles
-from klamm.common.log.snapshot import SnapshotFiles, format_name
+from klamm.storage.files import SystemFiles
+from klamm.storage.snapshot import SnapshotFiles, format_name
 from tests.clock import FakeClock
 from tests.unit.controller.quorum.stores import DIRECTORY, disk, put
 

@@ -36,11 +36,11 @@ from klamm.common.errors import (
 )
 from klamm.common.frozen import replace
 from klamm.common.ids import DirectoryId, Epoch, NodeId, Offset, OffsetAndEpoch
-from klamm.common.log.epochs import EpochChain
-from klamm.common.log.files import Buffer
-from klamm.common.log.record_batch import build_batch
-from klamm.common.log.records import NewRecord
-from klamm.common.log.snapshot import CorruptSnapshotError
+from klamm.storage.epochs import EpochChain
+from klamm.storage.files import Buffer
+from klamm.storage.record_batch import build_batch
+from klamm.storage.records import NewRecord
+from klamm.storage.snapshot import CorruptSnapshotError
 from tests.clock import FakeClock
 from tests.unit.controller.quorum.nodes import Machine
 

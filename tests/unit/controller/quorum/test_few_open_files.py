@@ -15,11 +15,11 @@ from controller.raft.voters import ReplicaKey
 from klamm.common.clock import SystemClock
 from klamm.common.errors import NoSpaceError
 from klamm.common.ids import NO_NODE, Epoch, NodeId, Offset
-from klamm.common.log import files as files_module
-from klamm.common.log.files import SystemFiles
-from klamm.common.log.log import LogConfig
-from klamm.common.log.log_config import OnCorruption
-from klamm.common.log.records import NewRecord
+from klamm.storage import files as files_module
+from klamm.storage.files import SystemFiles
+from klamm.storage.log import LogConfig
+from klamm.storage.log_config import OnCorruption
+from klamm.storage.records import NewRecord
 from tests.unit.controller.quorum.flushes import flushed
 
 OTHERS = peers_of(NodeId(1), configured=True)

@@ -24,14 +24,9 @@ from controller.raft.state import SavedState
 from controller.raft.voters import ReplicaKey, Voter, VoterSet
 from klamm.common.clock import SystemClock
 from klamm.common.data_format import FORMAT, FORMAT_KEY
-from klamm.common.directory import META_PROPERTIES, DataDirectory, MetaProperties
 from klamm.common.ids import NO_NODE, DirectoryId, Epoch, NodeId, Offset, OffsetAndEpoch, TopicId
-from klamm.common.log.files import SystemFiles
-from klamm.common.log.log import LogConfig
-from klamm.common.log.log_config import OnCorruption
-from klamm.common.log.record_batch import build_batch, iter_batches
-from klamm.common.log.snapshot import format_name
-from klamm.common.metadata.access import (
+from klamm.directory import META_PROPERTIES, DataDirectory, MetaProperties
+from klamm.metadata.access import (
     AccessControlEntry,
     AclOperation,
     AclResourceType,
@@ -40,12 +35,12 @@ from klamm.common.metadata.access import (
     ScramCredential,
     ScramMechanism,
 )
-from klamm.common.metadata.codec import encode
-from klamm.common.metadata.delta import MetadataDelta
-from klamm.common.metadata.features import Supported, SupportedFeature
-from klamm.common.metadata.image import EMPTY, MetadataImage
-from klamm.common.metadata.loader import MetadataLoader
-from klamm.common.metadata.records import (
+from klamm.metadata.codec import encode
+from klamm.metadata.delta import MetadataDelta
+from klamm.metadata.features import Supported, SupportedFeature
+from klamm.metadata.image import EMPTY, MetadataImage
+from klamm.metadata.loader import MetadataLoader
+from klamm.metadata.records import (
     AccessControlEntryRecord,
     AssignmentCount,
     AssignmentCountsRecord,
@@ -71,6 +66,11 @@ from klamm.common.metadata.records import (
     UnregisterBrokerRecord,
     UserScramCredentialRecord,
 )
+from klamm.storage.files import SystemFiles
+from klamm.storage.log import LogConfig
+from klamm.storage.log_config import OnCorruption
+from klamm.storage.record_batch import build_batch, iter_batches
+from klamm.storage.snapshot import format_name
 
 GOLDEN = Path(__file__).resolve().parents[3] / "golden" / "disk"
 SEGMENT = f"{0:020}.log"

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from klamm.common.rpc.transport import Transport
+from klamm.rpc.transport import Transport
 from tests.deadline import DEADLINE_S, wait_until
 from tests.unit.controller.quorum.nodes import Member, members
 

@@ -20,8 +20,8 @@ from controller.raft.effects import AppendChunk, AppendControl
 from controller.raft.voters import VoterSet
 from klamm.common.errors import StartError, StorageError
 from klamm.common.ids import Epoch, NodeId, Offset, OffsetAndEpoch
-from klamm.common.log.epochs import EpochChain
-from klamm.common.log.snapshot import CorruptSnapshotError, SnapshotFiles, format_name, parse_name
+from klamm.storage.epochs import EpochChain
+from klamm.storage.snapshot import CorruptSnapshotError, SnapshotFiles, format_name, parse_name
 from tests.deadline import DEADLINE_S
 from tests.sim.disk import OPERATIONS, PowerCutError, SimFiles
 from tests.unit.controller.quorum.flushes import flushed

@@ -13,8 +13,8 @@ from controller.raft.effects import AppendVoters
 from controller.raft.voters import ReplicaKey, Voter, VoterSet
 from klamm.common.errors import StartError
 from klamm.common.ids import DirectoryId, Epoch, NodeId, Offset, OffsetAndEpoch
-from klamm.common.log.log import Log
-from klamm.common.log.snapshot import format_name
+from klamm.storage.log import Log
+from klamm.storage.snapshot import format_name
 from tests.sim.disk import SimFiles
 from tests.unit.controller.quorum.stores import (
     BOUNDS,

@@ -4,9 +4,9 @@ from collections.abc import Iterable
 
 from controller.quorum.disk.log_outline import RUNS_MAX, LogOutline
 from klamm.common.ids import Epoch, Offset
-from klamm.common.log.record_batch import build_batch
-from klamm.common.metadata.codec import encode
-from klamm.common.metadata.records import Cause, NoOpRecord
+from klamm.metadata.codec import encode
+from klamm.metadata.records import Cause, NoOpRecord
+from klamm.storage.record_batch import build_batch
 from klamm.v1 import quorum_pb2 as pb
 from tests.unit.controller.quorum import stores
 

@@ -17,12 +17,12 @@ from controller.quorum.disk.startup_recovery import RecoveredDisk, open_disk
 from controller.quorum.disk.store import LogStore
 from controller.recovery.inspection import Survivor, inspect
 from klamm.common.clock import SystemClock
-from klamm.common.directory import META_PROPERTIES
 from klamm.common.errors import StartError
 from klamm.common.ids import Epoch, Offset
-from klamm.common.log.checkpoint import read_whole
-from klamm.common.log.log import LogConfig
-from klamm.common.log.lost_sectors import SECTOR_BYTES
+from klamm.directory import META_PROPERTIES
+from klamm.storage.checkpoint import read_whole
+from klamm.storage.log import LogConfig
+from klamm.storage.lost_sectors import SECTOR_BYTES
 from tests.sim.disk import SimFiles
 from tests.unit.controller.quorum.stores import (
     BOUNDS,

@@ -37,9 +37,9 @@ from controller.raft.messages import (
 )
 from controller.raft.voters import ReplicaKey, Voter, VoterSet
 from klamm.common.ids import EPOCH_MAX, DirectoryId, Epoch, NodeId, Offset, OffsetAndEpoch
-from klamm.common.log.record_batch import build_batch
-from klamm.common.log.records import NewRecord
-from klamm.common.metadata.records import Endpoint
+from klamm.metadata.records import Endpoint
+from klamm.storage.record_batch import build_batch
+from klamm.storage.records import NewRecord
 from klamm.v1 import quorum_pb2 as pb
 from klamm.v1 import records_pb2
 from klamm.v1 import records_pb2 as pb_records

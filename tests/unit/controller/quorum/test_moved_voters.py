@@ -14,8 +14,8 @@ from controller.raft.effects import SendRequest
 from controller.raft.messages import VoteRequest
 from controller.raft.voters import ReplicaKey, Voter, VoterSet
 from klamm.common.ids import DirectoryId, Epoch, NodeId, Offset, OffsetAndEpoch
-from klamm.common.metadata.records import Endpoint
-from klamm.common.rpc.transport import Transport
+from klamm.metadata.records import Endpoint
+from klamm.rpc.transport import Transport
 from tests.deadline import DEADLINE_MS, DEADLINE_S, wait_until
 from tests.unit.controller.quorum.nodes import members, place
 

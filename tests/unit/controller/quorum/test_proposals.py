@@ -15,7 +15,7 @@ from controller.quorum.proposals import (
 )
 from klamm.common.errors import OverloadedError
 from klamm.common.ids import Epoch, Offset
-from klamm.common.log.records import NewRecord
+from klamm.storage.records import NewRecord
 
 EPOCH = Epoch(3)
 

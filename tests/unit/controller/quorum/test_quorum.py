@@ -19,11 +19,11 @@ from klamm.common.errors import (
     UnreachableError,
 )
 from klamm.common.ids import NO_NODE, Epoch, NodeId, Offset
-from klamm.common.log.files import SystemFiles
-from klamm.common.log.record_batch import iter_batches, read_records
-from klamm.common.log.records import ControlType, NewRecord, control_type
-from klamm.common.quorum.event_codec import cause_of
-from klamm.common.quorum.events import ElectionCause, LossReason
+from klamm.quorum_status.event_codec import cause_of
+from klamm.quorum_status.events import ElectionCause, LossReason
+from klamm.storage.files import SystemFiles
+from klamm.storage.record_batch import iter_batches, read_records
+from klamm.storage.records import ControlType, NewRecord, control_type
 from klamm.v1 import records_pb2
 from tests.deadline import DEADLINE_MS, DEADLINE_S, wait_until
 from tests.unit.controller.quorum.nodes import SILENCE_MS, Member, VoterChanges, members

@@ -13,9 +13,9 @@ from controller.quorum.wire import downloads
 from controller.raft import download
 from klamm.common.errors import CommitUnknownError, DefiniteError, StartError
 from klamm.common.ids import Offset
-from klamm.common.log.snapshot import format_name
-from klamm.common.rpc.channel import open_channel
-from klamm.common.rpc.status import CompactedError
+from klamm.rpc.channel import open_channel
+from klamm.rpc.status import CompactedError
+from klamm.storage.snapshot import format_name
 from klamm.v1 import quorum_pb2 as pb
 from klamm.v1 import quorum_pb2_grpc as pb_grpc
 from tests.deadline import DEADLINE_S, wait_until

@@ -4,8 +4,8 @@ import pytest
 
 from controller.quorum.disk.recent_batches import TAIL_BATCHES_MAX, TAIL_BYTES_MAX, Tail
 from klamm.common.ids import Epoch, Offset
-from klamm.common.log.record_batch import build_batch
-from klamm.common.log.records import NewRecord
+from klamm.storage.record_batch import build_batch
+from klamm.storage.records import NewRecord
 
 
 def batch(base: int, count: int = 1, size_bytes: int = 1) -> bytes:

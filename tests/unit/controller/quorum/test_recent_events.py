@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 
 from controller.quorum.recent_events import ENTRIES_MAX, REPEAT_MS, RecentEvents
-from klamm.common.quorum.event_codec import entry_from_wire, entry_to_wire
-from klamm.common.quorum.event_wording import describe_event
-from klamm.common.quorum.events import EventEntry, EventKind, LossReason, RaftEvent, VoteRefusal
+from klamm.quorum_status.event_codec import entry_from_wire, entry_to_wire
+from klamm.quorum_status.event_wording import describe_event
+from klamm.quorum_status.events import EventEntry, EventKind, LossReason, RaftEvent, VoteRefusal
 from klamm.v1 import quorum_pb2, records_pb2
 from tests.clock import FakeClock
 

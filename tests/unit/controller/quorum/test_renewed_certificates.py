@@ -9,7 +9,7 @@ import pytest
 from controller.quorum.wire.peers import GrpcPeers
 from controller.raft.voters import ReplicaKey, Voter, VoterSet
 from klamm.common.ids import NodeId
-from klamm.common.rpc.transport import Transport
+from klamm.rpc.transport import Transport
 from tests.deadline import DEADLINE_S
 from tests.unit.controller.quorum.nodes import place
 

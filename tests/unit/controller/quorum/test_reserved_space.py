@@ -12,7 +12,7 @@ from controller.quorum.disk.reserved_space import (
 )
 from klamm.common.errors import NoSpaceError
 from klamm.common.ids import Epoch, Offset, OffsetAndEpoch
-from klamm.common.log.snapshot import SnapshotFiles
+from klamm.storage.snapshot import SnapshotFiles
 from tests.sim.disk import SimFiles
 
 DIRECTORY = Path("/log")

@@ -7,8 +7,8 @@ import pytest
 from controller.quorum.disk import scrub
 from controller.quorum.disk.scrub import SnapshotScrub
 from klamm.common.ids import OffsetAndEpoch
-from klamm.common.log import snapshot
-from klamm.common.log.snapshot import SnapshotFiles, format_name
+from klamm.storage import snapshot
+from klamm.storage.snapshot import SnapshotFiles, format_name
 from tests.deadline import wait_until
 from tests.unit.controller.quorum.stores import DIRECTORY, at, data_of, disk, put
 

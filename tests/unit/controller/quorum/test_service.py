@@ -13,8 +13,8 @@ from controller.quorum.control_records import describe_batches
 from controller.quorum.wire import service
 from klamm.common.errors import StorageError
 from klamm.common.ids import Offset
-from klamm.common.log.records import NewRecord
-from klamm.common.rpc.channel import open_channel
+from klamm.rpc.channel import open_channel
+from klamm.storage.records import NewRecord
 from klamm.v1 import quorum_pb2 as pb
 from klamm.v1 import quorum_pb2_grpc as pb_grpc
 from tests.deadline import DEADLINE_MS, DEADLINE_S, wait_until

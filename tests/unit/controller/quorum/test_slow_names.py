@@ -13,9 +13,9 @@ from controller.quorum.disk.store import LogStore
 from controller.raft.effects import AppendRecords, SaveQuorumState
 from klamm.common.clock import SystemClock
 from klamm.common.ids import NO_NODE, Epoch, NodeId, Offset
-from klamm.common.log.files import SystemFiles
-from klamm.common.log.log import LogConfig
-from klamm.common.log.records import NewRecord
+from klamm.storage.files import SystemFiles
+from klamm.storage.log import LogConfig
+from klamm.storage.records import NewRecord
 from tests.deadline import DEADLINE_S
 from tests.unit.controller.quorum.flushes import flushed
 

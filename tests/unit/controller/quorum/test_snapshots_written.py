@@ -20,16 +20,16 @@ from controller.plan import retention
 from controller.plan.decision import Decision
 from controller.quorum.disk import scrub
 from klamm.common.clock import SystemClock
-from klamm.common.config.controller import ControllerConfig
 from klamm.common.ids import Offset, OffsetAndEpoch
-from klamm.common.log.snapshot import PartFile, format_name
-from klamm.common.metadata.image import MetadataImage
-from klamm.common.metadata.records import Cause, MetadataRecord
-from klamm.common.telemetry import metrics
+from klamm.config.controller import ControllerConfig
+from klamm.metadata.image import MetadataImage
+from klamm.metadata.records import Cause, MetadataRecord
+from klamm.storage.snapshot import PartFile, format_name
+from klamm.telemetry import metrics
 from tests.deadline import DEADLINE_MS, DEADLINE_S, wait_until
 from tests.sim.disk import SimFiles
 from tests.unit.controller.quorum.nodes import Member
-from tests.unit.klamm.common.metadata.histories import history
+from tests.unit.klamm.metadata.histories import history
 
 CAUSE = Cause(principal="User:a", request="x")
 

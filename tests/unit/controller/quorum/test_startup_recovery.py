@@ -22,8 +22,8 @@ from controller.quorum.disk.startup_recovery import (
 from controller.raft.state import SavedState
 from klamm.common.errors import StartError, StorageError
 from klamm.common.ids import Epoch, Offset
-from klamm.common.log.checksummed_text import encode_json
-from klamm.common.log.log import Log
+from klamm.storage.checksummed_text import encode_json
+from klamm.storage.log import Log
 from tests.sim.disk import PowerCutError, SimFiles
 from tests.unit.controller.quorum.stores import (
     BOUNDS,

@@ -12,7 +12,7 @@ from controller.raft.state import SavedState, restore
 from controller.raft.voters import VoterSet
 from klamm.common.clock import SystemClock
 from klamm.common.ids import Epoch, Offset
-from klamm.common.log.epochs import EpochChain
+from klamm.storage.epochs import EpochChain
 from tests.unit.controller.raft.voter import at, fetched, following
 from tests.unit.controller.raft.world import config
 

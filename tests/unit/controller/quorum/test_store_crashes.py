@@ -12,8 +12,8 @@ from controller.raft.effects import AppendRecords, SaveQuorumState
 from controller.raft.voters import ReplicaKey
 from klamm.common.clock import SystemClock
 from klamm.common.ids import NO_NODE, Epoch, NodeId, Offset
-from klamm.common.log.log import LogConfig
-from klamm.common.log.records import NewRecord
+from klamm.storage.log import LogConfig
+from klamm.storage.records import NewRecord
 from tests.sim.disk import PowerCutError, SimFiles
 from tests.unit.controller.quorum.flushes import flushed
 from tests.unit.controller.quorum.stores import ROOT, VOTE

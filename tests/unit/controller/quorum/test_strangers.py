@@ -16,12 +16,12 @@ import pytest
 import pytest_asyncio
 
 from controller.quorum.wire.messages import response_from_wire
-from klamm.common.rpc.channel import open_channel
+from klamm.rpc.channel import open_channel
 from klamm.v1 import quorum_pb2 as pb
 from klamm.v1 import quorum_pb2_grpc as pb_grpc
 from tests.deadline import DEADLINE_MS
 from tests.unit.controller.quorum.nodes import CLUSTER, Member, VoterChanges, members
-from tests.unit.klamm.common.rpc.raw_calls import stream_stream, unary_unary
+from tests.unit.klamm.rpc.raw_calls import stream_stream, unary_unary
 
 SERVICE = "/klamm.v1.QuorumService"
 FAR = pb.OffsetAndEpoch(offset=99, epoch=98)

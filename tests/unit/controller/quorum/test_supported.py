@@ -7,7 +7,7 @@ import pytest
 
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import NodeId
-from klamm.common.metadata.features import supported
+from klamm.metadata.features import supported
 from tests.unit.controller.quorum.nodes import members
 
 LONG_MS = 30_000

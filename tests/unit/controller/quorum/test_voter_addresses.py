@@ -159,7 +159,7 @@ async def test_an_unreachable_voter_is_logged_once_and_so_is_its_return(
     voter: Member, dead_port: int, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr("controller.quorum.wire.peers.PROBE_INTERVAL_S", 0.01)
-    monkeypatch.setattr("klamm.common.telemetry.logs.QUIET_S", 0.05)
+    monkeypatch.setattr("klamm.telemetry.logs.QUIET_S", 0.05)
     caplog.set_level("INFO")
     peers = peers_with(recorded_port=dead_port)
     async with closed_after(peers):

@@ -17,9 +17,9 @@ from controller.quorum.quorum_config import QuorumConfig
 from controller.raft.voters import ReplicaKey, Voter, VoterSet
 from controller.server.grpc_server import GrpcServer
 from klamm.common.clock import SystemClock
-from klamm.common.config.controller import ControllerConfig
 from klamm.common.errors import NotControllerError
 from klamm.common.ids import DirectoryId, Epoch, NodeId
+from klamm.config.controller import ControllerConfig
 from klamm.v1.quorum_pb2 import ReplicaState
 from tests.deadline import DEADLINE_S
 from tests.unit.controller.quorum.nodes import Member, changes, place

@@ -27,7 +27,7 @@ from klamm.common.errors import (
     UnreachableError,
 )
 from klamm.common.ids import DirectoryId, Epoch, NodeId, Offset
-from klamm.common.metadata.records import Endpoint
+from klamm.metadata.records import Endpoint
 from tests.deadline import DEADLINE_S, wait_until
 from tests.unit.controller.quorum.nodes import Member, VoterChanges, changes, members, place
 

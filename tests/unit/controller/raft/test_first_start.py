@@ -14,7 +14,7 @@ from controller.raft.messages import VoteRequest, VoteResponse
 from controller.raft.state import RaftState, SavedState, restore
 from controller.raft.step import step
 from klamm.common.ids import NO_NODE, DirectoryId, Epoch, NodeId, Offset, OffsetAndEpoch
-from klamm.common.log.epochs import EpochChain
+from klamm.storage.epochs import EpochChain
 from tests.unit.controller.raft.voter import answer_of, key
 from tests.unit.controller.raft.world import NewDisks, config, heal, shake
 

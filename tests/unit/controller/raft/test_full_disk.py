@@ -11,7 +11,7 @@ from controller.raft.fetching import DISK_FULL_FETCH_BYTES
 from controller.raft.messages import EndQuorumEpochRequest, FetchRequest
 from controller.raft.state import Follower, Resigned, SavedState, restore
 from controller.raft.step import step
-from klamm.common.log.epochs import EpochChain
+from klamm.storage.epochs import EpochChain
 from tests.unit.controller.raft.voter import (
     EPOCH,
     FOLLOWER,

@@ -22,7 +22,7 @@ from controller.raft.state import Candidate, Leader, RaftState
 from controller.raft.step import step
 from controller.raft.voters import BOOTSTRAP, ReplicaKey, Voter, VoterSet
 from klamm.common.ids import NO_NODE, DirectoryId, Epoch, NodeId, Offset
-from klamm.common.log.epochs import EpochChain
+from klamm.storage.epochs import EpochChain
 from tests.sim.planting import Mutant, Patch, planted
 from tests.unit.controller.raft.voter import (
     CANDIDATE,

@@ -31,7 +31,7 @@ from controller.raft.state import (
 )
 from controller.raft.step import step
 from klamm.common.ids import Epoch, NodeId, Offset
-from klamm.common.log.epochs import EpochChain
+from klamm.storage.epochs import EpochChain
 from tests.unit.controller.raft.voter import (
     EPOCH,
     FOLLOWER,

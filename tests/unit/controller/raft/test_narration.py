@@ -19,8 +19,8 @@ from controller.raft.narration import LastLeader
 from controller.raft.state import Follower, Leader, RaftState, Recovering
 from controller.raft.step import step
 from klamm.common.ids import NO_NODE, Epoch, NodeId
-from klamm.common.quorum.event_wording import describe_event
-from klamm.common.quorum.events import ElectionCause, EventKind, LossReason, RaftEvent, VoteRefusal
+from klamm.quorum_status.event_wording import describe_event
+from klamm.quorum_status.events import ElectionCause, EventKind, LossReason, RaftEvent, VoteRefusal
 from tests.unit.controller.raft import voter as one
 from tests.unit.controller.raft import world as worlds
 from tests.unit.controller.raft.voter import EPOCH, LOG, ME, NOW, THREE, TWO, key, later, voter

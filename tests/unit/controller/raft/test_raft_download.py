@@ -50,7 +50,7 @@ from controller.raft.state import (
 from controller.raft.step import step
 from controller.raft.voters import VoterSet, voters_at
 from klamm.common.ids import NO_NODE, Epoch, NodeId, Offset, OffsetAndEpoch
-from klamm.common.log.epochs import EpochChain
+from klamm.storage.epochs import EpochChain
 from tests.unit.controller.raft.voter import (
     EPOCH,
     FOLLOWER,

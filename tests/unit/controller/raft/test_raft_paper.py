@@ -55,7 +55,7 @@ from controller.raft.state import (
 )
 from controller.raft.step import step
 from klamm.common.ids import Epoch, Offset, OffsetAndEpoch
-from klamm.common.log.epochs import EpochChain
+from klamm.storage.epochs import EpochChain
 from tests.unit.controller.raft.voter import (
     CANDIDATE,
     EPOCH,

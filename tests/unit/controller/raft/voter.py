@@ -43,7 +43,7 @@ from controller.raft.state import (
 from controller.raft.step import step
 from controller.raft.voters import ReplicaKey
 from klamm.common.ids import NO_NODE, DirectoryId, Epoch, NodeId, Offset, OffsetAndEpoch
-from klamm.common.log.epochs import EpochChain
+from klamm.storage.epochs import EpochChain
 from tests.unit.controller.raft.world import config
 
 LOG = EpochChain().append(Epoch(1), 3).append(Epoch(3), 2)

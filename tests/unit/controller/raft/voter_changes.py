@@ -9,7 +9,7 @@ from controller.raft.state import Leader, Learner, Progress, RaftState, Step
 from controller.raft.step import step
 from controller.raft.voters import AddVoter, Voter, VoterChange, VoterSet
 from klamm.common.ids import DirectoryId, NodeId, Offset
-from klamm.common.metadata.records import Endpoint
+from klamm.metadata.records import Endpoint
 from tests.unit.controller.raft.voter import EPOCH, NOW, ask, at, fetch, key, leader
 
 

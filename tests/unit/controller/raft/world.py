@@ -16,7 +16,7 @@ from controller.raft.state import Leader, RaftConfig, RaftState, SavedState, res
 from controller.raft.step import step
 from controller.raft.voters import ReplicaKey, Voter, VoterChange, VoterHistory, VoterSet
 from klamm.common.ids import DirectoryId, Epoch, NodeId, Offset
-from klamm.common.log.epochs import EpochChain
+from klamm.storage.epochs import EpochChain
 
 
 def voter_set(size: int) -> VoterSet:

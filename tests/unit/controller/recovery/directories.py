@@ -15,18 +15,18 @@ from controller.raft.effects import AppendRecords, AppendVoters, SaveQuorumState
 from controller.raft.voters import Voter, VoterSet
 from controller.recovery.epoch_bump import OFFSETS_PER_EPOCH, bump_epochs
 from controller.recovery.inspection import Survivor, inspect
-from klamm.common.directory import META_PROPERTIES, MetaProperties
 from klamm.common.ids import EPOCH_JUMP, NO_NODE, DirectoryId, Epoch, NodeId, Offset, OffsetAndEpoch
-from klamm.common.log.checkpoint import write_atomically
-from klamm.common.log.files import Files
-from klamm.common.log.log import LogConfig
-from klamm.common.log.records import NewRecord
-from klamm.common.log.snapshot import format_name
-from klamm.common.metadata.codec import to_proto
-from klamm.common.metadata.delta import MetadataDelta
-from klamm.common.metadata.image import EMPTY, MetadataImage
-from klamm.common.metadata.records import ConfigRecord, NoOpRecord, ResourceType
-from klamm.common.metadata.snapshot_batches import image_batches
+from klamm.directory import META_PROPERTIES, MetaProperties
+from klamm.metadata.codec import to_proto
+from klamm.metadata.delta import MetadataDelta
+from klamm.metadata.image import EMPTY, MetadataImage
+from klamm.metadata.records import ConfigRecord, NoOpRecord, ResourceType
+from klamm.metadata.snapshot_batches import image_batches
+from klamm.storage.checkpoint import write_atomically
+from klamm.storage.files import Files
+from klamm.storage.log import LogConfig
+from klamm.storage.records import NewRecord
+from klamm.storage.snapshot import format_name
 from tests.clock import FakeClock
 from tests.sim.disk import SimFiles
 from tests.unit.controller.quorum.flushes import flushed

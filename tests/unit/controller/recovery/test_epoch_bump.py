@@ -9,16 +9,16 @@ import pytest
 from controller.plan.producer_ids import IDS_PER_MS
 from controller.recovery.epoch_bump import bump_epochs, epoch_jump
 from klamm.common.ids import EPOCH_JUMP, Epoch, Offset, OffsetAndEpoch
-from klamm.common.metadata.image import (
+from klamm.common.persistent_map import Map
+from klamm.metadata.image import (
     EMPTY,
     MetadataImage,
     TopicImage,
     TopicsImage,
 )
-from klamm.common.persistent_map import Map
 from tests.clock import FakeClock
 from tests.unit.controller.recovery.directories import HISTORY, OFFSET_JUMP, bumped
-from tests.unit.klamm.common.metadata.histories import history
+from tests.unit.klamm.metadata.histories import history
 
 CLOCK_ID = FakeClock().wall_ms() * IDS_PER_MS
 

@@ -18,10 +18,10 @@ from controller.recovery.inspection import inspect, records_from
 from controller.recovery.new_quorum import begin_new_quorum
 from klamm.common.errors import StartError
 from klamm.common.ids import EPOCH_JUMP, Epoch, NodeId, Offset, OffsetAndEpoch
-from klamm.common.log.checkpoint import write_atomically
-from klamm.common.log.log import LogConfig
-from klamm.common.log.segment import log_path
-from klamm.common.log.snapshot import format_name
+from klamm.storage.checkpoint import write_atomically
+from klamm.storage.log import LogConfig
+from klamm.storage.segment import log_path
+from klamm.storage.snapshot import format_name
 from tests.clock import FakeClock
 from tests.sim.disk import PowerCutError, SimFiles
 from tests.unit.controller.recovery.directories import (

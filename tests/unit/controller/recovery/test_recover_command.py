@@ -15,10 +15,10 @@ from controller.quorum.disk.known_voters import peers_of
 from controller.quorum.disk.store import LogStore
 from controller.recovery.__main__ import main
 from controller.recovery.inspection import _format_control, _format_record
-from klamm.common.directory import LOCK, DataDirectory
 from klamm.common.ids import NodeId
-from klamm.common.log.files import SystemFiles
-from klamm.common.log.log import LogConfig
+from klamm.directory import LOCK, DataDirectory
+from klamm.storage.files import SystemFiles
+from klamm.storage.log import LogConfig
 from klamm.v1 import records_pb2 as pb
 from tests.clock import FakeClock
 from tests.unit.controller.recovery.directories import CLUSTER, SNAPSHOT, node, path

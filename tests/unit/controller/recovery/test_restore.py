@@ -16,7 +16,6 @@ from controller.quorum.disk.startup_recovery import METADATA_LOG, RESTORING
 from controller.quorum.disk.store import LogStore
 from controller.raft.voters import ReplicaKey, Voter, VoterSet
 from controller.recovery.restore import restore
-from klamm.common.directory import META_PROPERTIES
 from klamm.common.errors import StartError
 from klamm.common.ids import (
     EPOCH_JUMP,
@@ -27,16 +26,17 @@ from klamm.common.ids import (
     Offset,
     OffsetAndEpoch,
 )
-from klamm.common.log.checkpoint import write_atomically
-from klamm.common.log.log import LogConfig
-from klamm.common.log.record_batch import iter_batches
-from klamm.common.metadata.image import EMPTY, MetadataImage
-from klamm.common.metadata.snapshot_batches import SnapshotReader
+from klamm.directory import META_PROPERTIES
+from klamm.metadata.image import EMPTY, MetadataImage
+from klamm.metadata.snapshot_batches import SnapshotReader
+from klamm.storage.checkpoint import write_atomically
+from klamm.storage.log import LogConfig
+from klamm.storage.record_batch import iter_batches
 from tests.clock import FakeClock
 from tests.sim.disk import PowerCutError, SimFiles
 from tests.unit.controller.recovery.directories import ID, NEW, OFFSET_JUMP, SOURCE, bumped, prepare
-from tests.unit.klamm.common.metadata.files import backup_of
-from tests.unit.klamm.common.metadata.histories import history
+from tests.unit.klamm.metadata.files import backup_of
+from tests.unit.klamm.metadata.histories import history
 
 NEW_ID = OffsetAndEpoch(epoch=ID.epoch, offset=Offset(ID.offset + OFFSET_JUMP))
 
@@ -164,7 +164,7 @@ async def test_the_old_voters_have_no_vote_in_the_restored_cluster() -> None:
 
 @pytest.mark.parametrize("seed", range(20))
 async def test_a_damaged_backup_is_refused_and_nothing_is_written(seed: int) -> None:
-    """See tests/unit/klamm/common/metadata/test_backup_file.py for each kind of damage."""
+    """See tests/unit/klamm/metadata/test_backup_file.py for each kind of damage."""
     random = Random(seed)
     files, data = a_backup()
     bad = bytearray(data)

@@ -14,20 +14,20 @@ from controller.active.decisions import DecisionLog
 from controller.server.grpc_server import GrpcServer
 from klamm.common.errors import KlammError
 from klamm.common.ids import NO_NODE, Epoch, NodeId, Offset, OffsetAndEpoch, TopicId
-from klamm.common.log.record_batch import build_batch
-from klamm.common.log.records import NewRecord
-from klamm.common.metadata.codec import encode
-from klamm.common.metadata.image import (
+from klamm.common.persistent_map import Map
+from klamm.metadata.codec import encode
+from klamm.metadata.image import (
     BrokerImage,
     MetadataImage,
     PartitionImage,
     TopicImage,
     TopicsImage,
 )
-from klamm.common.metadata.records import Cause, TopicRecord
-from klamm.common.persistent_map import Map
-from klamm.common.rpc.channel import open_channel
-from klamm.common.rpc.status import from_call
+from klamm.metadata.records import Cause, TopicRecord
+from klamm.rpc.channel import open_channel
+from klamm.rpc.status import from_call
+from klamm.storage.record_batch import build_batch
+from klamm.storage.records import NewRecord
 from klamm.v1 import metadata_pb2 as pb
 from klamm.v1 import records_pb2
 

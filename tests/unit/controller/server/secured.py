@@ -12,21 +12,21 @@ import grpc.aio
 
 from controller.app import Controller
 from controller.first_start import check_unformatted_directory
-from klamm.common.config.controller import ControllerConfig
-from klamm.common.directory import DataDirectory
 from klamm.common.ids import random_uuid
-from klamm.common.log.files import SystemFiles
-from klamm.common.metadata.access import (
+from klamm.config.controller import ControllerConfig
+from klamm.directory import DataDirectory
+from klamm.metadata.access import (
     CLUSTER,
     AclOperation,
     AclResourceType,
     PatternType,
     Permission,
 )
-from klamm.common.rpc.channel import open_channel
-from klamm.local_cluster.processes.certificate_authority import Authority
+from klamm.rpc.channel import open_channel
+from klamm.storage.files import SystemFiles
 from klamm.v1 import admin_pb2
 from klamm.v1.admin_pb2_grpc import AdminServiceStub
+from klamm_tools.local_cluster.processes.certificate_authority import Authority
 from tests.deadline import DEADLINE_S, wait_until
 from tests.process.running import free_address
 
@@ -88,7 +88,7 @@ class SecuredControllers:
             check_unformatted_directory(config, path, SystemFiles())
             directory = DataDirectory.open(path, CLUSTER_ID, config.node_id, random_uuid())
             self.running[node_id] = Controller(config, directory)
-            with patch("klamm.common.node.on_started"):  # It would freeze the tests' objects.
+            with patch("klamm.node.on_started"):  # It would freeze the tests' objects.
                 await self.running[node_id].start()
 
     async def stop(self) -> None:

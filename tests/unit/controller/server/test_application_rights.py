@@ -8,9 +8,9 @@ from uuid import uuid4
 import grpc.aio
 import pytest
 
-from klamm.common.metadata.access import AclOperation, AclResourceType, PatternType, Permission
-from klamm.common.metadata.codec import features_to_proto
-from klamm.common.metadata.features import supported
+from klamm.metadata.access import AclOperation, AclResourceType, PatternType, Permission
+from klamm.metadata.codec import features_to_proto
+from klamm.metadata.features import supported
 from klamm.v1 import admin_pb2, controller_pb2
 from klamm.v1 import metadata_pb2 as pb
 from klamm.v1.admin_pb2_grpc import AdminServiceStub

@@ -17,19 +17,19 @@ from controller.server.metadata_service import NAME, MetadataService
 from klamm.common.clock import SystemClock
 from klamm.common.errors import KlammError, OverloadedError, UnreachableError
 from klamm.common.ids import Epoch, Offset, OffsetAndEpoch
-from klamm.common.log.files import SystemFiles
-from klamm.common.metadata import snapshot_batches
-from klamm.common.metadata.backup import Backup, read
-from klamm.common.metadata.delta import MetadataDelta
-from klamm.common.metadata.image import EMPTY, MetadataImage
-from klamm.common.metadata.records import ConfigRecord, ResourceType
-from klamm.common.rpc.status import BadRequestError, from_call
+from klamm.metadata import snapshot_batches
+from klamm.metadata.backup import Backup, read
+from klamm.metadata.delta import MetadataDelta
+from klamm.metadata.image import EMPTY, MetadataImage
+from klamm.metadata.records import ConfigRecord, ResourceType
+from klamm.rpc.status import BadRequestError, from_call
+from klamm.storage.files import SystemFiles
 from klamm.v1 import metadata_pb2 as pb
 from klamm.v1.metadata_pb2_grpc import MetadataServiceStub, add_MetadataServiceServicer_to_server
 from tests.deadline import DEADLINE_S
 from tests.unit.controller.fake_quorum import FakeQuorum
 from tests.unit.controller.server.fakes import FakeMetadata, serving
-from tests.unit.klamm.common.metadata.histories import history
+from tests.unit.klamm.metadata.histories import history
 
 if TYPE_CHECKING:
     from klamm.v1.metadata_pb2_grpc import MetadataServiceAsyncStub

@@ -9,32 +9,32 @@ import pytest
 from google.protobuf.message_factory import GetMessageClass
 
 from controller.server.call_authorizer import METHODS, CallAuthorizer
-from klamm.common.config.security import AuthorizerConfig
 from klamm.common.errors import ApiError, ErrorCode, UnreachableError
 from klamm.common.ids import Offset, TopicId, format_uuid
-from klamm.common.metadata.access import (
+from klamm.common.persistent_map import Map
+from klamm.config.security import AuthorizerConfig
+from klamm.metadata.access import (
     AccessControlEntry,
     AclOperation,
     AclResourceType,
     PatternType,
     Permission,
 )
-from klamm.common.metadata.delta import MetadataDelta
-from klamm.common.metadata.image import MetadataImage
-from klamm.common.metadata.records import TopicRecord
-from klamm.common.persistent_map import Map
-from klamm.common.rpc.status import BadRequestError, from_call
-from klamm.common.rpc.transport import Transport
-from klamm.common.security.acls import Authorizer
-from klamm.common.security.principals import PrincipalRules
-from klamm.common.security.tokens import Token, TokenError, TokenVerifier
-from klamm.local_cluster.processes.certificate_authority import Authority
+from klamm.metadata.delta import MetadataDelta
+from klamm.metadata.image import MetadataImage
+from klamm.metadata.records import TopicRecord
+from klamm.rpc.status import BadRequestError, from_call
+from klamm.rpc.transport import Transport
+from klamm.security.acls import Authorizer
+from klamm.security.principals import PrincipalRules
+from klamm.security.tokens import Token, TokenError, TokenVerifier
 from klamm.v1 import admin_pb2, controller_pb2, metadata_pb2, quorum_pb2, records_pb2
+from klamm_tools.local_cluster.processes.certificate_authority import Authority
 from tests.clock import FakeClock
 from tests.deadline import DEADLINE_S
 from tests.grpc_calls import calls_of
-from tests.unit.klamm.common.rpc.echo import Echo, path, serving
-from tests.unit.klamm.common.rpc.raw_calls import unary_unary
+from tests.unit.klamm.rpc.echo import Echo, path, serving
+from tests.unit.klamm.rpc.raw_calls import unary_unary
 
 AUTHORITY = Authority.new("tests")
 ADMIN, ALICE, NODE = (

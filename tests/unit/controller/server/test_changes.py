@@ -26,8 +26,8 @@ from klamm.common.errors import (
     OverloadedError,
 )
 from klamm.common.ids import Epoch, NodeId, Offset, TopicId
-from klamm.common.metadata.records import ResourceType
-from klamm.common.rpc.status import BadRequestError, HintedNotControllerError, from_call
+from klamm.metadata.records import ResourceType
+from klamm.rpc.status import BadRequestError, HintedNotControllerError, from_call
 from klamm.v1 import admin_pb2, controller_pb2, records_pb2
 from klamm.v1.admin_pb2_grpc import AdminServiceStub, add_AdminServiceServicer_to_server
 from klamm.v1.controller_pb2_grpc import (

@@ -7,7 +7,7 @@ import pytest
 
 from controller.server import connection_count
 from controller.server.grpc_server import GrpcServer
-from klamm.common.rpc.channel import open_channel
+from klamm.rpc.channel import open_channel
 from tests.deadline import wait_until
 
 

@@ -14,7 +14,7 @@ from google.protobuf.descriptor import FieldDescriptor
 
 from controller.plan.decision import Decision
 from klamm.common.ids import NodeId, TopicId
-from klamm.common.metadata.records import (
+from klamm.metadata.records import (
     Cause,
     PartitionRecord,
     RegisterBrokerRecord,

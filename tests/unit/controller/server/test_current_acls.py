@@ -20,21 +20,21 @@ from controller.server.call_authorizer import CallAuthorizer
 from controller.server.current_acls import CurrentAcls
 from controller.server.error_responder import ErrorResponder
 from controller.server.grpc_server import GrpcServer
-from klamm.common.config.security import AuthorizerConfig
 from klamm.common.errors import ApiError, ErrorCode, UnreachableError
 from klamm.common.ids import NO_NODE, NodeId, Offset, TopicId
-from klamm.common.metadata.access import AccessControlEntry, AclOperation
-from klamm.common.metadata.codec import encode
-from klamm.common.metadata.image import MetadataImage
-from klamm.common.metadata.records import (
+from klamm.config.security import AuthorizerConfig
+from klamm.metadata.access import AccessControlEntry, AclOperation
+from klamm.metadata.codec import encode
+from klamm.metadata.image import MetadataImage
+from klamm.metadata.records import (
     AccessControlEntryRecord,
     MetadataRecord,
     NoOpRecord,
     TopicRecord,
 )
-from klamm.common.rpc.channel import open_channel
-from klamm.common.security.acls import Authorizer
-from klamm.common.security.principals import ANONYMOUS, PrincipalRules
+from klamm.rpc.channel import open_channel
+from klamm.security.acls import Authorizer
+from klamm.security.principals import ANONYMOUS, PrincipalRules
 from klamm.v1 import admin_pb2 as admin
 from klamm.v1 import controller_pb2, quorum_pb2, records_pb2
 from klamm.v1 import metadata_pb2 as pb

@@ -18,15 +18,15 @@ from klamm.common.clock import SystemClock
 from klamm.common.data_format import FORMAT, FORMAT_KEY
 from klamm.common.errors import ApiError, ErrorCode, KlammError
 from klamm.common.ids import NodeId, Offset
-from klamm.common.metadata.features import (
+from klamm.common.persistent_map import Map
+from klamm.metadata.features import (
     METADATA_VERSION,
     METADATA_VERSION_LEVEL,
     METADATA_VERSION_MIN,
     TRANSACTION_VERSION,
     SupportedFeature,
 )
-from klamm.common.persistent_map import Map
-from klamm.common.rpc.status import BadRequestError, from_call
+from klamm.rpc.status import BadRequestError, from_call
 from klamm.v1 import admin_pb2 as admin
 from klamm.v1 import controller_pb2 as control
 from klamm.v1 import metadata_pb2 as pb

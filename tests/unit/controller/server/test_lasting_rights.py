@@ -9,7 +9,7 @@ import grpc.aio
 import pytest
 
 from controller.server import interceptor, startup_acls
-from klamm.common.metadata.access import AclOperation, Permission
+from klamm.metadata.access import AclOperation, Permission
 from klamm.v1 import admin_pb2, metadata_pb2, quorum_pb2
 from klamm.v1.admin_pb2_grpc import AdminServiceStub
 from klamm.v1.metadata_pb2_grpc import MetadataServiceStub

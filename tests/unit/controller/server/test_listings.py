@@ -8,7 +8,8 @@ import pytest
 
 from controller.server.metadata_service import NAME, MetadataService
 from klamm.common.clock import SystemClock
-from klamm.common.metadata.access import (
+from klamm.common.persistent_map import Map
+from klamm.metadata.access import (
     AccessControlEntry,
     AclOperation,
     AclResourceType,
@@ -17,8 +18,7 @@ from klamm.common.metadata.access import (
     ScramCredential,
     ScramMechanism,
 )
-from klamm.common.metadata.records import ResourceType
-from klamm.common.persistent_map import Map
+from klamm.metadata.records import ResourceType
 from klamm.v1 import metadata_pb2 as pb
 from klamm.v1.metadata_pb2_grpc import (
     MetadataServiceStub,

@@ -13,14 +13,14 @@ from controller.quorum.ports import Peer
 from controller.server import watch
 from controller.server.metadata_service import NAME, MetadataService
 from klamm.common.clock import SystemClock
-from klamm.common.config.topic import TopicConfig
-from klamm.common.config.topic_keys import TOPIC_KEYS
 from klamm.common.errors import NoMetadataError, UnreachableError
 from klamm.common.ids import NodeId, Offset
-from klamm.common.metadata.records import ResourceType
 from klamm.common.persistent_map import Map
-from klamm.common.quorum.survey import OwnView
-from klamm.common.rpc.status import BadRequestError, CompactedError, from_call
+from klamm.config.topic import TopicConfig
+from klamm.config.topic_keys import TOPIC_KEYS
+from klamm.metadata.records import ResourceType
+from klamm.quorum_status.survey import OwnView
+from klamm.rpc.status import BadRequestError, CompactedError, from_call
 from klamm.v1 import metadata_pb2 as pb
 from klamm.v1.metadata_pb2_grpc import (
     MetadataServiceStub,

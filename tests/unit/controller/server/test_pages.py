@@ -11,8 +11,8 @@ import pytest
 from controller.server.metadata_service import NAME, MetadataService
 from klamm.common.clock import SystemClock
 from klamm.common.ids import Offset
-from klamm.common.metadata.loader import MetadataLoader
-from klamm.common.rpc.status import BadRequestError, CompactedError
+from klamm.metadata.loader import MetadataLoader
+from klamm.rpc.status import BadRequestError, CompactedError
 from klamm.v1 import metadata_pb2 as pb
 from klamm.v1.metadata_pb2_grpc import MetadataServiceStub, add_MetadataServiceServicer_to_server
 from tests.unit.controller.fake_quorum import FakeQuorum

@@ -10,10 +10,10 @@ from controller.raft.state import HeldSnapshot
 from controller.server.past_images import KEPT_IMAGES_MAX, PastImages
 from klamm.common.errors import UnreachableError
 from klamm.common.ids import Epoch, Offset, OffsetAndEpoch
-from klamm.common.log.files import SystemFiles
-from klamm.common.log.snapshot import SnapshotFiles
-from klamm.common.metadata.image import EMPTY, MetadataImage
-from klamm.common.rpc.status import CompactedError
+from klamm.metadata.image import EMPTY, MetadataImage
+from klamm.rpc.status import CompactedError
+from klamm.storage.files import SystemFiles
+from klamm.storage.snapshot import SnapshotFiles
 from tests.deadline import wait_until
 from tests.unit.controller.fake_quorum import FakeQuorum
 from tests.unit.controller.server.fakes import batch_of, created, decision

@@ -6,8 +6,8 @@ from controller.quorum.explanations import why_no_leader
 from controller.server.readiness import ADMIN, CONTROLLER, METADATA, NODE, QUORUM, Readiness
 from klamm.common.ids import NO_NODE, Epoch, NodeId, Offset
 from klamm.common.not_ready import NotReady
-from klamm.common.quorum import wording
-from klamm.common.quorum.reasons import NoVote, NoVoteReason
+from klamm.quorum_status import wording
+from klamm.quorum_status.reasons import NoVote, NoVoteReason
 from tests.unit.controller.fake_quorum import FakeQuorum
 from tests.unit.controller.server.fakes import FakeMetadata, an_image
 

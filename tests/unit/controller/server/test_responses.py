@@ -6,7 +6,7 @@ import pytest
 
 from controller.server import responses
 from klamm.common.ids import Epoch, NodeId
-from klamm.common.metadata.records import PartitionImage
+from klamm.metadata.records import PartitionImage
 from klamm.v1 import metadata_pb2 as pb
 
 HEALTHY = PartitionImage(

@@ -12,23 +12,23 @@ from controller.server.call_authorizer import CallAuthorizer
 from controller.server.metadata_service import MetadataService
 from controller.server.own_identity import OwnIdentity
 from controller.server.startup_acls import StartupAcls
-from klamm.common.config.security import AuthorizerConfig
 from klamm.common.errors import ApiError, UnreachableError
 from klamm.common.identity import HEADER, Identity, IdentityMismatchError
 from klamm.common.ids import Epoch, Offset, format_uuid
-from klamm.common.log.epochs import EpochChain
-from klamm.common.log.record_batch import build_batch
-from klamm.common.metadata.access import AccessControlEntry
-from klamm.common.metadata.codec import encode
-from klamm.common.metadata.records import (
+from klamm.common.persistent_map import Map
+from klamm.config.security import AuthorizerConfig
+from klamm.metadata.access import AccessControlEntry
+from klamm.metadata.codec import encode
+from klamm.metadata.records import (
     AccessControlEntryRecord,
     ClusterUidRecord,
     MetadataRecord,
     NoOpRecord,
 )
-from klamm.common.persistent_map import Map
-from klamm.common.security.acls import Authorizer
-from klamm.common.security.principals import PrincipalRules
+from klamm.security.acls import Authorizer
+from klamm.security.principals import PrincipalRules
+from klamm.storage.epochs import EpochChain
+from klamm.storage.record_batch import build_batch
 from klamm.v1 import metadata_pb2, quorum_pb2
 from tests.clock import FakeClock
 from tests.deadline import wait_until

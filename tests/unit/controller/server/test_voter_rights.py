@@ -6,14 +6,14 @@ from controller.raft.voters import Voter, VoterSet
 from controller.server.call_authorizer import CallAuthorizer
 from controller.server.interceptor import Permit
 from controller.server.voter_rights import VoterRights
-from klamm.common.config.security import AuthorizerConfig
 from klamm.common.errors import ApiError
 from klamm.common.ids import NodeId
-from klamm.common.metadata.access import AccessControlEntry
-from klamm.common.metadata.image import MetadataImage
 from klamm.common.persistent_map import Map
-from klamm.common.security.acls import Authorizer, Requester
-from klamm.common.security.principals import PrincipalRules
+from klamm.config.security import AuthorizerConfig
+from klamm.metadata.access import AccessControlEntry
+from klamm.metadata.image import MetadataImage
+from klamm.security.acls import Authorizer, Requester
+from klamm.security.principals import PrincipalRules
 from klamm.v1.quorum_pb2 import Caller, FetchRequest
 from tests.clock import FakeClock
 from tests.unit.controller.fake_quorum import ME, FakeQuorum

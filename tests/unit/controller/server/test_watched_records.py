@@ -3,9 +3,9 @@
 import random
 
 from controller.server.partition_watch import _TOPIC_RECORDS
-from klamm.common.metadata.codec import to_proto
-from klamm.common.metadata.image import EMPTY
-from tests.unit.klamm.common.metadata.histories import history
+from klamm.metadata.codec import to_proto
+from klamm.metadata.image import EMPTY
+from tests.unit.klamm.metadata.histories import history
 
 
 def test_every_kind_of_record_that_changes_topics_is_watched() -> None:

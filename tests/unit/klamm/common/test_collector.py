@@ -6,7 +6,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from klamm.common import collector, node
+from klamm import node
+from klamm.common import collector
 from klamm.common.collector import TIMED_BLOCKS_MAX, fits_in_one_step
 from tests.deadline import wait_until
 

@@ -1,0 +1,84 @@
+"""Parses the client settings given with --bootstrap-server and --command-config."""
+
+from collections.abc import Iterable
+
+from klamm.common.errors import StartError
+from klamm.config.listeners import SECURITY_PROTOCOLS, Listener, parse_bootstrap_servers
+from klamm.config.security import LinkSecurity, login, tls_config
+from klamm.config.security_keys import MECHANISMS
+from klamm.config.settings import Problems, resolve
+from klamm.config.sources import Given, from_file
+
+_NAME = "CLIENT"
+_BY_PASSWORD = MECHANISMS[:3]
+
+_STORE = "ssl.truststore.location, with ssl.truststore.type=PEM"
+_OWN = "ssl.keystore.location, with ssl.keystore.type=PEM and key and certificate in one file"
+_LOGIN = "sasl.jaas.config"
+_OF_LIBRDKAFKA = {
+    "ssl.ca.location": _STORE,
+    "ssl.certificate.location": _OWN,
+    "ssl.key.location": _OWN,
+    "sasl.mechanisms": "sasl.mechanism",
+    "sasl.username": _LOGIN,
+    "sasl.password": _LOGIN,
+}
+"""librdkafka's keys, and the corresponding Kafka keys."""
+
+
+def bootstrap_addresses(text: str) -> list[tuple[str, int]]:
+    """The hosts and ports in `bootstrap.servers`.
+
+    Raises:
+        StartError: It is invalid.
+    """
+    try:
+        return parse_bootstrap_servers(text)
+    except ValueError as error:
+        raise StartError(f"Invalid url in bootstrap.servers: it {error}") from None
+
+
+def client_security(name: str, text: str) -> LinkSecurity:
+    """How to connect, from the text of a file. Raises the errors of `security_of`."""
+    return security_of(name, from_file(name, text))
+
+
+def security_of(name: str, rows: Iterable[Given]) -> LinkSecurity:
+    """Read `security.protocol`, `sasl.mechanism`, `sasl.jaas.config` and the ssl.* keys.
+
+    Args:
+        name: Where they were set, for error messages.
+        rows: The settings. Other keys, which other tools may need, are ignored.
+
+    Raises:
+        StartError: A value is invalid, or cannot be used.
+    """
+    given = {source.key: source for source in rows}
+    for key, kafkas in _OF_LIBRDKAFKA.items():
+        if key in given:
+            raise StartError(
+                f"{name} is a librdkafka configuration. This command needs a configuration for "
+                f"Kafka's Java tools, where {key} is {kafkas}."
+            )
+
+    def one_of(key: str, default: str, allowed: tuple[str, ...]) -> str:
+        found = given.get(key, Given(key, default, "")).text.upper()
+        if found not in allowed:
+            raise StartError(f"{name}: {key} must be one of {', '.join(allowed)}, got {found}.")
+        return found
+
+    protocol = one_of("security.protocol", "PLAINTEXT", SECURITY_PROTOCOLS)
+    kept = [value for key, value in given.items() if key.startswith(("ssl.", "sasl.jaas."))]
+    if protocol.startswith("SASL"):
+        mechanism = one_of("sasl.mechanism", "", _BY_PASSWORD)
+        kept.append(Given("sasl.mechanism.inter.broker.protocol", mechanism, name))
+    problems = Problems()
+    settings = resolve(kept, problems)
+    listener = Listener(name=_NAME, host="", port=0, security_protocol=protocol)
+    found = login(settings, listener, Problems())
+    if found is not None and not found.user:
+        problems.add("sasl.jaas.config must contain a username and a password.")
+    if problems.sentences:
+        raise StartError(f"{name}: {' '.join(problems.sentences)}")
+    tls = tls_config(settings, _NAME) if protocol.endswith("SSL") else None
+    return LinkSecurity(tls=tls, login=found)

@@ -1,0 +1,321 @@
+"""Authorizes operations using the ACLs in the metadata. The first rule that applies wins:
+
+    1. super users may do everything
+    2. a matching DENY forbids it
+    3. a matching ALLOW permits it
+    4. without any ACL for the resource, `allow.everyone.if.no.acl.found` decides
+    5. otherwise it is forbidden
+
+It does not matter in which order the ACLs were added, or how closely they match the resource's
+name.
+Source: Kafka's StandardAuthorizer.
+"""
+
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator
+from enum import IntEnum, auto
+from functools import lru_cache
+from ipaddress import ip_address, ip_network
+from typing import NamedTuple
+
+from klamm.common.persistent_map import Map
+from klamm.config.listeners import normal_address
+from klamm.config.security import AuthorizerConfig
+from klamm.metadata.access import (
+    CLUSTER,
+    OPERATIONS,
+    AccessControlEntry,
+    AclOperation,
+    AclResourceType,
+    PatternType,
+    Permission,
+)
+
+ANYTHING = "*"
+EVERYBODY = "User:*"
+
+CACHED_MAX = 10_000
+"""Results that are cached, because clients need the same permissions for every request."""
+
+CACHED_NAME_CHARACTERS_MAX = 256
+"""Longer names are not cached, since clients could fill the memory with them. No real resource has
+a longer name."""
+
+_IMPLIED = {
+    AclOperation.DESCRIBE: {
+        AclOperation.READ,
+        AclOperation.WRITE,
+        AclOperation.DELETE,
+        AclOperation.ALTER,
+    },
+    AclOperation.DESCRIBE_CONFIGS: {AclOperation.ALTER_CONFIGS},
+}
+"""Operations that include another one: a user who may READ may also DESCRIBE."""
+
+Acls = Map[AccessControlEntry, None]
+
+
+class Requester(NamedTuple):
+    principal: str
+    host: str
+    """The client's IP address."""
+
+
+class _Verdict(IntEnum):
+    """What some ACLs say about one user and operation. To combine verdicts, take the greatest."""
+
+    NO_ACLS = auto()
+    NO_MATCH = auto()
+    """There are ACLs, but only for other users, hosts or operations."""
+    ALLOW = auto()
+    DENY = auto()
+
+
+class _Scope(IntEnum):
+    """Which resources a cached result is about."""
+
+    NAME = auto()
+    ALL_WITH_PREFIX = auto()
+    ANY = auto()
+
+
+_Question = tuple[Requester, AclOperation, AclResourceType, _Scope, str]
+
+
+class _Pattern:
+    """The ACLs that have the same resource type, pattern type and name."""
+
+    __slots__ = ("_latest", "entries")
+
+    def __init__(self) -> None:
+        self.entries: list[AccessControlEntry] = []
+        self._latest: dict[AclOperation, tuple[Requester, _Verdict]] = {}
+
+    def cached_verdict(self, who: Requester, operation: AclOperation) -> _Verdict:
+        """Like `verdict`, but remember the result until another user asks about this operation.
+
+        A request may name thousands of resources, and thousands of ACLs on `*` or on a shared
+        prefix may match each of them. Without this cache, those two numbers would multiply.
+        """
+        latest = self._latest.get(operation)
+        if latest is None or latest[0] != who:
+            latest = self._latest[operation] = who, self.verdict(who, operation)
+        return latest[1]
+
+    def verdict(self, who: Requester, operation: AclOperation) -> _Verdict:
+        verdict = _Verdict.NO_MATCH
+        for entry in self.entries:
+            if _is_about(entry, operation) and _fits(entry, who):
+                if entry.permission is Permission.DENY:
+                    return _Verdict.DENY
+                verdict = _Verdict.ALLOW
+        return verdict
+
+
+class _Index:
+    """The ACLs for one type of resource, indexed by name."""
+
+    def __init__(self) -> None:
+        self.literal: dict[str, _Pattern] = defaultdict(_Pattern)
+        self.prefixed: dict[str, _Pattern] = defaultdict(_Pattern)
+        self.lengths: set[int] = set()
+        """The lengths of all prefixes. A name's ACLs are found by looking it up truncated to each
+        length, which is quick even with thousands of prefixes."""
+
+    def add(self, entry: AccessControlEntry) -> None:
+        if entry.pattern_type is PatternType.PREFIXED:
+            self.prefixed[entry.resource_name].entries.append(entry)
+            self.lengths.add(len(entry.resource_name))
+        else:
+            self.literal[entry.resource_name].entries.append(entry)
+
+    def of(self, name: str) -> Iterator[_Pattern]:
+        """Yield the patterns that match a resource of this name."""
+        if name in self.literal:
+            yield self.literal[name]
+        yield from self.over(name)
+
+    def over(self, prefix: str) -> Iterator[_Pattern]:
+        """Yield the patterns that match every name beginning with `prefix`."""
+        if ANYTHING in self.literal:
+            yield self.literal[ANYTHING]
+        for length in self.lengths:
+            if length <= len(prefix) and (pattern := self.prefixed.get(prefix[:length])):
+                yield pattern
+
+    def under(self, prefix: str) -> Iterator[tuple[_Pattern, Iterator[_Pattern]]]:
+        """Yield the patterns whose own name begins with `prefix`.
+
+        Each comes with all the patterns that match whatever it matches, including itself.
+        """
+        for name, pattern in self.literal.items():
+            if name.startswith(prefix) and name != ANYTHING:
+                yield pattern, self.of(name)
+        for name, pattern in self.prefixed.items():
+            if name.startswith(prefix):
+                yield pattern, self.over(name)
+
+
+class Authorizer:
+    """Decides on requests to one node."""
+
+    def __init__(self, config: AuthorizerConfig, acls: Callable[[], Acls]) -> None:
+        """`acls` returns the ACLs of the latest metadata image."""
+        self._config = config
+        self._latest = acls
+        self._acls: Acls = Map()
+        self._by_type: dict[AclResourceType, _Index] = defaultdict(_Index)
+        self._cache: dict[_Question, bool] = {}
+
+    @property
+    def acls(self) -> Acls:
+        """The current ACLs. It returns the same object for as long as they do not change."""
+        return self._latest()
+
+    def is_super_user(self, who: Requester) -> bool:
+        """Whether the user may do everything, whatever the ACLs say."""
+        return who.principal in self._config.super_users
+
+    def allows(
+        self,
+        who: Requester,
+        operation: AclOperation,
+        resource_type: AclResourceType,
+        name: str = CLUSTER,
+    ) -> bool:
+        """Whether the user may do this with the named resource."""
+        return self._cached((who, operation, resource_type, _Scope.NAME, name))
+
+    def allowed(
+        self, who: Requester, resource_type: AclResourceType, name: str = CLUSTER
+    ) -> list[AclOperation]:
+        """All operations that the user may do with the named resource."""
+        self._update_index()
+        patterns = tuple(self._by_type[resource_type].of(name))
+        operations = OPERATIONS[resource_type]
+        if self.is_super_user(who):
+            return list(operations)
+        return [operation for operation in operations if self._decide(who, operation, patterns)]
+
+    def allows_any(
+        self, who: Requester, operation: AclOperation, resource_type: AclResourceType
+    ) -> bool:
+        """Whether the user may do this with at least one possible resource of this type, which need
+        not exist."""
+        return self._cached((who, operation, resource_type, _Scope.ANY, ""))
+
+    def allows_all(
+        self,
+        who: Requester,
+        operation: AclOperation,
+        resource_type: AclResourceType,
+        prefix: str = "",
+    ) -> bool:
+        """Whether the user may do this with every possible resource of this type whose name begins
+        with `prefix`."""
+        return self._cached((who, operation, resource_type, _Scope.ALL_WITH_PREFIX, prefix))
+
+    def _cached(self, question: _Question) -> bool:
+        self._update_index()
+        allowed = self._cache.get(question)
+        if allowed is None:
+            allowed = self._evaluate(*question)
+            if len(self._cache) >= CACHED_MAX:
+                self._cache.clear()
+            if len(question[-1]) <= CACHED_NAME_CHARACTERS_MAX:
+                self._cache[question] = allowed
+        return allowed
+
+    def _evaluate(
+        self,
+        who: Requester,
+        operation: AclOperation,
+        resource_type: AclResourceType,
+        scope: _Scope,
+        name: str,
+    ) -> bool:
+        if self.is_super_user(who):
+            return True
+        index = self._by_type[resource_type]
+        match scope:
+            case _Scope.NAME:
+                return self._decide(who, operation, index.of(name))
+            case _Scope.ALL_WITH_PREFIX:
+                return self._decide_all(who, operation, index, name)
+            case _Scope.ANY:
+                return self._decide_any(who, operation, index)
+
+    def _decide(
+        self, who: Requester, operation: AclOperation, patterns: Iterable[_Pattern]
+    ) -> bool:
+        """Whether the operation is allowed on a resource that exactly these patterns match."""
+        verdict = _combined(who, operation, patterns)
+        if verdict is _Verdict.NO_ACLS:
+            return self._config.allows_without_acls
+        return verdict is _Verdict.ALLOW
+
+    def _decide_all(
+        self, who: Requester, operation: AclOperation, index: _Index, prefix: str
+    ) -> bool:
+        if _combined(who, operation, index.over(prefix)) is _Verdict.ALLOW:
+            below = (pattern.verdict(who, operation) for pattern, _ in index.under(prefix))
+            return _Verdict.DENY not in below
+        # Every name with this prefix has the same ACLs as the prefix itself or as a longer pattern.
+        return self._decide(who, operation, index.over(prefix)) and all(
+            self._decide(who, operation, patterns) for _, patterns in index.under(prefix)
+        )
+
+    def _decide_any(self, who: Requester, operation: AclOperation, index: _Index) -> bool:
+        of_all = _combined(who, operation, index.over(""))
+        if of_all in (_Verdict.ALLOW, _Verdict.DENY):
+            return of_all is _Verdict.ALLOW
+        return self._config.allows_without_acls or any(
+            pattern.verdict(who, operation) is _Verdict.ALLOW
+            and self._decide(who, operation, patterns)
+            for pattern, patterns in index.under("")
+        )
+
+    def _update_index(self) -> None:
+        latest = self._latest()
+        if latest is self._acls:
+            return
+        self._by_type = defaultdict(_Index)
+        for entry in latest:
+            self._by_type[entry.resource_type].add(entry)
+        self._cache.clear()
+        self._acls = latest
+
+
+def _combined(who: Requester, operation: AclOperation, patterns: Iterable[_Pattern]) -> _Verdict:
+    verdicts = [pattern.cached_verdict(who, operation) for pattern in patterns]
+    return max(verdicts, default=_Verdict.NO_ACLS)
+
+
+def _fits(entry: AccessControlEntry, who: Requester) -> bool:
+    return entry.principal in (who.principal, EVERYBODY) and (
+        entry.host == ANYTHING or _includes(entry.host, who.host)
+    )
+
+
+@lru_cache(CACHED_MAX)
+def _includes(acl_host: str, address: str) -> bool:
+    """Whether an ACL's host is this address, in any notation, or a network such as 10.0.0.0/8 that
+    contains it. The result is cached, because parsing an address takes longer than everything
+    else."""
+    if "/" not in acl_host:
+        return normal_address(acl_host) == address
+    try:
+        return ip_address(address) in ip_network(acl_host, strict=False)
+    except ValueError:
+        return False  # The client has no IP address.
+
+
+def _is_about(entry: AccessControlEntry, operation: AclOperation) -> bool:
+    """Whether an ACL applies to this operation.
+
+    An ALLOW includes the operations that it implies, but a DENY applies only to the one that it
+    names: denying READ does not deny DESCRIBE.
+    """
+    if entry.operation in (operation, AclOperation.ALL):
+        return True
+    return entry.permission is Permission.ALLOW and entry.operation in _IMPLIED.get(operation, ())

@@ -1,0 +1,195 @@
+"""Reads whole batches of one segment, verifies them, and steps over damaged ones.
+
+    offset ──▶ position, by the indexes ──▶ bytes ──▶ verified? ──▶ batches
+                                                         │ no: when they are first read
+                                                         └──▶ checksums, offsets and epochs
+
+If a batch is damaged, a partition's log returns the intact batches before it, whereas the metadata
+log raises an error.
+"""
+
+from klamm.common.errors import CorruptLogError, LostRecordsError
+from klamm.common.ids import Offset
+from klamm.storage.damage import base_offset_at, find_extent, let_readers_skip
+from klamm.storage.damaged_batch import is_lost
+from klamm.storage.epochs import EpochChain
+from klamm.storage.files import FileSlice
+from klamm.storage.log_config import LogConfig, OnCorruption
+from klamm.storage.record_batch import may_have_fillers
+from klamm.storage.segment import Segment, reading
+from klamm.storage.verify import find_damage
+
+
+class SegmentReader:
+    """Reads one segment in its current state. A new reader is created for each read.
+
+    All methods raise CorruptLogError for a damaged batch, and StorageError if the disk fails.
+    """
+
+    def __init__(self, segment: Segment, epochs: EpochChain, config: LogConfig) -> None:
+        """`epochs` are the log's leader epochs."""
+        self.segment = segment
+        self._epochs = epochs
+        self._config = config
+
+    def read(
+        self,
+        start: Offset,
+        max_bytes: int,
+        up_to: Offset | None = None,
+        min_one_batch: bool = True,
+        *,
+        verify: bool = False,
+    ) -> bytes:
+        """See `Log.read`. If `verify` is set, batches that were verified before are verified
+        again."""
+        with reading(self.segment):
+            first, end = self._find(start, max_bytes, up_to, min_one_batch)
+            return self._read(first, end, start, verify=verify)
+
+    def slice(
+        self,
+        start: Offset,
+        max_bytes: int,
+        up_to: Offset | None,
+        min_one_batch: bool,
+        bytes_min: int,
+    ) -> bytes | FileSlice:
+        """See `Log.slice`."""
+        segment = self.segment
+        with reading(segment):
+            first, end = self._find(start, max_bytes, up_to, min_one_batch)
+            if end - first < bytes_min or not segment.file.verified.covers(first, end):
+                data = self._read(first, end, start)
+                if len(data) < bytes_min:
+                    return data
+                end = first + len(data)
+            return segment.slice_batches(first, end, start, self._epochs.latest_at(start))
+
+    def read_batch(self, position: int) -> bytes:
+        """The batch that begins at a position in the file."""
+        with reading(self.segment):
+            header = self.segment.file.header_at(position)
+            end = position + header.size_bytes
+            return self._read(position, end, Offset(header.base_offset))
+
+    def read_youngest_batch(self) -> bytes:
+        """The first batch with the largest timestamp; empty if there is none."""
+        with reading(self.segment):
+            position = self.segment.indexes.youngest_batch()
+        return b"" if position is None else self.read_batch(position)
+
+    def skip_damage(self, offset: Offset) -> Offset:
+        """See `Log.skip_damage`."""
+        position = -1
+        while True:
+            try:
+                self.read(offset, 1, verify=True)
+                return offset
+            except CorruptLogError as error:
+                if error.position == position:
+                    raise
+                # It may be another batch, whose header hid where this one begins.
+                position = error.position
+                (start, end) = self._skip(error)
+                if start <= offset < end:
+                    return end
+
+    def _skip(self, error: CorruptLogError) -> tuple[Offset, Offset]:
+        """The base offset and end offset of the damaged batch that made a read fail. They are equal
+        if only its header was damaged."""
+        segment = self.segment
+        if error.position >= segment.size_bytes:
+            raise error
+        with reading(segment):
+            if isinstance(error, LostRecordsError):
+                lost = segment.file.header_at(error.position)
+                return Offset(lost.base_offset), lost.next_offset
+            position = error.position
+            base_offset = base_offset_at(segment, error.position)
+            extent = find_extent(segment.file, position, base_offset, segment.end_offset)
+            if extent is None:
+                raise error
+            epoch = self._epochs.latest_at(base_offset)
+            header, is_whole = let_readers_skip(segment, position, extent, base_offset, epoch)
+            return base_offset, base_offset if is_whole else header.next_offset
+
+    def _find(
+        self, start: Offset, max_bytes: int, up_to: Offset | None, min_one_batch: bool
+    ) -> tuple[int, int]:
+        """The start and end positions of the batches that a read returns. They are equal if there
+        are none."""
+        segment = self.segment
+        end_offset = segment.indexes.end_offset
+        stop = end_offset if up_to is None else min(up_to, end_offset)
+        if start >= stop:
+            return 0, 0
+        first = segment.indexes.position_of(start)
+        try:
+            return first, self._find_end(first, start, stop, max_bytes, min_one_batch)
+        except CorruptLogError:
+            if self._config.on_corruption is OnCorruption.REFUSE:
+                raise
+            segment.indexes.forget_positions()
+            # The damage may be further on: return the first batch alone.
+            header = segment.file.header_at(first)
+            end = first + header.size_bytes
+            if header.next_offset <= stop:
+                return first, end
+            self._read(first, end, start, verify=True)
+            return first, first
+
+    def _find_end(
+        self, first: int, start: Offset, stop: Offset, max_bytes: int, min_one_batch: bool
+    ) -> int:
+        """The end position of a read that starts at position `first` and may return offsets below
+        `stop`."""
+        segment = self.segment
+        end = segment.indexes.position_of(stop)
+        if end < first:
+            reason = f"a batch before offset {start} claims to contain {stop}"
+            raise CorruptLogError(str(segment.path), end, reason)
+        if end - first > max_bytes:
+            whole = segment.indexes.whole_batches_end(first, first + max(max_bytes, 0))
+            return segment.file.batch_end(first) if whole == first and min_one_batch else whole
+        if stop == segment.indexes.end_offset:
+            segment.indexes.remember(stop, end)  # The next batch will begin there.
+        if end == first:
+            # This batch ends after `stop`, or its header is damaged.
+            behind = segment.file.batch_end(first)
+            self._read(first, behind, start, verify=True)
+        return end
+
+    def _read(self, first: int, end: int, start: Offset, *, verify: bool = False) -> bytes:
+        """Read the batches between two positions. If they need verifying, return only those before
+        the first damaged one."""
+        if first == end:
+            return b""
+        segment = self.segment
+        data = segment.read_batches(first, end, start, self._epochs.latest_at(start))
+        if not verify and segment.file.verified.covers(first, end):
+            return data
+        try:
+            self._verify(first, data, start)
+        except CorruptLogError as error:
+            size_bytes = error.position - first
+            if size_bytes == 0 or self._config.on_corruption is OnCorruption.REFUSE:
+                raise
+            segment.file.verified.add(first, error.position)
+            return data[:size_bytes]
+        return data
+
+    def _verify(self, position: int, data: bytes, start: Offset) -> None:
+        """Verify batches that were read from `position` on, the first of which contains `start`."""
+        segment = self.segment
+        checksummed = self._config.epochs_checksummed
+        epochs = None if checksummed else self._epochs
+        if not segment.indexes.may_have_fillers:
+            segment.indexes.may_have_fillers = may_have_fillers(data)
+        damage = find_damage(data, start, epochs_checksummed=checksummed, epochs=epochs)
+        if damage is not None:
+            at, reason = damage
+            segment.indexes.forget_positions()
+            kind = LostRecordsError if is_lost(data[at:]) else CorruptLogError
+            raise kind(str(segment.path), position + at, reason)
+        segment.file.verified.add(position, position + len(data))

@@ -1,0 +1,183 @@
+"""Manages a log's segment files: finds the segment for an offset, and adds and deletes segments.
+
+    00000000000000000000.log   00000000000000000170.log   00000000000000000340.log
+    └ base offset              └ find(offset 200)          └ the active one, for appends
+
+A crash must never leave a gap in the log. Truncation therefore deletes the newest segment first,
+and retention deletes the oldest first. Methods raise OSError, which `Log` handles. `Log` also holds
+a lock while files are synced or removed.
+"""
+
+import threading
+from bisect import bisect_right
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+
+from klamm.common.ids import Offset
+from klamm.storage.files import Files
+from klamm.storage.segment import Segment
+from klamm.storage.segment_file import FileState
+
+
+class Segments:
+    """All segments of a log, the oldest first. There is always one, to which batches are
+    appended."""
+
+    def __init__(self, files: Files, directory: Path, segments: list[Segment]) -> None:
+        self._files = files
+        self._directory = directory
+        self._all = segments
+        self._bases = [segment.base_offset for segment in segments]
+        self.active = segments[-1]
+        self.durable_end = self._bases[0]
+        """Everything before this offset was synced by this process."""
+        self._names_unsynced = True
+        self._replaced: list[Segment] = []
+        """Compacted segments whose files still exist; see `replace`."""
+        self._detached: list[Segment] = []
+        """Expired segments whose files still exist, the oldest first."""
+        self._removing = threading.Lock()
+        """Held while those files are deleted. Using the log's own lock would delay its flushes."""
+        self.seal_closed()
+        self.active.indexes.unload()
+
+    def __iter__(self) -> Iterator[Segment]:
+        """Iterate over the current segments. Another thread may add or remove some in the
+        meantime."""
+        return iter(tuple(self._all))
+
+    def __len__(self) -> int:
+        return len(self._all)
+
+    @property
+    def start_offset(self) -> Offset:
+        return self._bases[0]
+
+    def find(self, offset: Offset) -> Segment:
+        """The segment that contains `offset`; at the end of the log, the active one."""
+        if offset >= self.active.base_offset:
+            return self.active
+        return self._all[bisect_right(self._bases, offset) - 1]
+
+    def begin(self, base_offset: Offset, index_interval_bytes: int) -> None:
+        """Create a segment after the active one, which becomes the active one."""
+        segment = Segment(
+            self._files,
+            self._directory,
+            base_offset,
+            index_interval_bytes,
+            open_segments=self.active.open_segments,
+        )
+        segment.indexes.begin()
+        self._all.append(segment)
+        self._bases.append(base_offset)
+        self.active = segment
+        self._names_unsynced = True
+
+    def seal_closed(self) -> None:
+        """Let all segments but the active one release their files and indexes."""
+        for segment in self._all[:-1]:
+            segment.seal()
+
+    def remove_after(self, segment: Segment) -> None:
+        """Delete the segments after this one, which becomes the active one."""
+        first = self._all.index(segment) + 1
+        self._remove_files(self._all[first:])
+        del self._all[first:], self._bases[first:]
+        segment.file.unseal()
+        self.active = segment
+
+    def remove_all(self) -> None:
+        """Delete the files of all segments, before `begin_anew`. The segments stay in the list
+        until then, because a log that fails in between is still asked for its offsets."""
+        self.remove_detached()  # A new segment may get one of their names.
+        self._remove_files(self._all)
+
+    def begin_anew(self, base_offset: Offset, index_interval_bytes: int) -> None:
+        """Create the only segment, after `remove_all`."""
+        self.begin(base_offset, index_interval_bytes)
+        del self._all[:-1], self._bases[:-1]
+
+    def _remove_files(self, segments: Sequence[Segment]) -> None:
+        for segment in reversed(segments):
+            segment.remove()
+        if segments:
+            self._files.sync_directory(self._directory)
+
+    def before(self, offset: Offset) -> tuple[Segment, ...]:
+        """Segments whose records are all before `offset`, except for the active one."""
+        return tuple(self._all[: max(0, bisect_right(self._bases, offset) - 1)])
+
+    def detach(self, expired: Sequence[Segment]) -> None:
+        """Take the oldest segments out of the log. Their files stay until `remove_detached`."""
+        del self._all[: len(expired)], self._bases[: len(expired)]
+        self._detached += expired
+
+    def remove_detached(self) -> None:
+        """Delete the files of detached segments, the oldest first, so that a crash leaves the newer
+        ones. May be called in any thread."""
+        with self._removing:
+            while self._detached:
+                self._detached[0].remove()
+                del self._detached[0]
+
+    def replace(self, old: Sequence[Segment], new: Segment) -> bool:
+        """Replace consecutive segments by a durable one with the same offsets, and keep the files
+        of the old ones until `remove_replaced`.
+
+        Returns:
+            False if nothing was done because the old segments have since changed or been deleted.
+        """
+        first = bisect_right(self._bases, new.base_offset) - 1
+        behind = first + len(old)
+        if self._all[first:behind] != [*old] or old[-1].end_offset != new.end_offset:
+            return False
+        new.take_place()
+        self._all[first:behind] = [new]
+        self._bases[first:behind] = [new.base_offset]
+        old[0].file.close()
+        self.seal_closed()
+        self._replaced += old[1:]
+        self._names_unsynced = True
+        return True
+
+    def remove_replaced(self) -> None:
+        """Delete the files of replaced segments. This must happen before a truncation, or they
+        would become the end of the log after a crash."""
+        if self._replaced:
+            self._files.sync_directory(self._directory)
+        while self._replaced:
+            self._replaced.pop().remove()
+
+    def sync(self, end: Offset) -> None:
+        """Make all batches before `end` durable, along with any rollback of an append."""
+        if self._names_unsynced:
+            self._names_unsynced = False  # A new segment may set it again during the sync.
+            try:
+                self._files.sync_directory(self._directory)
+                self._files.sync_directory(self._directory.parent)
+            except OSError:
+                self._names_unsynced = True
+                raise
+        for segment in tuple(self._detached):
+            if segment.end_offset > self.durable_end and segment.file.state is not FileState.CLOSED:
+                segment.file.sync()
+        for segment in self:
+            if segment.end_offset > self.durable_end or segment.file.end_unsynced:
+                segment.file.sync()
+        self.durable_end = end
+
+    def sync_indexes(self) -> None:
+        """Make the index entries written so far durable."""
+        for segment in self:
+            if segment.indexes.unsynced:
+                segment.indexes.sync()
+
+    def take_as_synced(self, end: Offset) -> None:
+        """An earlier process has synced everything before `end`."""
+        self.durable_end = end
+        self._names_unsynced = False
+
+    def close(self) -> None:
+        for segment in (*self._all, *self._replaced):
+            segment.file.close()

@@ -1,0 +1,1 @@
+"""Tools for running, administering and testing a cluster. See README.md."""

@@ -1,0 +1,221 @@
+"""Describes and changes the configs of topics, brokers, groups and others.
+
+Every function can raise the same errors as `KafkaClient.any`, and raises ApiError if the broker
+rejects the request.
+"""
+
+from collections.abc import Iterable, Mapping
+from enum import IntEnum
+from typing import TYPE_CHECKING, NamedTuple
+
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.protocol.api import Request, Response
+from klamm.protocol.messages.describe_configs import (
+    DescribeConfigsRequest,
+    DescribeConfigsResource,
+    DescribeConfigsResourceResult,
+)
+from klamm.protocol.messages.incremental_alter_configs import (
+    AlterableConfig,
+    AlterConfigsResource,
+    IncrementalAlterConfigsRequest,
+)
+from klamm.protocol.messages.list_config_resources import ListConfigResourcesRequest
+from klamm_tools.admin_client.kafka_client import KafkaClient, check
+
+RESOURCES_PER_REQUEST = 1_000
+"""The most that Klamm accepts in one request."""
+
+Config = DescribeConfigsResourceResult
+
+if TYPE_CHECKING:
+    from klamm_tools.admin_client.quorum import Client
+
+
+class ResourceType(IntEnum):
+    """The kinds of resource that have configs."""
+
+    TOPIC = 2
+    BROKER = 4
+    BROKER_LOGGER = 8
+    CLIENT_METRICS = 16
+    GROUP = 32
+
+
+class Resource(NamedTuple):
+    type: ResourceType
+    name: str
+    """For a BROKER resource, its id, or "" for the cluster-wide default."""
+
+
+class ConfigSource(IntEnum):
+    """Where the value of a config comes from."""
+
+    DYNAMIC_TOPIC_CONFIG = 1
+    DYNAMIC_BROKER_CONFIG = 2
+    DYNAMIC_DEFAULT_BROKER_CONFIG = 3
+    STATIC_BROKER_CONFIG = 4
+    DEFAULT_CONFIG = 5
+    DYNAMIC_BROKER_LOGGER_CONFIG = 6
+    DYNAMIC_CLIENT_METRICS_CONFIG = 7
+    DYNAMIC_GROUP_CONFIG = 8
+
+
+class Operation(IntEnum):
+    """How to change a config."""
+
+    SET = 0
+    DELETE = 1
+    APPEND = 2
+    SUBTRACT = 3
+
+
+class Change(NamedTuple):
+    key: str
+    operation: Operation
+    value: str | None = None
+
+
+def changes_to(values: Mapping[str, str | None]) -> list[Change]:
+    """The changes that set these configs, or remove them (None)."""
+    return [
+        Change(key, Operation.DELETE if value is None else Operation.SET, value)
+        for key, value in values.items()
+    ]
+
+
+async def names(client: KafkaClient, kind: ResourceType) -> list[str]:
+    """The names of the resources of a type that have configs, in alphabetical order."""
+    request = ListConfigResourcesRequest(resource_types=[kind])
+    answer = await client.any(request)
+    check(answer)
+    # Before version 4.1, Apache Kafka lists only client metrics, whatever it is asked for.
+    return sorted(row.resource_name for row in answer.config_resources if row.resource_type == kind)
+
+
+async def describe(
+    client: KafkaClient, resource: Resource, *, with_synonyms: bool = False
+) -> list[Config]:
+    """All configs of a resource, in the broker's order."""
+    wanted = DescribeConfigsResource(
+        resource_type=resource.type, resource_name=resource.name, configuration_keys=None
+    )
+    request = DescribeConfigsRequest(resources=[wanted], include_synonyms=with_synonyms)
+    answer = await _ask(client, resource, request)
+    check(answer.results[0])
+    return answer.results[0].configs
+
+
+async def describe_brokers(
+    client: KafkaClient, keys: list[str] | None = None
+) -> dict[int, list[Config]]:
+    """Return the given configs, or all of them, for each available broker."""
+
+    def request(broker_id: int) -> DescribeConfigsRequest:
+        own = DescribeConfigsResource(
+            resource_type=ResourceType.BROKER, resource_name=str(broker_id), configuration_keys=keys
+        )
+        return DescribeConfigsRequest(resources=[own])
+
+    responses = await client.ask_all(request)
+    for response in responses.values():
+        check(response.results[0])
+    return {broker_id: response.results[0].configs for broker_id, response in responses.items()}
+
+
+async def is_klamm(client: KafkaClient) -> bool:
+    """Whether the brokers are Klamm's. False if this user may not see their configuration."""
+    try:
+        brokers = await describe_brokers(client)
+    except ApiError as error:
+        if error.code is ErrorCode.CLUSTER_AUTHORIZATION_FAILED:
+            return False
+        raise
+    return any(row.name.startswith("klamm.") for row in brokers[min(brokers)])
+
+
+async def describe_topics(
+    client: KafkaClient,
+    topics: Iterable[str],
+    keys: list[str] | None = None,
+    *,
+    if_exists: bool = False,
+) -> dict[str, list[Config]]:
+    """Return the given configs, or all of them, for each topic, in the broker's order. With
+    `if_exists`, a topic that does not exist is left out, instead of causing an error."""
+    found = {}
+    for chunk in _chunks(topics):
+        resources = [
+            DescribeConfigsResource(
+                resource_type=ResourceType.TOPIC, resource_name=name, configuration_keys=keys
+            )
+            for name in chunk
+        ]
+        request = DescribeConfigsRequest(resources=resources)
+        for result in (await client.any(request)).results:
+            if if_exists and result.error_code == ErrorCode.UNKNOWN_TOPIC_OR_PARTITION:
+                continue
+            check(result)
+            found[result.resource_name] = result.configs
+    return found
+
+
+async def alter(client: KafkaClient, resource: Resource, changes: Iterable[Change]) -> None:
+    """Change configs of a resource. All of the changes are made, or none."""
+    request = _alter_request({resource: changes})
+    answer = await _ask(client, resource, request)
+    check(answer.responses[0])
+
+
+async def set_on_topics(
+    client: KafkaClient, values: Mapping[str, Mapping[str, str | None]]
+) -> None:
+    """Set topic configs, or remove those whose value is None. A topic that does not exist is
+    skipped. If one topic is rejected, others may still have changed."""
+    for chunk in _chunks(values):
+        changes = {Resource(ResourceType.TOPIC, name): changes_to(values[name]) for name in chunk}
+        response = await client.any(_alter_request(changes))
+        for result in response.responses:
+            if result.error_code != ErrorCode.UNKNOWN_TOPIC_OR_PARTITION:
+                check(result)
+
+
+async def alter_at_controller(
+    client: "Client", resource: Resource, changes: Iterable[Change]
+) -> None:
+    """As `alter`, with a client of the controllers. No broker needs to be reachable."""
+    response = await client.any(_alter_request({resource: changes}))
+    check(response.responses[0])
+
+
+def _alter_request(changes: Mapping[Resource, Iterable[Change]]) -> IncrementalAlterConfigsRequest:
+    resources = [
+        AlterConfigsResource(
+            resource_type=resource.type,
+            resource_name=resource.name,
+            configs=[
+                AlterableConfig(name=key, config_operation=operation, value=value)
+                for key, operation, value in own
+            ],
+        )
+        for resource, own in changes.items()
+    ]
+    return IncrementalAlterConfigsRequest(resources=resources)
+
+
+def _chunks(topics: Iterable[str]) -> list[list[str]]:
+    every = list(topics)
+    starts = range(0, len(every), RESOURCES_PER_REQUEST)
+    return [every[start : start + RESOURCES_PER_REQUEST] for start in starts]
+
+
+async def _ask(client: KafkaClient, resource: Resource, request: Request[Response]) -> Response:
+    """Send a request to any broker, or to the broker whose configs it concerns."""
+    of_one_broker = resource.type in (ResourceType.BROKER, ResourceType.BROKER_LOGGER)
+    if not of_one_broker or not resource.name.isdecimal():
+        return await client.any(request)
+    address = (await client.brokers()).get(int(resource.name))
+    if address is None:
+        message = f"Timed out waiting for a node assignment: there is no broker {resource.name}"
+        raise ApiError(ErrorCode.REQUEST_TIMED_OUT, message)
+    return await client.ask(address, request)

@@ -1,0 +1,49 @@
+"""Triggers partition leader elections."""
+
+from collections.abc import Iterable
+from enum import IntEnum
+
+from klamm.common.errors import ApiError
+from klamm.common.ids import TopicPartition
+from klamm.protocol.messages.elect_leaders import ElectLeadersRequest, TopicPartitions
+from klamm_tools.admin_client.kafka_client import KafkaClient, check, error_of
+
+TIMEOUT_MS = 30_000
+
+
+class ElectionType(IntEnum):
+    PREFERRED = 0
+    """The first replica becomes the leader, if it is in sync."""
+    UNCLEAN = 1
+    """A leaderless partition gets a leader that may be missing records."""
+
+
+async def elect(
+    client: KafkaClient, kind: ElectionType, partitions: Iterable[TopicPartition] | None = None
+) -> dict[TopicPartition, ApiError | None]:
+    """Elect leaders, and return each partition's result: None if it has a new leader, or
+    ELECTION_NOT_NEEDED if it already has the right one. Raises the errors of `KafkaClient.any`.
+
+    Args:
+        client: The cluster.
+        kind: Which replicas may become the leader.
+        partitions: By default, all of them. The result then omits those that need no election.
+    """
+    topics: dict[str, list[int]] = {}
+    for topic, partition in partitions or ():
+        topics.setdefault(topic, []).append(partition)
+    rows = [TopicPartitions(topic=name, partitions=indexes) for name, indexes in topics.items()]
+    request = ElectLeadersRequest(
+        election_type=kind,
+        topic_partitions=None if partitions is None else rows,
+        timeout_ms=TIMEOUT_MS,
+    )
+    answer = await client.any(request)
+    check(answer)
+    return {
+        TopicPartition(topic.topic, row.partition_id): (
+            error_of(row.error_code, row.error_message) if row.error_code else None
+        )
+        for topic in answer.replica_election_results
+        for row in topic.partition_result
+    }

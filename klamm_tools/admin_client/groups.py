@@ -1,0 +1,416 @@
+"""Lists, describes and changes consumer groups, in the classic and in the consumer protocol.
+
+Every function can raise the same errors as `KafkaClient.any`, and raises ApiError if the broker
+rejects the request. If the group's coordinator is still loading, the function waits for it.
+"""
+
+import asyncio
+import re
+from collections.abc import Callable, Collection, Container, Iterable, Mapping
+from typing import NamedTuple
+
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.protocol import consumer_protocol
+from klamm.protocol.api import Request, Response
+from klamm.protocol.messages import consumer_group_describe, describe_groups
+from klamm.protocol.messages.consumer_group_describe import ConsumerGroupDescribeRequest
+from klamm.protocol.messages.delete_groups import DeleteGroupsRequest
+from klamm.protocol.messages.describe_groups import DescribeGroupsRequest
+from klamm.protocol.messages.list_groups import ListedGroup, ListGroupsRequest
+from klamm.protocol.messages.offset_commit import (
+    OffsetCommitRequest,
+    OffsetCommitRequestPartition,
+    OffsetCommitRequestTopic,
+    OffsetCommitResponse,
+)
+from klamm.protocol.messages.offset_delete import (
+    OffsetDeleteRequest,
+    OffsetDeleteRequestPartition,
+    OffsetDeleteRequestTopic,
+)
+from klamm.protocol.messages.offset_fetch import (
+    OffsetFetchRequest,
+    OffsetFetchRequestGroup,
+    OffsetFetchResponse,
+    OffsetFetchResponseGroup,
+)
+from klamm_tools.admin_client import offsets, records
+from klamm_tools.admin_client.kafka_client import (
+    RETRY_PAUSE_S,
+    Coordinator,
+    CoordinatorType,
+    KafkaClient,
+    Part,
+    Place,
+    Result,
+    by_place,
+    by_topic,
+    check,
+    error_of,
+)
+from klamm_tools.admin_client.offsets import Timestamp
+
+DEAD = "Dead"
+PREPARING_REBALANCE = "PreparingRebalance"
+COMPLETING_REBALANCE = "CompletingRebalance"
+
+VERSION_WITH_NAMES = 9
+"""The last version of OffsetFetch and OffsetCommit that has topic names. Later ones have ids, which
+a client would have to look up."""
+
+_UPGRADED = 1
+"""The type of members that use the consumer protocol (KIP-848)."""
+
+_NO_SUCH_TOPIC = (ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, ErrorCode.INVALID_TOPIC_EXCEPTION)
+
+MARKERS_MAX = 10
+"""A lag up to this size is checked for transaction markers, which takes a Fetch."""
+
+
+class Member(NamedTuple):
+    id: str
+    instance_id: str | None
+    client_id: str
+    host: str
+    partitions: list[Place]
+    target: list[Place]
+    """The partitions that the member will have. Only in the consumer protocol."""
+    epoch: int | None = None
+    """None in the classic protocol."""
+    is_upgraded: bool | None = None
+    """Whether it uses the consumer protocol. None: the broker does not say."""
+    topics: tuple[str, ...] = ()
+    """The subscribed topics. Brokers omit them while a classic group rebalances."""
+    pattern: str = ""
+    """A regular expression for more subscribed topics. Only in the consumer protocol."""
+
+
+class Group(NamedTuple):
+    name: str
+    state: str
+    """Stable, Empty, PreparingRebalance, CompletingRebalance, Assigning, Reconciling or Dead."""
+    coordinator: Coordinator
+    assignor: str
+    members: list[Member]
+    epoch: int | None = None
+    """None in the classic protocol."""
+    target_epoch: int | None = None
+
+
+class Committed(NamedTuple):
+    offset: int
+    leader_epoch: int | None
+
+
+class Position(NamedTuple):
+    """The committed offset of a group in a partition, and the member that reads it."""
+
+    topic: str
+    partition: int
+    committed: int | None
+    leader_epoch: int | None
+    """The leader epoch of the last consumed record, if the client committed it."""
+    start: int | None
+    end: int | None
+    member: Member | None
+
+    @property
+    def lag(self) -> int | None:
+        """As `unread`; None without a committed offset or a log."""
+        return None if self.committed is None or self.end is None else self.unread
+
+    @property
+    def unread(self) -> int:
+        """The number of records after the committed offset, or of all records if there is none.
+        Deleted records are not counted, because no member can read them."""
+        return max(0, (self.end or 0) - max(self.committed or 0, self.start or 0))
+
+
+def snake_case(state: str) -> str:
+    """Convert a group's state to the form that Klamm and librdkafka use, such as
+    "preparing_rebalancing"."""
+    return re.sub(r"\B(?=[A-Z])", "_", state).lower().replace("rebalance", "rebalancing")
+
+
+async def list_groups(
+    client: KafkaClient,
+    states: Iterable[str] = (),
+    types: Iterable[str] = (),
+    *,
+    protocols: Container[str] | None = (consumer_protocol.PROTOCOL_TYPE, ""),
+) -> list[ListedGroup]:
+    """List consumer groups by name, optionally only those in these states and of these types.
+    `protocols` selects other protocol types, and None selects groups of all kinds."""
+    request = ListGroupsRequest(states_filter=list(states), types_filter=list(types))
+    while True:
+        found = []
+        try:
+            for answer in (await client.ask_all(lambda _: request)).values():
+                check(answer)
+                found += answer.groups
+        except ApiError as error:
+            if error.code not in (
+                ErrorCode.COORDINATOR_LOAD_IN_PROGRESS,
+                ErrorCode.COORDINATOR_NOT_AVAILABLE,
+            ):
+                raise
+            client.obstacle = str(error)
+        else:
+            # A broker that is cut off from the controllers still lists the groups that it has lost.
+            by_name = {
+                group.group_id: group
+                for group in found
+                if protocols is None or group.protocol_type in protocols
+            }
+            return [by_name[name] for name in sorted(by_name)]
+        await asyncio.sleep(RETRY_PAUSE_S)
+
+
+async def describe(client: KafkaClient, name: str) -> Group:
+    """The state and the members of a group.
+
+    Raises:
+        ApiError: The group does not exist (GROUP_ID_NOT_FOUND).
+    """
+    if not name:  # Only a classic group can have this id, and ConsumerGroupDescribe rejects it.
+        return await _describe_classic(client, name)
+    try:
+        request = ConsumerGroupDescribeRequest(group_ids=[name])
+        row = await _ask(client, name, request, lambda response: response.groups[0])
+    except ApiError as error:
+        if error.code not in (ErrorCode.GROUP_ID_NOT_FOUND, ErrorCode.UNSUPPORTED_VERSION):
+            raise
+        return await _describe_classic(client, name)
+    return Group(
+        name,
+        row.group_state,
+        await client.coordinator(CoordinatorType.GROUP, name),
+        row.assignor_name,
+        [_member(member) for member in row.members],
+        row.group_epoch,
+        row.assignment_epoch,
+    )
+
+
+async def _describe_classic(client: KafkaClient, name: str) -> Group:
+    request = DescribeGroupsRequest(groups=[name])
+    row = await _ask(client, name, request, lambda response: response.groups[0])
+    return Group(
+        name,
+        row.group_state,
+        await client.coordinator(CoordinatorType.GROUP, name),
+        row.protocol_data,
+        [_classic_member(member) for member in row.members],
+    )
+
+
+def _member(row: consumer_group_describe.Member) -> Member:
+    def places(assignment: consumer_group_describe.Assignment) -> list[Place]:
+        return [
+            (topic.topic_name, partition)
+            for topic in assignment.topic_partitions
+            for partition in topic.partitions
+        ]
+
+    return Member(
+        row.member_id,
+        row.instance_id,
+        row.client_id,
+        row.client_host,
+        places(row.assignment),
+        places(row.target_assignment),
+        row.member_epoch,
+        None if row.member_type < 0 else row.member_type == _UPGRADED,
+        tuple(row.subscribed_topic_names),
+        row.subscribed_topic_regex or "",
+    )
+
+
+def _classic_member(row: describe_groups.DescribedGroupMember) -> Member:
+    assigned = consumer_protocol.assignment(bytes(row.member_assignment))
+    places = [(topic.topic, partition) for topic in assigned for partition in topic.partitions]
+    member = Member(
+        row.member_id, row.group_instance_id, row.client_id, row.client_host, places, []
+    )
+    subscription = consumer_protocol.subscription(bytes(row.member_metadata))
+    return member._replace(topics=tuple(subscription.topics if subscription else ()))
+
+
+async def fetch_offsets(client: KafkaClient, name: str) -> dict[Place, Committed]:
+    """The committed offsets of a group; none if there is no such group."""
+    request = OffsetFetchRequest(group_id=name, groups=[OffsetFetchRequestGroup(group_id=name)])
+    row = await _ask(client, name, request, _offsets_of_group)
+    found = {}
+    for topic in row.topics:
+        for partition in topic.partitions:
+            check(partition)
+            if partition.committed_offset >= 0:
+                epoch = partition.committed_leader_epoch
+                place = (topic.name, partition.partition_index)
+                found[place] = Committed(partition.committed_offset, None if epoch < 0 else epoch)
+    return found
+
+
+async def progress(
+    client: KafkaClient, name: str, *, waits: bool = True
+) -> tuple[Group, list[Position]]:
+    """Return a group, and a position for each of its committed or assigned partitions. With
+    `waits`, wait for leaderless partitions; otherwise they have no start or end offset. Neither do
+    partitions that do not exist.
+
+    Raises:
+        ApiError: GROUP_ID_NOT_FOUND, or an error in one of the partitions.
+    """
+    group = await describe(client, name)
+    offset_of = await fetch_offsets(client, name)
+    if group.state == DEAD and not offset_of:  # Brokers before Kafka 4.0 describe every group.
+        raise error_of(ErrorCode.GROUP_ID_NOT_FOUND, f"Group {name} not found.")
+    owners = {place: member for member in group.members for place in member.partitions}
+    places = sorted({*offset_of, *owners})
+    existing = await _existing(client, places)
+    starts = await offsets.find(client, existing, Timestamp.EARLIEST, waits=waits)
+    ends = await offsets.find(client, existing, Timestamp.LATEST, waits=waits)
+    positions = []
+    for place in places:
+        offset, epoch = offset_of.get(place, (None, None))
+        position = Position(
+            *place, offset, epoch, starts.get(place), ends.get(place), owners.get(place)
+        )
+        positions.append(position)
+    return group, positions
+
+
+async def _existing(client: KafkaClient, places: Collection[Place]) -> set[Place]:
+    """Return those of these partitions that exist. The leader of a classic group can assign
+    anything, and the assignment stays for a while after a topic is deleted.
+
+    Raises:
+        ApiError: A topic cannot be described for another reason.
+    """
+    if not places:
+        return set()
+    topics = (await client.metadata(by_topic(places))).topics
+    for topic in topics:
+        if topic.error_code not in _NO_SUCH_TOPIC:
+            check(topic)
+    return by_place(topics).keys() & places
+
+
+async def backlog(client: KafkaClient, name: str) -> tuple[Group, int]:
+    """A group, and the number of records that it has left to read in `topics_to_read`, and in other
+    partitions with a committed offset. Raises the errors of `progress`."""
+    group, positions = await progress(client, name)
+    topics = [topic for topic in (await client.metadata()).topics if not topic.is_internal]
+    wanted = topics_to_read(
+        group,
+        committed={position.topic for position in positions if position.committed is not None},
+        existing={str(topic.name) for topic in topics},
+    )
+    others = by_place(topic for topic in topics if topic.name in wanted).keys() - {
+        (position.topic, position.partition) for position in positions
+    }
+    starts = await offsets.find(client, others, Timestamp.EARLIEST)
+    ends = await offsets.find(client, others, Timestamp.LATEST)
+    unread = sum(ends[place] - starts[place] for place in others)
+    for position in positions:
+        unread += 0 if await _has_only_markers(client, position) else position.unread
+    return group, unread
+
+
+async def _has_only_markers(client: KafkaClient, position: Position) -> bool:
+    """Whether only transaction markers follow a committed offset. Most consumers never commit past
+    such a marker, because they never see it."""
+    if position.committed is None or not 0 < position.unread <= MARKERS_MAX:
+        return False
+    start = {position.partition: position.committed}
+    found, ends = await records.read(client, position.topic, start, 1)
+    return not found and ends[position.partition] >= (position.end or 0)
+
+
+def topics_to_read(group: Group, *, committed: set[str], existing: set[str]) -> set[str]:
+    """The existing topics that a group reads, or all of them if that is unknown.
+
+    It is unknown while a classic group rebalances, and for a group with no members or offsets, such
+    as between its first member's first two JoinGroup requests.
+
+    Args:
+        committed: The topics in which the group has committed offsets.
+        existing: All topics except the internal ones.
+    """
+    if not group.members:
+        return committed & existing if committed else existing
+    if group.state in (PREPARING_REBALANCE, COMPLETING_REBALANCE):
+        return existing
+    names = {topic for member in group.members for topic in member.topics}
+    for pattern in {member.pattern for member in group.members} - {""}:
+        import re2  # Here, so that other commands start sooner.
+
+        names.update(filter(re2.compile(pattern).fullmatch, existing))
+    return names & existing
+
+
+async def commit(client: KafkaClient, name: str, to: Mapping[Place, int]) -> None:
+    """Commit these offsets for a group, which must have no members. It need not exist."""
+    topics = [
+        OffsetCommitRequestTopic(
+            name=topic,
+            partitions=[
+                OffsetCommitRequestPartition(
+                    partition_index=partition,
+                    committed_offset=to[topic, partition],
+                    committed_metadata="",
+                )
+                for partition in partitions
+            ],
+        )
+        for topic, partitions in by_topic(to).items()
+    ]
+    if topics:
+        request = OffsetCommitRequest(group_id=name, topics=topics)
+        await _ask(client, name, request, _worst_partition)
+
+
+async def delete(client: KafkaClient, name: str) -> None:
+    """Delete a group with its offsets. It must have no members."""
+    request = DeleteGroupsRequest(groups_names=[name])
+    await _ask(client, name, request, lambda response: response.results[0])
+
+
+async def delete_offsets(
+    client: KafkaClient, name: str, places: Collection[Place]
+) -> dict[Place, ApiError | None]:
+    """Delete committed offsets, and return the error of each partition that has one."""
+    topics = [
+        OffsetDeleteRequestTopic(
+            name=topic,
+            partitions=[OffsetDeleteRequestPartition(partition_index=index) for index in indexes],
+        )
+        for topic, indexes in by_topic(places).items()
+    ]
+    request = OffsetDeleteRequest(group_id=name, topics=topics)
+    answer = await _ask(client, name, request, lambda response: response)
+    return {
+        place: error_of(row.error_code) if row.error_code else None
+        for place, row in by_place(answer.topics).items()
+    }
+
+
+async def _ask(
+    client: KafkaClient, name: str, request: Request[Response], result: Callable[[Response], Part]
+) -> Part:
+    """Send a request to the group's coordinator (see `KafkaClient.coordinate`)."""
+    kind = CoordinatorType.GROUP
+    return await client.coordinate(kind, name, request, result, version_max=VERSION_WITH_NAMES)
+
+
+def _offsets_of_group(
+    response: OffsetFetchResponse,
+) -> OffsetFetchResponse | OffsetFetchResponseGroup:
+    """A single group is in the response itself up to version 7, and from 8 on in `groups`."""
+    return response.groups[0] if response.groups else response
+
+
+def _worst_partition(response: OffsetCommitResponse) -> Result:
+    """Return a partition with an error, if there is one."""
+    rows = list(by_place(response.topics).values())
+    return next((row for row in rows if row.error_code), rows[0])

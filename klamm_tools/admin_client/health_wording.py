@@ -1,0 +1,204 @@
+"""Describes a cluster's `Health` in words, for both `klamm status` and the web console."""
+
+from collections.abc import Iterator, Sequence
+from dataclasses import asdict
+from typing import TYPE_CHECKING, Any
+
+from klamm.common.prose import counted, listed
+from klamm.quorum_status.periodic_task import REPAIR_GUIDE
+from klamm.quorum_status.status import QuorumState, QuorumStatus
+from klamm_tools.admin_client.health import Answer, Health, Metadata, Writes
+
+if TYPE_CHECKING:
+    from klamm.v1.metadata_pb2 import DescribeClusterResponse
+
+NAMES_MAX = 6
+"""The most nodes that a sentence names. The JSON lists all of them."""
+
+TOPIC_NAMES_MAX = 3
+"""The most topics that a sentence names."""
+
+
+def to_json(health: Health, quorum: QuorumStatus) -> dict[str, dict[str, Any]]:
+    """Return the fields of `health`, adding a `question`, a short `headline` and a `detail` of
+    whole sentences to each of its three answers. `quorum` is the status that was assessed."""
+    return {
+        "metadata": {
+            "question": "Can metadata change?",
+            "headline": health.metadata.answer.capitalize(),
+            "detail": " ".join(_metadata(health.metadata, quorum)),
+            **asdict(health.metadata),
+        },
+        "writes": {
+            "question": "Can records be written?",
+            "headline": health.writes.answer.capitalize(),
+            "detail": " ".join(_writes(health.writes, health.metadata)),
+            **asdict(health.writes),
+        },
+        "tolerance": {
+            "question": "Can it survive more failures?",
+            "headline": _spare_nodes(health),
+            "detail": " ".join(_tolerance(health)),
+            **asdict(health.tolerance),
+        },
+    }
+
+
+def imbalance(cluster: "DescribeClusterResponse", quorum: QuorumStatus) -> list[str]:
+    """Return a note on when leadership evens out, if brokers have returned but do not lead yet."""
+    if cluster.under_replicated_partition_count or not cluster.non_preferred_leader_count:
+        return []
+    if quorum.resigned_brokers:
+        names = [f"broker-{broker_id}" for broker_id in quorum.resigned_brokers]
+        outlook = (
+            f"Automatic rebalancing skips {listed(names, at_most=NAMES_MAX)}, which resigned after "
+            "being cut off from other brokers. Once the network is repaired"
+        )
+    else:
+        outlook = "By default, leadership is rebalanced every 5 minutes. To do that sooner"
+    note = (
+        f"{_have(cluster.non_preferred_leader_count)} a leader other than the preferred replica. "
+        f"{outlook}, see `kafka-leader-election --help`."
+    )
+    return [note]
+
+
+def _metadata(metadata: Metadata, quorum: QuorumStatus) -> Iterator[str]:
+    if quorum.leader is not None:
+        yield f"The active controller is {quorum.leader.name}, in epoch {quorum.epoch}."
+    elif quorum.state is QuorumState.NO_RESPONSE:
+        yield "No active controller can be reached."
+    elif quorum.state is QuorumState.UNCONFIRMED_LEADER:
+        yield "No majority confirms the last leader. An election may be under way."
+    elif quorum.state is QuorumState.NO_LEADER:
+        yield "The quorum has not elected a leader yet."
+    elif quorum.electable:  # The controllers that did not respond may only be out of our reach.
+        yield "The controllers that respond cannot reach a majority."
+    else:
+        yield "The quorum has no majority."
+    if failing := metadata.failing_tasks:
+        subject = "task {} keeps" if len(failing) == 1 else "tasks {} keep"
+        yield f"But its periodic {subject.format(listed(failing))} failing."
+        yield f"Its log has the error; to repair the cause, see {REPAIR_GUIDE}."
+    if not 0 < metadata.voters_needed < len(metadata.bring_back):
+        yield from _bring_back(metadata.bring_back)
+    elif metadata.voters_needed == 1:
+        yield f"Bring back {' or '.join(metadata.bring_back)}."
+    else:
+        yield f"Bring back {metadata.voters_needed} of {listed(metadata.bring_back)}."
+
+
+def _writes(writes: Writes, metadata: Metadata) -> Iterator[str]:
+    partitions = writes.partitions
+    if partitions is None and (writes.unresponsive or writes.stuck):
+        if writes.unresponsive:
+            yield _unresponsive(writes.unresponsive)
+            yield "Writes may stall until then."
+        yield from _stuck(writes.stuck)
+        return
+    if partitions is None and metadata.handles_failures:
+        yield "The active controller has not described the partitions."
+    elif partitions is None and metadata.answer is Answer.YES:
+        yield "The active controller cannot fail over, so dead brokers may still lead partitions."
+    elif partitions is None:
+        yield "Writes may continue if the brokers are running, but no controller can confirm that."
+    elif partitions.rejecting:
+        affected = _share(partitions.rejecting, partitions.total)
+        yield f"Writes with acks=all are expected to fail on {affected}:"
+        causes = {
+            "no leader": partitions.offline,
+            "too few in-sync replicas": partitions.under_min_isr,
+        }
+        found = [
+            f"{count} {'has' if count == 1 else 'have'} {cause}"
+            for cause, count in causes.items()
+            if count
+        ]
+        yield f"{', and '.join(found)}."
+    elif writes.answer is Answer.NO:
+        yield "No broker is active."
+    elif not partitions.total:
+        yield "There are no topics yet."
+    else:
+        yield f"Writes with acks=all should work on {_share(partitions.total, partitions.total)}."
+    if writes.unresponsive:
+        yield _unresponsive(writes.unresponsive)
+    yield from _stuck(writes.stuck)
+    yield from _bring_back(writes.bring_back)
+    if partitions is not None and partitions.offline:
+        yield "See `klamm topics describe --unavailable-partitions`."
+    elif writes.out_of_sync:
+        yield f"Replicas on {listed(writes.out_of_sync, at_most=NAMES_MAX)} have yet to catch up."
+
+
+def _unresponsive(names: Sequence[str]) -> str:
+    subject = listed(names, at_most=NAMES_MAX)
+    if len(names) == 1:
+        return f"{subject} has stopped responding, and will be fenced unless it returns."
+    return f"{subject} have stopped responding, and will be fenced unless they return."
+
+
+def _stuck(names: Sequence[str]) -> Iterator[str]:
+    if not names:
+        return
+    subject = f"The metadata of {listed(names, at_most=NAMES_MAX)} is stuck"
+    if len(names) == 1:
+        yield f"{subject}, so writes to the partitions that it leads may fail."
+        yield "Look for the reason in its log."
+    else:
+        yield f"{subject}, so writes to the partitions that they lead may fail."
+        yield "Look for the reason in their logs."
+
+
+def _spare_nodes(health: Health) -> str:
+    tolerance = health.tolerance
+    if health.writes.answer is Answer.NO:
+        return "No"
+    if tolerance.brokers is None:
+        return "Unknown"
+    counts = {"controller": tolerance.controllers, "broker": tolerance.brokers}
+    spare = " and ".join(counted(count, kind) for kind, count in counts.items() if count)
+    if not spare:
+        return "Unknown" if tolerance.controllers is None else "No"
+    return f"Yes: {spare}" if all(counts.values()) else f"It can lose only {spare}"
+
+
+def _tolerance(health: Health) -> Iterator[str]:
+    partitions = health.writes.partitions
+    if health.metadata.answer is Answer.NO:
+        yield "Without an active controller, a broker that fails is not replaced."
+    if partitions is None:
+        return
+    if health.writes.answer is Answer.NO:
+        yield "Writes are already unavailable."
+    if health.tolerance.controllers is None:
+        yield "How many controllers may fail is unknown."
+    if partitions.at_min_isr:
+        yield f"{_have(partitions.at_min_isr)} no in-sync replica to spare."
+    elif partitions.under_replicated and not partitions.rejecting:
+        yield f"{_have(partitions.under_replicated)} replicas that are out of sync."
+    if partitions.total and not partitions.under_replicated and not partitions.rejecting:
+        yield "All replicas are in sync."
+    if fragile := health.tolerance.fragile_topics:
+        names = listed(fragile, at_most=TOPIC_NAMES_MAX)
+        verb = "has" if len(fragile) == 1 else "have"
+        yield f"But {names} {verb} no more replicas than min.insync.replicas."
+    yield from _bring_back(health.tolerance.bring_back)
+    for voter_id in health.tolerance.displaced_voters:
+        yield f"Another controller has taken over the address of voter {voter_id}."
+        yield f"Unless that voter has moved, run `klamm quorum remove --id {voter_id}`."
+
+
+def _bring_back(names: Sequence[str]) -> Iterator[str]:
+    if names:
+        yield f"Bring back {listed(names, at_most=NAMES_MAX)}."
+
+
+def _have(partition_count: int) -> str:
+    return "1 partition has" if partition_count == 1 else f"{partition_count} partitions have"
+
+
+def _share(count: int, total: int) -> str:
+    if count < total:
+        return f"{count} of {total} partitions"
+    return "the only partition" if total == 1 else f"all {total} partitions"

@@ -1,0 +1,144 @@
+"""Folds repeated config changes to one topic into one entry. Does no I/O and reads no clock.
+
+A program that changes a config every second would otherwise bury a failover under thousands of
+entries. A *run* is a series of config changes that one requester made to one topic, each within
+REPEAT_GAP_MS of the previous one. Other entries may come in between, unless they change that topic
+too. A run is shown as a single decision, at the time and offset of its first change.
+"""
+
+from collections import deque
+from dataclasses import dataclass, replace
+
+from klamm_tools.admin_client.history.entries import Decision, Entry, Field, Repeats, Topic
+
+REPEAT_GAP_MS = 10_000
+"""A longer pause between two config changes ends their run."""
+
+
+def changed_topics(entry: Entry) -> frozenset[Topic]:
+    """Return the topics that an entry creates, deletes, extends or reconfigures."""
+    changes = entry.changes if isinstance(entry, Decision) else ()
+    return frozenset(change.subject for change in changes if isinstance(change.subject, Topic))
+
+
+def configured_topic(entry: Entry) -> Topic | None:
+    """Return the topic whose configs an entry changes, or None if it changes anything else."""
+    if not isinstance(entry, Decision):
+        return None
+    topic = entry.changes[0].subject
+    is_only_configs = all(
+        change.subject == topic and isinstance(change.field, str) for change in entry.changes
+    )
+    return topic if is_only_configs and isinstance(topic, Topic) else None
+
+
+def continues(run: Decision, later: Decision) -> bool:
+    """Return whether a config change belongs to `run`, the previous decision about its topic."""
+    return (
+        configured_topic(run) == configured_topic(later)
+        and (run.requester, run.request) == (later.requester, later.request)
+        and later.at_ms - run.last_ms <= REPEAT_GAP_MS
+    )
+
+
+def merged(run: Decision, later: Decision) -> Decision:
+    """Add a config change to a run. Each config keeps its values from before and after the run."""
+    changes = {change.field: change for change in run.changes}
+    for change in later.changes:
+        changes[change.field] = changes.get(change.field, change)._replace(after=change.after)
+    repeats = Repeats(times=run.times + 1, last_ms=later.at_ms)
+    return replace(run, changes=tuple(changes.values()), repeats=repeats)
+
+
+@dataclass(slots=True, eq=False)
+class _Row:
+    entry: Entry
+    is_taken: bool = False
+
+
+@dataclass(slots=True, kw_only=True)
+class _Run:
+    row: _Row
+    whole: Decision
+    """All changes of the run so far, merged."""
+    arrived_ms: int
+    """When the latest change was added, by the caller's clock."""
+    shown_keys: set[Field]
+    """The configs that the run's rows have mentioned."""
+    held: Decision | None = None
+    """The changes that arrived after the run's row was taken, merged."""
+
+
+class Folder:
+    """Folds entries for output that cannot be rewritten, such as a terminal.
+
+    A run stays one entry until that entry is taken. Later repeats are held back, and become one
+    more entry when the run ends. A change to a config that the run has not mentioned is never held
+    back.
+
+    Each `now_ms` is the caller's monotonic time, because the controllers' clocks may differ from
+    the caller's.
+    """
+
+    def __init__(self) -> None:
+        self._rows = deque[_Row]()
+        self._runs: dict[Topic, _Run] = {}
+
+    def add(self, entry: Entry, now_ms: int) -> None:
+        """Add the next entry of the history."""
+        topic = configured_topic(entry)
+        if topic is None or not isinstance(entry, Decision):
+            for changed in changed_topics(entry) & self._runs.keys():
+                self._end(changed)
+            self._rows.append(_Row(entry))
+            return
+        keys = {change.field for change in entry.changes}
+        run = self._runs.get(topic)
+        if run is not None and continues(run.whole, entry):
+            if not run.row.is_taken or keys <= run.shown_keys:
+                _extend(run, entry, now_ms)
+                return
+            keys |= run.shown_keys
+        if run is not None:
+            self._end(topic)
+        row = _Row(entry)
+        self._rows.append(row)
+        self._runs[topic] = _Run(row=row, whole=entry, arrived_ms=now_ms, shown_keys=keys)
+
+    def take_final(self) -> list[Entry]:
+        """Remove and return the oldest entries, up to the first one that may still grow."""
+        latest_ms = self._rows[-1].entry.at_ms if self._rows else 0
+        for topic, run in list(self._runs.items()):
+            if run.held is None and latest_ms - run.whole.last_ms > REPEAT_GAP_MS:
+                self._end(topic)
+        growing = {run.row for run in self._runs.values()}
+        entries = []
+        while self._rows and self._rows[0] not in growing:
+            entries.append(self._rows.popleft().entry)
+        return entries
+
+    def take_all(self, now_ms: int) -> list[Entry]:
+        """Remove and return all entries, including the repeats of runs that have ended by now."""
+        for topic, run in list(self._runs.items()):
+            if now_ms - run.arrived_ms > REPEAT_GAP_MS:
+                self._end(topic)
+        rows = list(self._rows)
+        self._rows.clear()
+        for row in rows:
+            row.is_taken = True
+        return [row.entry for row in rows]
+
+    def _end(self, topic: Topic) -> None:
+        held = self._runs.pop(topic).held
+        if held is not None:
+            self._rows.append(_Row(held))
+
+
+def _extend(run: _Run, change: Decision, now_ms: int) -> None:
+    run.whole = merged(run.whole, change)
+    run.arrived_ms = now_ms
+    if run.row.is_taken:
+        run.held = change if run.held is None else merged(run.held, change)
+    else:
+        run.row.entry = run.whole
+        run.shown_keys.update(changed.field for changed in change.changes)

@@ -1,0 +1,677 @@
+"""A Kafka protocol client that works with both Klamm and Apache Kafka brokers.
+
+client.any          one of the bootstrap servers; brokers forward metadata changes to the controller
+client.ask          one broker; `client.brokers` has the addresses of all
+client.ask_all      every broker that is not fenced
+client.ask_leaders  the leader of each partition
+client.coordinate   the coordinator of a group or a transactional id
+
+A paused broker accepts connections but never responds. Every method except `ask` therefore gives up
+on a new connection after CONNECT_S, and tries the next bootstrap server or whichever broker the
+latest metadata names.
+"""
+
+import asyncio
+import socket
+import ssl
+import time
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
+from contextlib import closing, suppress
+from dataclasses import fields, is_dataclass
+from enum import IntEnum
+from typing import NamedTuple, Protocol, Self, TypeVar
+
+from klamm.common.errors import (
+    UNKNOWN_OUTCOMES,
+    ApiError,
+    CommitUnknownError,
+    ErrorCode,
+    KlammError,
+    TimeoutCause,
+    UnreachableError,
+    WrongClusterError,
+    timeout_causes,
+)
+from klamm.common.identity import ANY_CLUSTER, Identity
+from klamm.common.ids import format_uuid
+from klamm.common.prose import listed
+from klamm.config.client import bootstrap_addresses
+from klamm.config.listeners import format_address
+from klamm.config.security import PLAIN_TEXT, LinkSecurity
+from klamm.metadata.topic_names import METADATA_TOPIC
+from klamm.net import lookups
+from klamm.net.kafka_link import KafkaLink
+from klamm.protocol.api import ApiKey, Request, Response
+from klamm.protocol.messages.api_versions import ApiVersionsRequest
+from klamm.protocol.messages.describe_cluster import DescribeClusterRequest
+from klamm.protocol.messages.describe_quorum import (
+    DescribeQuorumRequest,
+    RequestPartitionData,
+    RequestTopicData,
+)
+from klamm.protocol.messages.find_coordinator import FindCoordinatorRequest
+from klamm.protocol.messages.metadata import (
+    MetadataRequest,
+    MetadataRequestTopic,
+    MetadataResponse,
+)
+from klamm.protocol.schema import VERSION_MAX, ZERO_UUID
+from klamm_tools.admin_client import error_descriptions
+
+CLIENT_ID = "klamm-cli"
+
+RETRY_PAUSE_S = 0.05
+"""The pause before a retry, and between two attempts to connect."""
+
+CONNECT_S = 0.5
+"""How long a broker has to respond on a new connection, if another broker could take its place. The
+limit grows by half each time it is exceeded, so that even a slow broker is eventually reached."""
+
+EXPLAIN_S = 1.0
+"""How long to spend, after a timeout, asking whether the quorum has lost its majority."""
+
+DESCRIBE_QUORUM = DescribeQuorumRequest(
+    topics=[RequestTopicData(topic_name=METADATA_TOPIC, partitions=[RequestPartitionData()])]
+)
+
+Address = tuple[str, int]
+
+Place = tuple[str, int]
+"""A topic and one of its partitions."""
+
+Topics = dict[str, list[int]]
+"""Topics with some of their partitions."""
+
+Answer = TypeVar("Answer")
+
+
+class Result(Protocol):
+    """A response, or a part of one, that has its own error code."""
+
+    error_code: int
+
+
+class PartitionResult(Result, Protocol):
+    partition_index: int
+
+
+Part = TypeVar("Part", bound=Result)
+Row_co = TypeVar("Row_co", bound=PartitionResult, covariant=True)
+Row = TypeVar("Row", bound=PartitionResult)
+
+
+class TopicResult(Protocol[Row_co]):
+    """A topic in a response, with a row for each of its partitions."""
+
+    @property
+    def name(self) -> str | None: ...
+
+    @property
+    def partitions(self) -> Iterable[Row_co]: ...
+
+
+class CoordinatorType(IntEnum):
+    GROUP = 0
+    TRANSACTION = 1
+
+
+class Coordinator(NamedTuple):
+    broker_id: int
+    host: str
+    port: int
+
+
+_SEE_STATUS = ". Run `klamm status` to see what is wrong."
+
+_QUERIES = (
+    "DESCRIBE_",
+    "CONSUMER_GROUP_DESCRIBE",
+    "SHARE_GROUP_DESCRIBE",
+    "LIST_",
+    "FIND_",
+    "FETCH",
+    "OFFSET_FETCH",
+    "OFFSET_FOR_",
+    "METADATA",
+    "API_",
+)
+"""The name prefixes of the APIs that change nothing."""
+
+_RETRIABLE = frozenset(
+    {
+        ErrorCode.COORDINATOR_LOAD_IN_PROGRESS,
+        ErrorCode.COORDINATOR_NOT_AVAILABLE,
+        ErrorCode.NOT_COORDINATOR,
+        ErrorCode.CONCURRENT_TRANSACTIONS,
+    }
+)
+
+_LEADER_CHANGES = frozenset(
+    {
+        ErrorCode.LEADER_NOT_AVAILABLE,
+        ErrorCode.NOT_LEADER_OR_FOLLOWER,
+        ErrorCode.UNKNOWN_TOPIC_OR_PARTITION,
+        ErrorCode.OFFSET_NOT_AVAILABLE,
+    }
+)
+"""The errors from a broker that does not know yet that it is the leader, or no longer is."""
+
+
+class _SlowBrokerError(UnreachableError):
+    """A broker has not responded on a new connection within its limit. It may only be slow."""
+
+
+class KafkaClient:
+    """The connections of a command; see `run`."""
+
+    @classmethod
+    def run(
+        cls,
+        servers: str,
+        timeout_s: float,
+        security: LinkSecurity,
+        work: Callable[[Self], Awaitable[Answer]],
+        *,
+        on_refusal: Callable[[str], None] | None = None,
+        identity: Identity | None = None,
+    ) -> Answer:
+        """As `call`, without a running event loop."""
+        return lookups.run(
+            cls.call(servers, timeout_s, security, work, on_refusal=on_refusal, identity=identity)
+        )
+
+    @classmethod
+    async def call(
+        cls,
+        servers: str,
+        timeout_s: float,
+        security: LinkSecurity,
+        work: Callable[[Self], Awaitable[Answer]],
+        *,
+        client_id: str = CLIENT_ID,
+        on_refusal: Callable[[str], None] | None = None,
+        identity: Identity | None = None,
+    ) -> Answer:
+        """Call `work` with a client of these brokers.
+
+        Args:
+            servers: The comma-separated host:port of one or more brokers.
+            timeout_s: The timeout for the whole call.
+            security: How to connect.
+            work: Sends the requests.
+            client_id: The client id that the brokers see.
+            on_refusal: If given, wait for the brokers when none can be reached, and call this once
+                with the reason. Otherwise fail.
+            identity: Use only this cluster's brokers. Any ids that it lacks are learned from the
+                first of the `servers` to respond. With None, brokers are not checked.
+
+        Raises:
+            StartError: `servers` is invalid.
+            UnreachableError: No broker responded in time.
+            CommitUnknownError: The same, but a change was sent; or a broker does not know whether
+                a change was made.
+            ApiError: A request was refused.
+            WrongClusterError: A broker that is needed belongs to another cluster.
+        """
+        client = cls(
+            servers,
+            timeout_s,
+            security,
+            client_id=client_id,
+            on_refusal=on_refusal,
+            identity=identity,
+        )
+        try:
+            async with asyncio.timeout(timeout_s):
+                return await work(client)
+        except TimeoutError as error:
+            why = await client._explained(str(client._timed_out()))
+            raise client.outcome(UnreachableError(why)) from error
+        except (UnreachableError, WrongClusterError) as error:
+            raise client.outcome(error) from error.__cause__
+        finally:
+            client.close()
+
+    def __init__(
+        self,
+        servers: str,
+        timeout_s: float,
+        security: LinkSecurity = PLAIN_TEXT,
+        *,
+        client_id: str = CLIENT_ID,
+        on_refusal: Callable[[str], None] | None = None,
+        identity: Identity | None = None,
+    ) -> None:
+        self._servers = bootstrap_addresses(servers)
+        self._timeout_s = timeout_s
+        self._timeout_ms = round(timeout_s * 1_000)
+        self._security = security
+        self._client_id = client_id
+        self._on_refusal = on_refusal
+        self._checks_brokers = identity is not None
+        self.identity = ANY_CLUSTER if identity is None else identity
+        """The cluster's identity, as far as it is known."""
+        self.obstacle = ""
+        """Why the last request has to be retried."""
+        self._coordinators: dict[tuple[CoordinatorType, str], Coordinator] = {}
+        self._has_sent_change = False
+        self._connect_s: dict[Address, float] = {}
+        """The limit for the next connection to each broker that has exceeded CONNECT_S."""
+        self._links: dict[Address, KafkaLink] = {}
+        self._versions: dict[Address, Mapping[int, int]] = {}
+        """The highest version of each API that a broker supports."""
+
+    def close(self) -> None:
+        for link in self._links.values():
+            link.close()
+
+    def outcome(self, error: UnreachableError | WrongClusterError) -> KlammError:
+        """The error to report if no broker responds. UnreachableError says that nothing has
+        changed, so it becomes CommitUnknownError once this client has sent any change."""
+        return CommitUnknownError(str(error)) if self._has_sent_change else error
+
+    async def ask(
+        self,
+        address: Address,
+        request: Request[Response],
+        *,
+        version_max: int = VERSION_MAX,
+        replaceable: bool = False,
+    ) -> Response:
+        """Send a request to one broker, in the highest version that both sides support.
+
+        Args:
+            address: The broker.
+            request: The request.
+            version_max: The highest version of the request that may be used.
+            replaceable: Give up soon if a new connection gets no response; see CONNECT_S.
+
+        Raises:
+            UnreachableError: It does not respond.
+            CommitUnknownError: The request is a change, and was sent. There is no response, or the
+                response has an error such as REQUEST_TIMED_OUT.
+            ApiError: It does not support this API, or refuses the user.
+        """
+        key = request.api_key
+        link = self._links.get(address) or await self._connect(address, replaceable=replaceable)
+        version = min(key.max_version, self._versions[address].get(key, -1), version_max)
+        if version not in key.versions:
+            raise ApiError(
+                ErrorCode.UNSUPPORTED_VERSION,
+                f"The broker at {_text(address)} does not support {key.title}",
+            )
+        is_change = not (key.name.startswith(_QUERIES) or getattr(request, "validate_only", False))
+        self._has_sent_change |= is_change
+        try:
+            response = await link.ask(version, request, self._timeout_ms)
+        except OSError as error:
+            del self._links[address]
+            why = f"The broker at {_text(address)} is not responding: {error}"
+            if is_change:
+                if isinstance(error.__cause__, TimeoutError):
+                    why = await self._explained(why)
+                raise CommitUnknownError(why) from error
+            raise UnreachableError(why + _SEE_STATUS) from error
+        if is_change:
+            try:
+                _check_outcome_known(response)
+            except CommitUnknownError as error:
+                raise CommitUnknownError(await self._explained(str(error))) from None
+        return response
+
+    async def any(self, request: Request[Response]) -> Response:
+        """Send a request to the first bootstrap server that responds, starting with one that is
+        already connected. Raises the errors of `ask`."""
+        began_s = time.monotonic()
+        while True:
+            refusals: dict[Address, KlammError] = {}
+            for address in sorted(self._servers, key=lambda server: server not in self._links):
+                try:
+                    return await self.ask(address, request, replaceable=True)
+                except (UnreachableError, WrongClusterError) as error:
+                    refusals[address] = error
+            self.obstacle = self._summarize(refusals)
+            if not any(isinstance(error, _SlowBrokerError) for error in refusals.values()):
+                for refusal in refusals.values():
+                    if isinstance(refusal, WrongClusterError):
+                        raise refusal
+                *_, last = refusals.values()
+                cause = last.__cause__
+                if self._on_refusal is None or isinstance(cause, ssl.SSLCertVerificationError):
+                    raise UnreachableError(self.obstacle + _SEE_STATUS) from cause
+                if not self._links:
+                    self._on_refusal(str(last))
+                self._on_refusal = _ignore
+            await self._wait_to_retry(began_s)
+
+    async def ask_all(self, request: Callable[[int], Request[Response]]) -> dict[int, Response]:
+        """Send a request to every broker, and return the responses by broker id. `request` builds
+        the request for a given id.
+
+        If a broker has just failed, this waits until the controllers have fenced it. Raises the
+        errors of `any`.
+        """
+        began_s = time.monotonic()
+        while True:
+            brokers = await self.brokers()
+            try:
+                return {
+                    broker_id: await self.ask(address, request(broker_id), replaceable=True)
+                    for broker_id, address in brokers.items()
+                }
+            except UnreachableError as error:
+                self.obstacle = str(error)
+            await self._wait_to_retry(began_s)
+
+    async def brokers(self) -> dict[int, Address]:
+        """The addresses of all brokers, by id. Raises the errors of `any`."""
+        answer = await self.any(DescribeClusterRequest())
+        check(answer)
+        return {broker.broker_id: (broker.host, broker.port) for broker in answer.brokers}
+
+    async def metadata(self, topics: Iterable[str] | None = None) -> MetadataResponse:
+        """Return the brokers, and either these topics or all of them. Raises the errors of
+        `any`."""
+        named = None if topics is None else [MetadataRequestTopic(name=name) for name in topics]
+        request = MetadataRequest(topics=named, allow_auto_topic_creation=False)
+        return await self.any(request)
+
+    async def partitions(self, *topics: str) -> list[Place]:
+        """Return all partitions of these topics. Raises the errors of `any`, and ApiError if a
+        topic does not exist."""
+        answer = await self.metadata(topics)
+        for topic in answer.topics:
+            check(topic)
+        return sorted(by_place(answer.topics))
+
+    async def ask_leaders(
+        self,
+        partitions: Iterable[Place],
+        request: Callable[[Topics], Request[Response]],
+        rows_of: Callable[[Response], Mapping[Place, Row]],
+        *,
+        waits: bool = True,
+        version_max: int = VERSION_MAX,
+    ) -> dict[Place, Row]:
+        """Send a request to the leaders of these partitions. Returns each partition's row of the
+        response, which may have an error code.
+
+        Args:
+            partitions: The partitions, which may belong to any topics.
+            request: Builds the request for one leader's partitions.
+            rows_of: Finds each partition's row in a response, usually with `by_place`.
+            waits: Whether to retry while partitions have no leader. Otherwise they are omitted.
+            version_max: The highest version of the request that may be used.
+
+        Raises the errors of `any`, and ApiError if a topic or partition does not exist.
+        """
+        found: dict[Place, Row] = {}
+        left = set(partitions)
+        began_s = time.monotonic()
+        while left:
+            is_slow = False
+            for address, topics in (await self._by_leader(left)).items():
+                try:
+                    answer = await self.ask(
+                        address, request(topics), version_max=version_max, replaceable=True
+                    )
+                except UnreachableError as error:  # There will be another leader.
+                    self.obstacle = str(error)
+                    is_slow |= isinstance(error, _SlowBrokerError)
+                    continue
+                found |= {
+                    place: row
+                    for place, row in rows_of(answer).items()
+                    if row.error_code not in _LEADER_CHANGES
+                }
+            left -= found.keys()
+            if not waits and not is_slow:
+                break
+            if left:
+                topic, partition = min(left)
+                self.obstacle = self.obstacle or f"{topic}-{partition} has no leader"
+                await self._wait_to_retry(began_s)
+        return found
+
+    async def _by_leader(self, partitions: Collection[Place]) -> dict[Address, Topics]:
+        """The partitions of each leader. Those without a leader are omitted."""
+        answer = await self.metadata(sorted({topic for topic, _ in partitions}))
+        addresses = {broker.node_id: (broker.host, broker.port) for broker in answer.brokers}
+        for topic in answer.topics:
+            check(topic)
+        rows = by_place(answer.topics)
+        if missing := ",".join(f"{name}-{index}" for name, index in set(partitions) - rows.keys()):
+            why = f'The partitions "{missing}" do not exist'
+            raise ApiError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, why)
+        led: dict[int, list[Place]] = {}
+        for place in partitions:
+            led.setdefault(rows[place].leader_id, []).append(place)
+        return {
+            addresses[leader]: by_topic(places)
+            for leader, places in led.items()
+            if leader in addresses
+        }
+
+    async def coordinator(self, kind: CoordinatorType, name: str) -> Coordinator:
+        """The broker that coordinates a group or a transactional id. Waits while there is none.
+
+        Raises the errors of `any`.
+        """
+        if (kind, name) in self._coordinators:
+            return self._coordinators[kind, name]
+        find = FindCoordinatorRequest(key=name, key_type=kind, coordinator_keys=[name])
+        began_s = time.monotonic()
+        while True:
+            answer = await self.any(find)
+            row = answer.coordinators[0] if answer.coordinators else answer
+            if row.error_code not in _RETRIABLE:
+                check(row)
+                found = Coordinator(row.node_id, row.host, row.port)
+                self._coordinators[kind, name] = found
+                return found
+            self.obstacle = f"{name} has no coordinator ({ErrorCode(row.error_code).name})"
+            await self._wait_to_retry(began_s)
+
+    async def coordinate(
+        self,
+        kind: CoordinatorType,
+        name: str,
+        request: Request[Response],
+        result: Callable[[Response], Part],
+        *,
+        version_max: int = VERSION_MAX,
+    ) -> Part:
+        """Send a request to the coordinator of a group or transactional id, retrying while there is
+        no coordinator or it is loading.
+
+        Args:
+            kind: The kind of coordinator.
+            name: The group id or transactional id.
+            request: The request.
+            result: Finds the part of the response that has the error code. That part is returned.
+            version_max: The highest version of the request that may be used.
+
+        Raises the errors of `any`, and ApiError if the response has an error code.
+        """
+        began_s = time.monotonic()
+        while True:
+            _, host, port = await self.coordinator(kind, name)
+            try:
+                answer = await self.ask(
+                    (host, port), request, version_max=version_max, replaceable=True
+                )
+            except UnreachableError as error:  # There will be another coordinator.
+                self.obstacle = str(error)
+            else:
+                row = result(answer)
+                if row.error_code not in _RETRIABLE:
+                    check(row)
+                    return row
+                code = ErrorCode(row.error_code).name
+                self.obstacle = f"the coordinator for {name} is not ready ({code})"
+            del self._coordinators[kind, name]
+            await self._wait_to_retry(began_s)
+
+    async def _wait_to_retry(self, began_s: float) -> None:
+        """Pause before a retry. `began_s` is the `time.monotonic` of the first attempt.
+
+        Raises:
+            UnreachableError: The timeout has passed.
+        """
+        if time.monotonic() - began_s >= self._timeout_s:
+            raise self._timed_out()
+        await asyncio.sleep(RETRY_PAUSE_S)
+
+    def _summarize(self, refusals: Mapping[Address, KlammError]) -> str:
+        """Explain why no bootstrap server can be used, mentioning each network error only once."""
+        by_reason: dict[str, list[str]] = {}
+        clauses = []
+        for address, error in refusals.items():
+            if len(refusals) > 1 and isinstance(error.__cause__, OSError):
+                by_reason.setdefault(self._reason(error.__cause__), []).append(_text(address))
+            else:
+                clauses.append(str(error).removesuffix(_SEE_STATUS))
+        if by_reason:
+            groups = (f"{listed(addresses)} ({reason})" for reason, addresses in by_reason.items())
+            clauses.append(f"No broker is responding at {', or at '.join(groups)}")
+        return "; ".join(clauses)
+
+    def _reason(self, error: OSError) -> str:
+        """Describe a network error in a few words."""
+        match error:
+            case socket.gaierror():
+                return "the host name does not resolve"
+            case ConnectionRefusedError():
+                return "connection refused"
+            case TimeoutError():
+                return "timed out"
+        reason = str(error).rstrip(".") or "it closed the connection"
+        if isinstance(error, ConnectionResetError) and self._security.tls is None:
+            reason += "; if it requires TLS, pass --command-config FILE"
+        return reason
+
+    def _timed_out(self) -> UnreachableError:
+        why = f"No response within {self._timeout_s:g} s"
+        if self.obstacle:
+            why += f": {self.obstacle.removesuffix(_SEE_STATUS)}"
+        return UnreachableError(why + _SEE_STATUS)
+
+    async def _explained(self, why: str) -> str:
+        """Build a timeout's message, with advice if the quorum has lost its majority."""
+        # Use new connections, because brokers respond in order and the request may still be
+        # waiting.
+        servers = ",".join(format_address(*server) for server in self._servers)
+        other = KafkaClient(servers, EXPLAIN_S, self._security, client_id=self._client_id)
+        with closing(other), suppress(KlammError, TimeoutError):
+            async with asyncio.timeout(EXPLAIN_S):
+                reason = (await other.any(DESCRIBE_QUORUM)).error_message
+            if TimeoutCause.NO_MAJORITY in timeout_causes(reason):
+                return f"{why.removesuffix(_SEE_STATUS)}; {reason}"
+        return why
+
+    async def _connect(self, address: Address, *, replaceable: bool) -> KafkaLink:
+        limit_s = self._connect_s.get(address, CONNECT_S) if replaceable else None
+        try:
+            async with asyncio.timeout(limit_s):
+                link = await KafkaLink.connect(
+                    self._client_id, *address, self._timeout_ms, self._security
+                )
+                try:
+                    # Version 0 is the only one that every broker understands.
+                    answer = await link.ask(0, ApiVersionsRequest(), self._timeout_ms)
+                    versions = {row.api_key: row.max_version for row in answer.api_keys}
+                    if self._checks_brokers and ApiKey.DESCRIBE_CLUSTER in versions:
+                        await self._check_identity(address, link)
+                except BaseException:
+                    link.close()
+                    raise
+        except TimeoutError as error:
+            self._connect_s[address] = 1.5 * (limit_s or CONNECT_S)
+            raise _SlowBrokerError(f"The broker at {_text(address)} is not responding") from error
+        except PermissionError as error:
+            why = f"{_text(address)}: {str(error).rstrip('.')}"
+            raise ApiError(ErrorCode.SASL_AUTHENTICATION_FAILED, why) from error
+        except OSError as error:
+            why = f"The broker at {_text(address)} is not responding: {self._reason(error)}"
+            raise UnreachableError(why + _SEE_STATUS) from error
+        self._links[address] = link
+        self._versions[address] = versions
+        return link
+
+    async def _check_identity(self, address: Address, link: KafkaLink) -> None:
+        """Check which cluster the broker on a new connection belongs to. Apache Kafka reports no
+        cluster uid.
+
+        Raises:
+            WrongClusterError: It belongs to another cluster.
+            OSError, ApiError: It does not respond, or responds with an error.
+        """
+        request = DescribeClusterRequest(include_cluster_uid=True)
+        response = await link.ask(0, request, self._timeout_ms)
+        check(response)
+        uid = "" if response.cluster_uid == ZERO_UUID else format_uuid(response.cluster_uid)
+        shown = Identity(response.cluster_id, uid)
+        if not self.identity.matches(shown):
+            raise WrongClusterError(
+                f"From here, the broker's address {_text(address)} leads to another cluster: to "
+                f"{shown}, not to {self.identity}. Stop the other cluster and forward this port, "
+                "or correct advertised.listeners."
+            )
+        if address in self._servers:
+            self.identity = self.identity.completed_by(shown)
+
+
+def by_topic(places: Iterable[Place]) -> Topics:
+    """The partitions of each topic, in order."""
+    topics: Topics = {}
+    for topic, partition in sorted(places):
+        topics.setdefault(topic, []).append(partition)
+    return topics
+
+
+def by_place(topics: Iterable[TopicResult[Row]]) -> dict[Place, Row]:
+    """The rows for partitions in the topics of a response."""
+    return {
+        (topic.name or "", row.partition_index): row for topic in topics for row in topic.partitions
+    }
+
+
+def check(row: Result) -> None:
+    """Check the error code of a response, or of a part of it.
+
+    Raises:
+        ApiError: The response, or this part of it, has an error code. Its message is the broker's,
+            or else Kafka's description of the code.
+    """
+    if row.error_code:
+        raise error_of(row.error_code, getattr(row, "error_message", None))
+
+
+def error_of(code: int, message: str | None = None) -> ApiError:
+    """The error for a code, with Kafka's description of it if there is no message."""
+    return ApiError(ErrorCode(code), message or error_descriptions.describe(code).message)
+
+
+def _check_outcome_known(part: object) -> None:
+    """Check the error codes in every part of the response to a change.
+
+    Raises:
+        CommitUnknownError: One of them leaves open whether the change was made.
+    """
+    if isinstance(part, list):
+        for element in part:
+            _check_outcome_known(element)
+    elif is_dataclass(part):
+        if (code := getattr(part, "error_code", 0)) in UNKNOWN_OUTCOMES:
+            error = error_of(code, getattr(part, "error_message", None))
+            if TimeoutCause.NOTHING_CHANGED not in timeout_causes(error.message):
+                raise CommitUnknownError(f"{error.message.rstrip('.')} ({error.code.name})")
+        _check_outcome_known([getattr(part, field.name) for field in fields(part)])
+
+
+def _text(address: Address) -> str:
+    return f"{address[0]}:{address[1]}"
+
+
+def _ignore(_reason: str) -> None:
+    """Replaces `on_refusal` after its first call."""

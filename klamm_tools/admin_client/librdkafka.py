@@ -1,0 +1,301 @@
+"""Converts Java client properties to their librdkafka equivalents.
+
+Most keys have the same name in both. The tables here list the names, defaults and values that
+differ between Apache Kafka 4.4 and librdkafka 2.3 or later. Two librdkafka defaults are kept
+because they only affect speed: the operating system sizes the socket buffers, and consumers
+prefetch.
+"""
+
+from collections.abc import Callable, Iterable, Mapping
+from typing import TYPE_CHECKING, Any, cast
+
+from klamm.common.errors import StartError
+from klamm.config.client import security_of
+from klamm.config.durations import duration_ms
+from klamm.config.security import LinkSecurity
+from klamm.config.sources import Given
+
+if TYPE_CHECKING:
+    from confluent_kafka import Message
+
+Warn = Callable[[str, str], None]
+"""Called with a setting that has no effect, and with the reason."""
+
+BYTES_A_KB = 1_024
+
+PARTITIONER = "murmur2_random"
+"""Hashes keys as Java's producer does. librdkafka's default, CRC32, chooses other partitions."""
+
+BATCH_BYTES = 16_384
+"""Java's `batch.size`. With librdkafka's default of 1 MB, a topic with a lower `max.message.bytes`
+would reject whole batches of small records."""
+
+BY_DURATION = "by_duration:"
+
+_COMMON_DEFAULTS = {
+    "connections.max.idle.ms": "540000",
+    "reconnect.backoff.max.ms": "1000",
+    "reconnect.backoff.ms": "50",
+    "request.timeout.ms": "30000",
+    "socket.connection.setup.timeout.ms": "10000",
+    "socket.nagle.disable": "true",
+}
+_PRODUCER_DEFAULTS = {
+    **_COMMON_DEFAULTS,
+    "batch.size": str(BATCH_BYTES),
+    "buffer.memory": "33554432",
+    "delivery.timeout.ms": "120000",
+    "max.in.flight.requests.per.connection": "5",
+    "max.request.size": "1048576",
+    "partitioner": PARTITIONER,
+}
+_CONSUMER_DEFAULTS = {
+    "allow.auto.create.topics": "true",
+    "check.crcs": "true",
+    "isolation.level": "read_uncommitted",
+    # Java's consumer fetches as soon as there is room. librdkafka would pause for a second.
+    "fetch.queue.backoff.ms": "10",
+}
+"""Java's defaults, where librdkafka's differ."""
+
+_RENAMED = {
+    "buffer.memory": "queue.buffering.max.kbytes",
+    "fetch.max.wait.ms": "fetch.wait.max.ms",
+    "max.request.size": "message.max.bytes",
+    # librdkafka's key with this name only limits the age of its cache.
+    "metadata.max.age.ms": "topic.metadata.refresh.interval.ms",
+    "receive.buffer.bytes": "socket.receive.buffer.bytes",
+    "send.buffer.bytes": "socket.send.buffer.bytes",
+}
+_RANGES = {
+    "batch.size": (1, 2**31 - 1),
+    "compression.level": (-1, 12),
+    "connections.max.idle.ms": (0, 2**31 - 1),
+    "fetch.max.bytes": (1_000, 2_147_483_135),
+    "fetch.wait.max.ms": (0, 300_000),
+    "linger.ms": (0, 900_000),
+    "max.partition.fetch.bytes": (1, 1_000_000_000),
+    "max.poll.interval.ms": (1, 86_400_000),
+    "message.max.bytes": (1_000, 1_000_000_000),
+    "queue.buffering.max.kbytes": (1, 2**31 - 1),
+    "request.timeout.ms": (1, 900_000),
+    "retry.backoff.max.ms": (1, 300_000),
+    "retry.backoff.ms": (1, 300_000),
+    "socket.connection.setup.timeout.ms": (1_000, 2**31 - 1),
+    "socket.receive.buffer.bytes": (0, 100_000_000),
+    "socket.send.buffer.bytes": (0, 100_000_000),
+    "socket.timeout.ms": (10, 300_000),
+    "topic.metadata.refresh.interval.ms": (100, 3_600_000),
+}
+"""librdkafka's limits, where Java allows a wider range. Values are clamped: `batch.size=0` becomes
+1, and the buffer size -1 becomes 0, which also leaves the size to the operating system."""
+
+_IN_ANY_CASE = ("group.protocol", "metadata.recovery.strategy")
+_ASSIGNORS = {
+    "RangeAssignor": "range",
+    "RoundRobinAssignor": "roundrobin",
+    "CooperativeStickyAssignor": "cooperative-sticky",
+}
+_OF_SECURITY = ("security.protocol", "sasl.", "ssl.")
+_SERIALIZERS = ("key.serializer", "value.serializer", "key.deserializer", "value.deserializer")
+_OF_BYTES = (
+    "StringSerializer",
+    "StringDeserializer",
+    "ByteArraySerializer",
+    "ByteArrayDeserializer",
+)
+_OF_CALLER = (
+    "bootstrap.servers",
+    "exclude.internal.topics",
+    "max.block.ms",
+    "partitioner.class",
+    "partitioner.ignore.keys",
+)
+"""Keys that are omitted, because the commands implement them."""
+
+_SESSION_TIMEOUT_MS = "45000"
+_TRANSACTION_TIMEOUT_MS = "60000"
+_MESSAGE_BYTES = 1_000_000
+"""librdkafka's default of `message.max.bytes`, which must not exceed `fetch.max.bytes`."""
+
+
+def producer_settings(given: Iterable[Given], warn: Warn) -> dict[str, Any]:
+    """Convert a `KafkaProducer` configuration. As in Java, the producer is idempotent unless other
+    settings rule that out.
+
+    Raises:
+        StartError: A value is invalid, or a certificate cannot be read.
+    """
+    properties, security = _split(given, warn)
+    return {**producer_settings_of(properties, warn), **security}
+
+
+def producer_settings_of(properties: Mapping[str, str], warn: Warn | None = None) -> dict[str, Any]:
+    """Like `producer_settings`, for properties that do not concern the connection.
+
+    Raises:
+        StartError.
+    """
+    every = {**_PRODUCER_DEFAULTS, **properties}
+    is_idempotent = every.get("acks", "all") in ("all", "-1") and every.get("retries") != "0"
+    every.setdefault("enable.idempotence", str(is_idempotent).lower())
+    every["buffer.memory"] = str(_number(every, "buffer.memory") // BYTES_A_KB)
+    every.setdefault("socket.timeout.ms", every["request.timeout.ms"])
+    for codec in ("gzip", "lz4", "zstd"):
+        level = every.pop(f"compression.{codec}.level", None)
+        if level is not None and every.get("compression.type") == codec:
+            every["compression.level"] = level
+        elif level is not None and warn is not None:
+            warn(f"compression.{codec}.level", f"compression.type is not {codec}")
+    if "transactional.id" in every:
+        # librdkafka refuses timeouts that are longer than that of the transaction.
+        every.setdefault("transaction.timeout.ms", _TRANSACTION_TIMEOUT_MS)
+        for key in ("delivery.timeout.ms", "socket.timeout.ms"):
+            every[key] = str(min(_number(every, key), _number(every, "transaction.timeout.ms")))
+    return _convert(every)
+
+
+def consumer_settings(given: Iterable[Given], warn: Warn) -> dict[str, Any]:
+    """Convert a configuration for `KafkaConsumer`. For `auto.offset.reset=by_duration:…` the result
+    has `earliest`, and the caller must seek: see `reset_duration_ms`.
+
+    Raises the errors of `producer_settings`.
+    """
+    every = {**_CONSUMER_DEFAULTS, **share_consumer_settings(given, warn)}
+    if every.get("group.protocol", "classic") == "classic":
+        every.pop("group.protocol", None)  # Old versions of librdkafka lack the key.
+        key = "partition.assignment.strategy"
+        every[key] = _assignors(every.get(key, "RangeAssignor"), warn)
+        session = {"session.timeout.ms": _SESSION_TIMEOUT_MS, **every}
+        key = "max.poll.interval.ms"
+        if key in every and _number(every, key) < _number(session, "session.timeout.ms"):
+            warn(key, "librdkafka requires it to be at least session.timeout.ms")
+            every[key] = session["session.timeout.ms"]
+    if every.pop("max.poll.records", None) is not None:
+        warn("max.poll.records", "this command uses librdkafka, which does not support it")
+    reset = every.get("auto.offset.reset", "latest")
+    if reset_duration_ms(reset) is not None:
+        reset = "earliest"
+    every["auto.offset.reset"] = "error" if reset == "none" else reset
+    every.setdefault("fetch.error.backoff.ms", every.get("retry.backoff.ms", "100"))
+    return every
+
+
+def share_consumer_settings(given: Iterable[Given], warn: Warn) -> dict[str, Any]:
+    """Like `consumer_settings`, for `KafkaShareConsumer`. librdkafka's share consumer cannot create
+    topics."""
+    properties, security = _split(given, warn)
+    every = {**_COMMON_DEFAULTS, **properties}
+    every["socket.timeout.ms"] = every.pop("request.timeout.ms")
+    if "fetch.max.bytes" in every:
+        limit = min(_number(every, "fetch.max.bytes"), _MESSAGE_BYTES)
+        every.setdefault("message.max.bytes", str(limit))
+    return {**_convert(every), **security}
+
+
+def reset_duration_ms(reset: str) -> int | None:
+    """The duration in a value of `auto.offset.reset` such as `by_duration:PT1H` (KIP-1106); None
+    for other values.
+
+    Raises:
+        StartError: The duration is invalid.
+    """
+    if not reset.startswith(BY_DURATION):
+        return None
+    try:
+        length_ms = duration_ms(reset.removeprefix(BY_DURATION))
+    except ValueError:
+        length_ms = -1
+    if length_ms < 0:
+        raise StartError(f"auto.offset.reset must look like {BY_DURATION}PT1H30M, got {reset}")
+    return length_ms
+
+
+def _assignors(classes: str, warn: Warn) -> str:
+    """librdkafka's names for a list of Java's assignors. Its own names are accepted, too."""
+    names: list[str] = []
+    for text in map(str.strip, classes.split(",")):
+        name = _ASSIGNORS.get(text.rpartition(".")[2], text)
+        if name not in _ASSIGNORS.values():
+            raise StartError(
+                f"partition.assignment.strategy supports only {', '.join(_ASSIGNORS)}, got {text}"
+            )
+        if names and name != names[0] and "cooperative-sticky" in (name, names[0]):
+            warn(text, "librdkafka cannot combine cooperative assignors with others")
+        else:
+            names.append(name)
+    return ",".join(names)
+
+
+def _split(given: Iterable[Given], warn: Warn) -> tuple[dict[str, str], dict[str, str]]:
+    """Split properties into those to convert, and librdkafka's security settings."""
+    rows = list(given)
+    of_security = [row for row in rows if row.key.startswith(_OF_SECURITY)]
+    properties = {
+        row.key: row.text.strip()
+        for row in rows
+        if row not in of_security and row.key not in _OF_CALLER
+    }
+    for key in _SERIALIZERS:
+        if not properties.pop(key, _OF_BYTES[0]).endswith(_OF_BYTES):
+            warn(key, "this command exchanges raw bytes with its client")
+    return properties, security_settings(security_of("--command-config", of_security))
+
+
+def _convert(properties: Mapping[str, str]) -> dict[str, str]:
+    settings = {}
+    for key, text in properties.items():
+        name = _RENAMED.get(key, key)
+        if name in _RANGES:
+            least, most = _RANGES[name]
+            settings[name] = str(min(max(_number(properties, key), least), most))
+        else:
+            settings[name] = text.lower() if name in _IN_ANY_CASE else text
+    return settings
+
+
+def _number(properties: Mapping[str, str], key: str) -> int:
+    try:
+        return int(properties[key])
+    except ValueError:
+        raise StartError(f"{key} must be an integer, got {properties[key]!r}") from None
+
+
+def security_settings(security: LinkSecurity) -> dict[str, str]:
+    """How to connect, in librdkafka's names.
+
+    Raises:
+        StartError: A certificate cannot be read.
+    """
+    tls = security.tls
+    login = security.login
+    settings = {"security.protocol": security.protocol}
+    if tls is not None:
+        from klamm.security.tls import load
+
+        material = load(tls)
+        settings |= {
+            "ssl.ca.pem": material.authorities.decode(),
+            "ssl.certificate.pem": material.certificates.decode(),
+            "ssl.key.pem": material.key.decode(),
+            "ssl.endpoint.identification.algorithm": "https" if tls.checks_hosts else "none",
+        }
+    if login is not None:
+        settings |= {
+            "sasl.mechanism": login.mechanism,
+            "sasl.username": login.user,
+            "sasl.password": login.password,
+        }
+    return {key: text for key, text in settings.items() if text}
+
+
+def headers_of(message: "Message") -> list[tuple[str, bytes | None]] | None:
+    """Return a consumed record's headers, or None if one of their names is not UTF-8.
+
+    confluent-kafka offers no way to read any of the headers in that case.
+    """
+    try:
+        # The message class declares wider types, because producers may pass text and dictionaries.
+        return cast("list[tuple[str, bytes | None]]", message.headers() or [])
+    except (UnicodeDecodeError, SystemError):  # Its C code turns the former into the latter.
+        return None

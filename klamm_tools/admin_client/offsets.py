@@ -1,0 +1,143 @@
+"""Finds offsets in the logs of partitions, and deletes records before an offset.
+
+All functions raise the errors of `KafkaClient.ask_leaders`.
+"""
+
+from collections.abc import Collection, Iterable, Mapping
+from enum import IntEnum
+
+from klamm.common.errors import ApiError
+from klamm.protocol.messages.delete_records import (
+    DeleteRecordsPartition,
+    DeleteRecordsRequest,
+    DeleteRecordsTopic,
+)
+from klamm.protocol.messages.list_offsets import (
+    ListOffsetsPartition,
+    ListOffsetsRequest,
+    ListOffsetsTopic,
+)
+from klamm_tools.admin_client.kafka_client import KafkaClient, Place, Topics, by_place, error_of
+
+TIMEOUT_MS = 30_000
+"""How long a leader may wait for its followers."""
+
+CLIENT_REPLICA_ID = -1
+
+
+class Timestamp(IntEnum):
+    """The special timestamps that `find` accepts."""
+
+    LATEST = -1
+    EARLIEST = -2
+    MAX_TIMESTAMP = -3
+    EARLIEST_LOCAL = -4
+    LATEST_TIERED = -5
+    EARLIEST_PENDING_UPLOAD = -6
+
+
+async def find_with_errors(
+    client: KafkaClient, partitions: Iterable[Place], timestamp: int, *, waits: bool = True
+) -> dict[Place, int | ApiError]:
+    """Find the offset of each partition's first record at or after a timestamp.
+
+    Args:
+        client: The cluster.
+        partitions: The partitions, which may belong to any topics.
+        timestamp: Milliseconds since the Unix epoch, or a `Timestamp`.
+        waits: Whether to wait for leaders. Otherwise leaderless partitions are omitted too.
+
+    Returns:
+        For each partition its offset, or why it has none. Partitions without such a record are
+        omitted.
+    """
+
+    def request(topics: Topics) -> ListOffsetsRequest:
+        return ListOffsetsRequest(
+            replica_id=CLIENT_REPLICA_ID,
+            topics=[
+                ListOffsetsTopic(
+                    name=name,
+                    partitions=[
+                        ListOffsetsPartition(partition_index=partition, timestamp=timestamp)
+                        for partition in partitions
+                    ],
+                )
+                for name, partitions in topics.items()
+            ],
+            timeout_ms=TIMEOUT_MS,
+        )
+
+    rows = await client.ask_leaders(
+        partitions, request, lambda response: by_place(response.topics), waits=waits
+    )
+    return {
+        place: error_of(row.error_code) if row.error_code else row.offset
+        for place, row in sorted(rows.items())
+        if row.error_code or row.offset >= 0
+    }
+
+
+async def find(
+    client: KafkaClient, partitions: Iterable[Place], timestamp: int, *, waits: bool = True
+) -> dict[Place, int]:
+    """As `find_with_errors`.
+
+    Raises:
+        ApiError: There is an error in one of the partitions.
+    """
+    found = await find_with_errors(client, partitions, timestamp, waits=waits)
+    for offset in found.values():
+        if isinstance(offset, ApiError):
+            raise offset
+    return {place: offset for place, offset in found.items() if isinstance(offset, int)}
+
+
+async def delete_records(
+    client: KafkaClient, offsets: Mapping[Place, int]
+) -> dict[Place, int | ApiError]:
+    """Delete the records before these offsets; -1 stands for the high watermark.
+
+    Returns:
+        For each partition its new first offset, or why nothing was deleted.
+    """
+
+    def request(topics: Topics) -> DeleteRecordsRequest:
+        return DeleteRecordsRequest(
+            topics=[
+                DeleteRecordsTopic(
+                    name=name,
+                    partitions=[
+                        DeleteRecordsPartition(
+                            partition_index=partition, offset=offsets[name, partition]
+                        )
+                        for partition in partitions
+                    ],
+                )
+                for name, partitions in topics.items()
+            ],
+            timeout_ms=TIMEOUT_MS,
+        )
+
+    rows = await client.ask_leaders(offsets, request, lambda response: by_place(response.topics))
+    return {
+        place: error_of(row.error_code) if row.error_code else row.low_watermark
+        for place, row in sorted(rows.items())
+    }
+
+
+async def clamp(client: KafkaClient, wanted: Mapping[Place, int]) -> dict[Place, int]:
+    """Clamp these offsets to the range of each partition's log."""
+    starts = await find(client, wanted, Timestamp.EARLIEST)
+    ends = await find(client, wanted, Timestamp.LATEST)
+    return {place: min(max(offset, starts[place]), ends[place]) for place, offset in wanted.items()}
+
+
+async def at_time(
+    client: KafkaClient, partitions: Collection[Place], time_ms: int
+) -> tuple[dict[Place, int], list[Place]]:
+    """Return the offset of each partition's first record at or after a time, or else its log end
+    offset, along with the partitions that have no such record."""
+    found = await find(client, partitions, time_ms)
+    without = sorted(set(partitions) - found.keys())
+    return found | await find(client, without, Timestamp.LATEST), without

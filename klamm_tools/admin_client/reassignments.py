@@ -1,0 +1,247 @@
+"""Moves partitions to other brokers, and replicas to other log directories of their broker.
+
+All functions raise the errors of `KafkaClient.any`.
+"""
+
+from collections.abc import Iterable, Mapping, Sequence
+from typing import NamedTuple
+
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.ids import TopicPartition
+from klamm.config.throttles import Side
+from klamm.protocol.messages.alter_partition_reassignments import (
+    AlterPartitionReassignmentsRequest,
+    ReassignablePartition,
+    ReassignableTopic,
+)
+from klamm.protocol.messages.alter_replica_log_dirs import (
+    AlterReplicaLogDir,
+    AlterReplicaLogDirsRequest,
+    AlterReplicaLogDirTopic,
+)
+from klamm.protocol.messages.describe_log_dirs import (
+    DescribableLogDirTopic,
+    DescribeLogDirsRequest,
+)
+from klamm.protocol.messages.list_partition_reassignments import (
+    ListPartitionReassignmentsRequest,
+    OngoingPartitionReassignment,
+)
+from klamm_tools.admin_client import configs
+from klamm_tools.admin_client.configs import Resource, ResourceType
+from klamm_tools.admin_client.kafka_client import KafkaClient, check, error_of
+
+Assignment = Mapping[TopicPartition, Sequence[int]]
+"""The brokers of each partition, the preferred leader first."""
+
+TIMEOUT_MS = 60_000
+"""How long a broker may take for a change."""
+
+BROKER_RATES = tuple(side.rate_key for side in Side)
+LOG_DIR_RATE = "replica.alter.log.dirs.io.max.bytes.per.second"
+TOPIC_REPLICAS = tuple(side.replicas_key for side in Side)
+
+
+class Replica(NamedTuple):
+    topic: str
+    partition: int
+    broker: int
+
+    def __str__(self) -> str:
+        return "-".join(map(str, self))
+
+
+class LogDirs(NamedTuple):
+    current: str | None = None
+    future: str | None = None
+    """The directory to which the replica is being moved."""
+    size_bytes: int = 0
+    """The size of the replica in its current directory."""
+
+
+async def ongoing(client: KafkaClient) -> dict[TopicPartition, OngoingPartitionReassignment]:
+    """The partitions that are moving to other brokers."""
+    request = ListPartitionReassignmentsRequest()
+    answer = await client.any(request)
+    check(answer)
+    return {
+        TopicPartition(topic.name, partition.partition_index): partition
+        for topic in answer.topics
+        for partition in topic.partitions
+    }
+
+
+async def alter(
+    client: KafkaClient,
+    wanted: Mapping[TopicPartition, Sequence[int] | None],
+    *,
+    allow_replication_factor_change: bool = True,
+) -> dict[TopicPartition, ApiError]:
+    """Start moving partitions to these brokers, or cancel a move (None). Returns the rejections."""
+    topics: dict[str, list[ReassignablePartition]] = {}
+    for (topic, index), replicas in wanted.items():
+        brokers = None if replicas is None else list(replicas)
+        row = ReassignablePartition(partition_index=index, replicas=brokers)
+        topics.setdefault(topic, []).append(row)
+    request = AlterPartitionReassignmentsRequest(
+        timeout_ms=TIMEOUT_MS,
+        allow_replication_factor_change=allow_replication_factor_change,
+        topics=[ReassignableTopic(name=name, partitions=rows) for name, rows in topics.items()],
+    )
+    answer = await client.any(request)
+    check(answer)
+    return {
+        TopicPartition(topic.name, row.partition_index): error_of(row.error_code, row.error_message)
+        for topic in answer.responses
+        for row in topic.partitions
+        if row.error_code
+    }
+
+
+def propose(
+    current: Assignment, brokers: Iterable[int], racks: Mapping[int, str | None], start: int
+) -> dict[TopicPartition, list[int]]:
+    """Spread partitions evenly over brokers, and the replicas of each over their racks.
+
+    Args:
+        current: The partitions, each of which keeps its replication factor.
+        brokers: The brokers that may hold replicas.
+        racks: Each broker's rack.
+        start: Where to start in the list of brokers. Vary it, so that the first broker does not get
+            a replica of every small topic.
+
+    Raises:
+        ApiError: There are too few brokers.
+    """
+    by_rack: dict[str | None, list[int]] = {}
+    for broker in sorted(brokers):
+        by_rack.setdefault(racks.get(broker), []).append(broker)
+    longest = max(map(len, by_rack.values()), default=0)
+    ring = [rack[i] for i in range(longest) for rack in by_rack.values() if i < len(rack)]
+    proposed = {}
+    for number, (partition, replicas) in enumerate(sorted(current.items()), start=start):
+        if len(replicas) > len(ring):
+            raise ApiError(
+                ErrorCode.INVALID_REPLICATION_FACTOR,
+                f"The target replication factor of {len(replicas)} cannot be reached because only "
+                f"{len(ring)} broker(s) are registered.",
+            )
+        first = number % len(ring)
+        candidates = [*ring[first:], *ring[:first]]
+        chosen = candidates[:1]
+        while len(chosen) < len(replicas):
+            used = [racks.get(broker) for broker in chosen]
+            free = [broker for broker in candidates if broker not in chosen]
+            chosen.append(min(free, key=lambda broker: used.count(racks.get(broker))))
+        proposed[partition] = chosen
+    return proposed
+
+
+async def log_dirs(client: KafkaClient, replicas: Iterable[Replica]) -> dict[Replica, LogDirs]:
+    """The log directories of those replicas that their brokers know."""
+    wanted = list(replicas)
+    addresses = await client.brokers()
+    found: dict[Replica, LogDirs] = {}
+    for broker in sorted({replica.broker for replica in wanted} & set(addresses)):
+        topics: dict[str, list[int]] = {}
+        for replica in wanted:
+            if replica.broker == broker:
+                topics.setdefault(replica.topic, []).append(replica.partition)
+        request = DescribeLogDirsRequest(
+            topics=[
+                DescribableLogDirTopic(topic=name, partitions=partitions)
+                for name, partitions in topics.items()
+            ]
+        )
+        answer = await client.ask(addresses[broker], request)
+        check(answer)
+        for result in answer.results:
+            for topic in result.topics:
+                for row in topic.partitions:
+                    replica = Replica(topic.name, row.partition_index, broker)
+                    dirs = found.get(replica, LogDirs())
+                    found[replica] = (
+                        dirs._replace(future=result.log_dir)
+                        if row.is_future_key
+                        else dirs._replace(current=result.log_dir, size_bytes=row.partition_size)
+                    )
+    return {replica: found[replica] for replica in wanted if replica in found}
+
+
+async def move_log_dirs(
+    client: KafkaClient, wanted: Mapping[Replica, str]
+) -> dict[Replica, ApiError]:
+    """Start moving replicas to other directories on their brokers. Returns the rejections. A
+    replica that does not exist yet gets REPLICA_NOT_AVAILABLE."""
+    addresses = await client.brokers()
+    refused: dict[Replica, ApiError] = {}
+    for replica, path in wanted.items():
+        topic = AlterReplicaLogDirTopic(name=replica.topic, partitions=[replica.partition])
+        request = AlterReplicaLogDirsRequest(dirs=[AlterReplicaLogDir(path=path, topics=[topic])])
+        if replica.broker not in addresses:
+            refused[replica] = error_of(ErrorCode.BROKER_NOT_AVAILABLE)
+            continue
+        answer = await client.ask(addresses[replica.broker], request)
+        code = answer.results[0].partitions[0].error_code
+        if code:
+            refused[replica] = error_of(code)
+    return refused
+
+
+class Move(NamedTuple):
+    sources: frozenset[int]
+    """The brokers with a complete replica."""
+    destinations: frozenset[int]
+    """The brokers that are getting a replica."""
+
+
+async def ongoing_copies(client: KafkaClient) -> dict[TopicPartition, Move]:
+    """The sources and destinations of the partitions that are moving."""
+    return {
+        partition: Move(
+            frozenset(row.replicas) - set(row.adding_replicas), frozenset(row.adding_replicas)
+        )
+        for partition, row in (await ongoing(client)).items()
+    }
+
+
+async def limit_moves(
+    client: KafkaClient, moves: Mapping[TopicPartition, Move], bytes_per_s: int
+) -> None:
+    """Limit the rate at which brokers copy these partitions."""
+    throttled: dict[str, tuple[list[str], list[str]]] = {}
+    for (topic, partition), move in sorted(moves.items()):
+        leaders, followers = throttled.setdefault(topic, ([], []))
+        leaders += [f"{partition}:{broker}" for broker in sorted(move.sources)]
+        followers += [f"{partition}:{broker}" for broker in sorted(move.destinations)]
+    for topic, lists in throttled.items():
+        values = dict(zip(TOPIC_REPLICAS, (",".join(replicas) for replicas in lists), strict=True))
+        await _set(client, Resource(ResourceType.TOPIC, topic), values)
+    for broker in sorted(
+        {broker for move in moves.values() for broker in frozenset().union(*move)}
+    ):
+        rates = dict.fromkeys(BROKER_RATES, str(bytes_per_s))
+        await _set(client, Resource(ResourceType.BROKER, str(broker)), rates)
+
+
+async def limit_log_dir_moves(
+    client: KafkaClient, brokers: Iterable[int], bytes_per_s: int
+) -> None:
+    """Limit the rate at which brokers copy replicas between their log directories."""
+    for broker in sorted(brokers):
+        resource = Resource(ResourceType.BROKER, str(broker))
+        await _set(client, resource, {LOG_DIR_RATE: str(bytes_per_s)})
+
+
+async def remove_limits(client: KafkaClient, topics: Iterable[str], brokers: Iterable[int]) -> None:
+    """Remove the limits that `limit_moves` and `limit_log_dir_moves` set."""
+    for broker in brokers:
+        resource = Resource(ResourceType.BROKER, str(broker))
+        await _set(client, resource, dict.fromkeys((*BROKER_RATES, LOG_DIR_RATE)))
+    for topic in topics:
+        await _set(client, Resource(ResourceType.TOPIC, topic), dict.fromkeys(TOPIC_REPLICAS))
+
+
+async def _set(client: KafkaClient, resource: Resource, values: Mapping[str, str | None]) -> None:
+    """Set configs, or remove them (None)."""
+    await configs.alter(client, resource, configs.changes_to(values))

@@ -1,0 +1,203 @@
+"""Reads the records of a topic from any position, without a consumer group.
+
+All functions raise the errors of `KafkaClient.ask_leaders`.
+"""
+
+from collections import deque
+from collections.abc import Iterable, Mapping
+from typing import NamedTuple
+
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.protocol.messages.fetch import (
+    AbortedTransaction,
+    FetchPartition,
+    FetchRequest,
+    FetchResponse,
+    FetchTopic,
+    PartitionData,
+)
+from klamm.storage.record_batch import iter_batches, walk_records
+from klamm.storage.records import Record
+from klamm_tools.admin_client import offsets
+from klamm_tools.admin_client.kafka_client import KafkaClient, Place, Topics, check
+from klamm_tools.admin_client.offsets import Timestamp
+
+PARTITION_BYTES_MAX = 1024 * 1024
+"""The most bytes per partition in one response. A larger batch is returned on its own."""
+
+FETCHED_BYTES_MAX = 50 * 1024 * 1024
+"""Once a read has this many bytes, it does not ask again for the partitions that were left out."""
+
+DECOMPRESSED_BYTES_MAX = 64 * 1024 * 1024
+
+LEADERS_VERSION = 10
+"""The last version of Fetch that only leaders answer. A follower may lack the last records."""
+
+Positions = dict[int, int]
+"""The next offset of each partition."""
+
+
+class StoredRecord(NamedTuple):
+    partition: int
+    record: Record
+
+
+class Fetched(NamedTuple):
+    records: deque[Record]
+    end: int
+    """The offset after the records. It may also skip records that are not meant for consumers."""
+
+
+async def positions_at(client: KafkaClient, topic: str, timestamp: int) -> Positions:
+    """Return each partition's first offset at or after a timestamp, or else its end offset.
+
+    Args:
+        client: The cluster.
+        topic: The topic's name.
+        timestamp: In milliseconds since the Unix epoch, or a `Timestamp`.
+    """
+    places = [(topic, index) for index in await _partitions(client, topic)]
+    ends = await offsets.find(client, places, Timestamp.LATEST, waits=False)
+    found = ends | await offsets.find(client, places, timestamp, waits=False)
+    return {index: offset for (_, index), offset in found.items()}
+
+
+async def last_positions(client: KafkaClient, topic: str, count: int) -> Positions:
+    """The beginning of the last `count` offsets in each partition."""
+    first = await positions_at(client, topic, Timestamp.EARLIEST)
+    ends = await positions_at(client, topic, Timestamp.LATEST)
+    return {index: max(first[index], end - count) for index, end in ends.items()}
+
+
+async def read(
+    client: KafkaClient, topic: str, positions: Mapping[int, int], limit: int
+) -> tuple[list[StoredRecord], Positions]:
+    """Read records that are stored already, the oldest first.
+
+    Args:
+        client: The cluster.
+        topic: The topic's name.
+        positions: Where to start in each partition; other partitions are not read. If that record
+            has been deleted, reading starts at the first remaining one.
+        limit: The maximum number of records to return.
+
+    Returns:
+        The records, and the positions after them.
+
+    Raises:
+        ApiError: REQUEST_TIMED_OUT: A broker could not load the records from its disk in time.
+    """
+    if not positions:
+        return [], {}
+    fetched = await _fetch(client, topic, positions)
+    next_positions = dict(positions)
+    records: list[StoredRecord] = []
+    left = {index: rows.records for index, rows in fetched.items() if rows.records}
+    while left and len(records) < limit:
+        index = min(left, key=lambda index: (left[index][0].timestamp_ms, index))
+        record = left[index].popleft()
+        records.append(StoredRecord(index, record))
+        next_positions[index] = record.offset + 1
+        if not left[index]:
+            del left[index]
+    for index, rows in fetched.items():
+        if index not in left:
+            next_positions[index] = max(next_positions[index], rows.end)
+    return records, next_positions
+
+
+async def _partitions(client: KafkaClient, topic: str) -> list[int]:
+    answer = await client.metadata([topic])
+    check(answer.topics[0])
+    return sorted(row.partition_index for row in answer.topics[0].partitions)
+
+
+async def _fetch_rows(
+    client: KafkaClient, topic: str, positions: Mapping[int, int]
+) -> dict[int, PartitionData]:
+    """Each partition's part of a fetch response. A broker leaves out records that it has yet to
+    load from its disk, so these partitions are fetched again. Raises as `read`."""
+
+    def request(topics: Topics) -> FetchRequest:
+        partitions = [
+            FetchPartition(
+                partition=index,
+                fetch_offset=positions[index],
+                partition_max_bytes=PARTITION_BYTES_MAX,
+            )
+            for index in topics[topic]
+        ]
+        return FetchRequest(topics=[FetchTopic(topic=topic, partitions=partitions)])
+
+    def rows_of(response: FetchResponse) -> dict[Place, PartitionData]:
+        check(response)
+        return {
+            (fetched.topic, row.partition_index): row
+            for fetched in response.responses
+            for row in fetched.partitions
+        }
+
+    rows: dict[int, PartitionData] = {}
+    size_bytes = 0
+    places = [(topic, index) for index in positions]
+    while places and size_bytes < FETCHED_BYTES_MAX:
+        responses = await client.ask_leaders(
+            places, request, rows_of, waits=False, version_max=LEADERS_VERSION
+        )
+        left_out = []
+        for (_, index), row in responses.items():
+            rows[index] = row
+            size_bytes += len(row.records or b"")
+            if not (row.error_code or row.records) and positions[index] < row.high_watermark:
+                left_out.append((topic, index))
+        if len(left_out) == len(places):
+            raise ApiError(
+                ErrorCode.REQUEST_TIMED_OUT,
+                f"the leader of {topic}-{places[0][1]} did not load the records from disk in time. "
+                "Try again",
+            )
+        places = left_out
+    return rows
+
+
+async def _fetch(
+    client: KafkaClient, topic: str, positions: Mapping[int, int]
+) -> dict[int, Fetched]:
+    fetched: dict[int, Fetched] = {}
+    lost: list[int] = []
+    for index, row in (await _fetch_rows(client, topic, positions)).items():
+        if row.error_code == ErrorCode.OFFSET_OUT_OF_RANGE:
+            lost.append(index)
+            continue
+        check(row)
+        fetched[index] = decode_batches(row.received_records, positions[index])
+    if lost:
+        first = await positions_at(client, topic, Timestamp.EARLIEST)
+        again = {index: first[index] for index in lost if first[index] > positions[index]}
+        if again:  # Otherwise they are past the end, and there is nothing to read yet.
+            fetched |= await _fetch(client, topic, again)
+    return fetched
+
+
+def decode_batches(
+    data: bytes | memoryview, start: int, aborted: Iterable[AbortedTransaction] | None = None
+) -> Fetched:
+    """The records of a fetch response from the offset `start` on, without those of the `aborted`
+    transactions. The first batch may begin before it."""
+    records = deque[Record]()
+    end = start
+    coming = deque(sorted((row.first_offset, row.producer_id) for row in aborted or ()))
+    aborting: set[int] = set()
+    for header, batch in iter_batches(data):
+        end = header.next_offset
+        while coming and coming[0][0] < end:
+            aborting.add(coming.popleft()[1])
+        if header.is_control:
+            aborting.discard(header.producer_id)
+        elif not (header.is_transactional and header.producer_id in aborting):
+            records += (
+                record
+                for record in walk_records(batch, DECOMPRESSED_BYTES_MAX)
+                if record.offset >= start
+            )
+    return Fetched(records, end)

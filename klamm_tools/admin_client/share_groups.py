@@ -1,0 +1,152 @@
+"""Lists, describes and changes share groups, also known as queues (KIP-932).
+
+Every function can raise the same errors as `KafkaClient.any`, and raises ApiError if the broker
+rejects the request. If the group's coordinator is still loading, the function waits for it. To
+delete a share group, use `groups.delete`.
+"""
+
+from collections.abc import Iterable, Mapping
+from typing import NamedTuple
+
+from klamm.common.errors import ApiError
+from klamm.protocol.messages import share_group_describe
+from klamm.protocol.messages.alter_share_group_offsets import (
+    AlterShareGroupOffsetsRequest,
+    AlterShareGroupOffsetsRequestPartition,
+    AlterShareGroupOffsetsRequestTopic,
+)
+from klamm.protocol.messages.delete_share_group_offsets import (
+    DeleteShareGroupOffsetsRequest,
+    DeleteShareGroupOffsetsRequestTopic,
+)
+from klamm.protocol.messages.describe_share_group_offsets import (
+    DescribeShareGroupOffsetsRequest,
+    DescribeShareGroupOffsetsRequestGroup,
+)
+from klamm.protocol.messages.list_groups import ListedGroup
+from klamm.protocol.messages.share_group_describe import ShareGroupDescribeRequest
+from klamm_tools.admin_client import groups
+from klamm_tools.admin_client.groups import Group, Member
+from klamm_tools.admin_client.kafka_client import (
+    CoordinatorType,
+    KafkaClient,
+    Place,
+    by_topic,
+    check,
+    error_of,
+)
+
+TYPE = "share"
+"""The type of these groups, and their protocol type."""
+
+
+class Start(NamedTuple):
+    """A share group's position in a partition. All earlier records are finished."""
+
+    offset: int
+    leader_epoch: int
+    lag: int | None
+    """The number of records that are not done. None: the broker does not say."""
+
+
+async def list_groups(client: KafkaClient, states: Iterable[str] = ()) -> list[ListedGroup]:
+    """All share groups by name, or only those in these states."""
+    return await groups.list_groups(client, states, [TYPE], protocols=[TYPE])
+
+
+async def describe(client: KafkaClient, name: str) -> Group:
+    """The state and the members of a group.
+
+    Raises:
+        ApiError: The group does not exist (GROUP_ID_NOT_FOUND).
+    """
+    request = ShareGroupDescribeRequest(group_ids=[name])
+    row = await client.coordinate(
+        CoordinatorType.GROUP, name, request, lambda response: response.groups[0]
+    )
+    return Group(
+        name,
+        row.group_state,
+        await client.coordinator(CoordinatorType.GROUP, name),
+        row.assignor_name,
+        [_member(member) for member in row.members],
+        row.group_epoch,
+        row.assignment_epoch,
+    )
+
+
+def _member(row: share_group_describe.Member) -> Member:
+    places = [
+        (topic.topic_name, partition)
+        for topic in row.assignment.topic_partitions
+        for partition in topic.partitions
+    ]
+    return Member(
+        row.member_id, None, row.client_id, row.client_host, places, places, row.member_epoch
+    )
+
+
+async def offsets(client: KafkaClient, name: str) -> dict[Place, Start | None]:
+    """The start offset in each partition of the group; None if no record was fetched there yet."""
+    request = DescribeShareGroupOffsetsRequest(
+        groups=[DescribeShareGroupOffsetsRequestGroup(group_id=name, topics=None)]
+    )
+    row = await client.coordinate(
+        CoordinatorType.GROUP, name, request, lambda response: response.groups[0]
+    )
+    found: dict[Place, Start | None] = {}
+    for topic in row.topics:
+        for partition in topic.partitions:
+            check(partition)
+            lag = None if partition.lag < 0 else partition.lag
+            start = Start(partition.start_offset, partition.leader_epoch, lag)
+            place = topic.topic_name, partition.partition_index
+            found[place] = None if partition.start_offset < 0 else start
+    return dict(sorted(found.items()))
+
+
+async def reset(client: KafkaClient, name: str, to: Mapping[Place, int]) -> None:
+    """Make the group start at these offsets. It must have no members, and is created if it does not
+    exist.
+
+    Raises:
+        ApiError: Also if one of the partitions has an error.
+    """
+    topics = [
+        AlterShareGroupOffsetsRequestTopic(
+            topic_name=topic,
+            partitions=[
+                AlterShareGroupOffsetsRequestPartition(
+                    partition_index=partition, start_offset=to[topic, partition]
+                )
+                for partition in partitions
+            ],
+        )
+        for topic, partitions in by_topic(to).items()
+    ]
+    if topics:
+        request = AlterShareGroupOffsetsRequest(group_id=name, topics=topics)
+        answer = await client.coordinate(
+            CoordinatorType.GROUP, name, request, lambda response: response
+        )
+        for topic in answer.responses:
+            for partition in topic.partitions:
+                check(partition)
+
+
+async def delete_offsets(
+    client: KafkaClient, name: str, topics: Iterable[str]
+) -> dict[str, ApiError | None]:
+    """Delete the group's offsets for these topics, and return each topic's error, if any. The group
+    must have no members."""
+    request = DeleteShareGroupOffsetsRequest(
+        group_id=name,
+        topics=[DeleteShareGroupOffsetsRequestTopic(topic_name=topic) for topic in topics],
+    )
+    answer = await client.coordinate(
+        CoordinatorType.GROUP, name, request, lambda response: response
+    )
+    return {
+        row.topic_name: error_of(row.error_code, row.error_message) if row.error_code else None
+        for row in answer.responses
+    }

@@ -1,0 +1,235 @@
+"""Lists, describes and aborts transactions.
+
+Every function can raise the same errors as `KafkaClient.any`, and raises ApiError if the broker
+rejects the request.
+"""
+
+from collections.abc import Collection, Iterable
+from typing import NamedTuple
+
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.protocol.messages.describe_producers import (
+    DescribeProducersRequest,
+    ProducerState,
+    TopicRequest,
+)
+from klamm.protocol.messages.describe_transactions import (
+    DescribeTransactionsRequest,
+    TransactionState,
+)
+from klamm.protocol.messages.init_producer_id import InitProducerIdRequest
+from klamm.protocol.messages.list_transactions import ListTransactionsRequest
+from klamm.protocol.messages.write_txn_markers import (
+    WritableTxnMarker,
+    WritableTxnMarkerTopic,
+    WriteTxnMarkersRequest,
+)
+from klamm_tools.admin_client.kafka_client import (
+    Address,
+    CoordinatorType,
+    KafkaClient,
+    Place,
+    Topics,
+    by_place,
+    by_topic,
+    check,
+    error_of,
+)
+
+TERMINATION_TIMEOUT_MS = 60_000
+"""The transaction timeout of a transactional id that `terminate` creates."""
+
+
+class Listed(NamedTuple):
+    transactional_id: str
+    coordinator: int
+    producer_id: int
+    state: str
+
+
+class Hanging(NamedTuple):
+    """An open transaction that no coordinator knows about."""
+
+    place: Place
+    producer: ProducerState
+
+
+async def list_transactions(
+    client: KafkaClient,
+    *,
+    producer_ids: Iterable[int] = (),
+    duration_ms: int = -1,
+    pattern: str | None = None,
+) -> list[Listed]:
+    """The transactional ids of all coordinators, each with its current or last transaction.
+
+    Args:
+        client: The cluster.
+        producer_ids: Only these. Empty: all.
+        duration_ms: Only transactions that have been open for longer. Negative: all.
+        pattern: Only transactional ids that match this regular expression.
+    """
+    request = ListTransactionsRequest(
+        state_filters=[],
+        producer_id_filters=list(producer_ids),
+        duration_filter=duration_ms,
+        transactional_id_pattern=pattern,
+    )
+    found = []
+    answers = await client.ask_all(lambda _: request)
+    for broker_id, answer in answers.items():
+        if answer.error_code:
+            raise error_of(
+                answer.error_code,
+                f"ListTransactions request sent to broker {broker_id} failed with an unexpected "
+                "exception",
+            )
+        found += [
+            Listed(row.transactional_id, broker_id, row.producer_id, row.transaction_state)
+            for row in answer.transaction_states
+        ]
+    return sorted(found)
+
+
+async def describe(client: KafkaClient, transactional_id: str) -> TransactionState:
+    """The current or last transaction.
+
+    Raises:
+        ApiError: TRANSACTIONAL_ID_NOT_FOUND.
+    """
+    try:
+        state = await client.coordinate(
+            CoordinatorType.TRANSACTION,
+            transactional_id,
+            DescribeTransactionsRequest(transactional_ids=[transactional_id]),
+            lambda response: response.transaction_states[0],
+        )
+    except ApiError as error:
+        if error.code is ErrorCode.TRANSACTIONAL_ID_NOT_FOUND:
+            raise error_of(
+                error.code,
+                f"DescribeTransactions request for transactionalId `{transactional_id}` failed "
+                "because the ID could not be found",
+            ) from None
+        raise
+    return state
+
+
+async def terminate(client: KafkaClient, transactional_id: str) -> None:
+    """Abort the transaction if one is open, and fence the producer."""
+    request = InitProducerIdRequest(
+        transactional_id=transactional_id, transaction_timeout_ms=TERMINATION_TIMEOUT_MS
+    )
+    kind = CoordinatorType.TRANSACTION
+    await client.coordinate(kind, transactional_id, request, lambda response: response)
+
+
+async def producers(
+    client: KafkaClient, partitions: Collection[Place], broker: Address | None = None
+) -> dict[Place, list[ProducerState]]:
+    """Return the producers that each partition remembers.
+
+    Args:
+        client: The cluster.
+        partitions: The partitions to check, which may belong to any topics.
+        broker: The replica to ask; by default, the leader.
+    """
+
+    def request(topics: Topics) -> DescribeProducersRequest:
+        return DescribeProducersRequest(
+            topics=[
+                TopicRequest(name=name, partition_indexes=indexes)
+                for name, indexes in topics.items()
+            ]
+        )
+
+    if broker is None:
+        rows = await client.ask_leaders(
+            partitions, request, lambda response: by_place(response.topics)
+        )
+    else:
+        topics = by_topic(partitions)
+        answer = await client.ask(broker, request(topics))
+        rows = by_place(answer.topics)
+    for row in rows.values():
+        check(row)
+    return {place: row.active_producers for place, row in rows.items()}
+
+
+async def producer_at(client: KafkaClient, place: Place, start_offset: int) -> ProducerState:
+    """The producer whose transaction begins at this offset.
+
+    Raises:
+        ApiError: There is none.
+    """
+    for producer in (await producers(client, [place]))[place]:
+        if producer.current_txn_start_offset == start_offset >= 0:
+            return producer
+    raise ApiError(
+        ErrorCode.INVALID_TXN_STATE,
+        f"Could not find any open transactions starting at offset {start_offset} on partition "
+        f"{place[0]}-{place[1]}",
+    )
+
+
+async def abort_at(client: KafkaClient, place: Place, producer: ProducerState) -> None:
+    """Abort a producer's transaction in this partition only, because its coordinator does not know
+    it."""
+
+    def request(topics: Topics) -> WriteTxnMarkersRequest:
+        marker = WritableTxnMarker(
+            producer_id=producer.producer_id,
+            producer_epoch=producer.producer_epoch,
+            coordinator_epoch=max(0, producer.coordinator_epoch),
+            topics=[
+                WritableTxnMarkerTopic(name=name, partition_indexes=indexes)
+                for name, indexes in topics.items()
+            ],
+        )
+        return WriteTxnMarkersRequest(markers=[marker])
+
+    rows = await client.ask_leaders(
+        [place], request, lambda response: by_place(response.markers[0].topics)
+    )
+    check(rows[place])
+
+
+async def hanging(
+    client: KafkaClient,
+    partitions: Collection[Place],
+    before_ms: int,
+    broker: Address | None = None,
+) -> list[Hanging]:
+    """Find the open transactions that have written nothing since `before_ms`, and that no
+    coordinator will end.
+
+    Args:
+        client: The cluster.
+        partitions: The partitions to check, which may belong to any topics.
+        before_ms: In milliseconds since the Unix epoch.
+        broker: The replica to ask; by default, the leader.
+    """
+    old = [
+        Hanging(place, producer)
+        for place, found in (await producers(client, partitions, broker)).items()
+        for producer in found
+        if producer.current_txn_start_offset >= 0 and producer.last_timestamp < before_ms
+    ]
+    if not old:
+        return []
+    # A coordinator knows an open transaction's partitions, and after it ends, those that have no
+    # marker yet.
+    known = set()
+    producer_ids = {transaction.producer.producer_id for transaction in old}
+    for listed in await list_transactions(client, producer_ids=producer_ids):
+        state = await describe(client, listed.transactional_id)
+        known |= {
+            (listed.producer_id, topic.topic, partition)
+            for topic in state.topics
+            for partition in topic.partitions
+        }
+    return [
+        transaction
+        for transaction in old
+        if (transaction.producer.producer_id, *transaction.place) not in known
+    ]

@@ -1,0 +1,194 @@
+"""`klamm metadata backup`: writes the cluster's metadata to a file.
+
+    controller ──chunks──▶ .FILE.PID.part ──fsync, verify──▶ rename ─▶ FILE
+
+If anything fails, FILE does not change.
+"""
+
+import os
+import sys
+from collections.abc import Callable
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Any
+
+import typer
+
+from klamm.common.data_format import FORMAT, FormatError
+from klamm.common.errors import CommandError
+from klamm.storage.files import Files, SystemFiles
+from klamm_tools.admin_client.controllers import ControllerApi
+from klamm_tools.cli import output
+from klamm_tools.cli.connection import Connection, pass_connection
+from klamm_tools.cli.options import Output, OutputOption
+
+if TYPE_CHECKING:
+    from klamm.metadata.backup import Backup
+
+BACKUP_S_MAX = 3_600.0
+"""The timeout for the whole backup. `--timeout` limits the pause between chunks."""
+
+Progress = Callable[[int, int], None]
+"""Called with the number of records and bytes so far."""
+
+
+@pass_connection
+def backup(
+    connection: Connection,
+    path: Annotated[Path, typer.Argument(metavar="FILE", help="The backup file to write.")],
+    force: Annotated[
+        bool, typer.Option("--force", help="Overwrite the file if it exists.")
+    ] = False,
+    format_: OutputOption = Output.TABLE,
+) -> None:
+    """Write all committed metadata to a file: topics, configs, brokers, ACLs, and so on.
+
+    The cluster remains available. The file is verified before it is moved into place.
+    `klamm metadata restore` creates a new cluster from it. A backup does not contain the topics'
+    records, which remain on the brokers.
+
+    \b
+    klamm metadata backup monday.backup
+    klamm metadata backup --force /backups/klamm --controller localhost:9093 -o json
+    klamm metadata dump --log-dir monday.backup
+    """
+    files = SystemFiles()
+    path = path.absolute()
+    _check(path, force=force)
+    part = path.with_name(f".{path.name}.{os.getpid()}.part")
+
+    async def question(controllers: ControllerApi) -> None:
+        await receive(controllers, part, connection.timeout_ms, _progress())
+
+    try:
+        connection.ask(question, at_most_s=BACKUP_S_MAX)
+        _check(path, force=force)
+        taken = keep(files, part, path)
+    finally:
+        part.unlink(missing_ok=True)
+    _print_summary(path, taken, format_)
+
+
+async def receive(
+    controllers: ControllerApi, part: Path, timeout_ms: int, progress: Progress
+) -> None:
+    """Write the bytes of a backup to `part`, without verifying or syncing them.
+
+    Raises:
+        UnreachableError: No controller sends a backup.
+        CommandError: A controller has sent the wrong chunk.
+        OSError: The file cannot be written.
+    """
+    import aiofiles
+
+    size_bytes = 0
+    async with aiofiles.open(part, "wb") as file:
+        async for answer in controllers.backup(timeout_ms=timeout_ms):
+            if answer.position == 0:  # Another controller starts the backup again.
+                await file.seek(0)
+                await file.truncate()
+                size_bytes = 0
+            if answer.position != size_bytes:
+                raise CommandError(
+                    f"A controller sent data at byte {answer.position}, expected byte {size_bytes}."
+                )
+            await file.write(answer.chunk)
+            size_bytes += len(answer.chunk)
+            progress(answer.record_count, size_bytes)
+
+
+def keep(files: Files, part: Path, path: Path) -> "Backup":
+    """Sync and verify `part`, and rename it to `path`.
+
+    Raises:
+        CommandError: The backup is damaged.
+        OSError: The disk failed. In both cases, `path` has not changed.
+    """
+    file = files.open(part)
+    try:
+        file.sync()
+    finally:
+        file.close()
+    taken = _read(files, part)
+    files.rename(part, path)
+    files.sync_directory(path.parent)
+    return taken
+
+
+def _check(path: Path, *, force: bool) -> None:
+    if path.is_dir():
+        raise CommandError(f"{path} is a directory, not a file.")
+    if path.exists() and not force:
+        raise CommandError(
+            f"{path} already exists. Choose another name, or pass --force to overwrite it."
+        )
+    if not path.parent.is_dir():
+        raise CommandError(f"The directory {path.parent} does not exist.")
+
+
+def _read(files: Files, part: Path) -> "Backup":
+    """Read the backup from disk.
+
+    Raises:
+        CommandError: The backup is damaged, or has another data format.
+    """
+    from klamm.metadata.backup import read
+    from klamm.storage.snapshot import CorruptSnapshotError
+
+    try:
+        taken = read(files, part)
+        if taken.origin is None:
+            raise CorruptSnapshotError("it has no cluster id")
+    except CorruptSnapshotError as error:
+        raise CommandError(
+            f"The downloaded backup was damaged and has been deleted: {error}."
+        ) from error
+    except FormatError as error:
+        raise CommandError(
+            f"The cluster has data format {error.found}, and this version reads only format "
+            f"{FORMAT}, so no backup was written. Use the version of Klamm that the cluster runs."
+        ) from error
+    return taken
+
+
+def _progress() -> Progress:
+    """Shows the progress in a terminal, in one line."""
+    if not sys.stderr.isatty():
+        return lambda *_: None
+
+    def show(record_count: int, size_bytes: int) -> None:
+        typer.echo(f"\r{record_count:,} records, {size_bytes:,} bytes ", err=True, nl=False)
+
+    return show
+
+
+def _print_summary(path: Path, taken: "Backup", format_: Output) -> None:
+    summary = _json(path, taken)
+    if format_ is Output.JSON:
+        output.write_json(summary)
+        return
+    if sys.stderr.isatty():
+        typer.echo("", err=True)
+    typer.echo(
+        f"{path}: the metadata of cluster {summary['cluster_id']} up to offset {summary['offset']} "
+        f"of epoch {summary['epoch']}; {summary['topic_count']} topics, "
+        f"{summary['partition_count']} partitions, {summary['broker_count']} brokers; "
+        f"{summary['size_bytes']:,} bytes."
+    )
+
+
+def _json(path: Path, taken: "Backup") -> dict[str, Any]:
+    assert taken.origin is not None, "looked at when it was read"
+    topics = taken.image.topics.by_id
+    return {
+        "file": str(path),
+        "size_bytes": len(taken.data),
+        "record_count": taken.record_count,
+        "cluster_id": taken.origin.cluster_id,
+        "offset": taken.end.offset,
+        "epoch": taken.end.epoch,
+        "taken_timestamp_ms": taken.origin.taken_ms,
+        "taken_by": taken.origin.taken_by,
+        "topic_count": len(topics),
+        "partition_count": sum(len(topic.partitions) for topic in topics.values()),
+        "broker_count": len(taken.image.brokers),
+    }

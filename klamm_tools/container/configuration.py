@@ -1,0 +1,118 @@
+"""Holds a container's settings during translation, and defines the interface to the container."""
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from pathlib import PurePosixPath
+from typing import Protocol
+
+from klamm.common.errors import StartError
+from klamm.config.sources import Given
+
+OWN_VOLUME = "/var/lib/klamm"
+"""The volume of the image."""
+
+DEFAULT = "the image's default"
+"""The origin of settings that the user did not set."""
+
+
+class Machine(Protocol):
+    """The container, as far as a plan depends on it."""
+
+    @property
+    def hostname(self) -> str: ...
+
+    def read(self, path: str) -> str | None:
+        """The text of a file; None if there is none.
+
+        Raises:
+            StartError: It cannot be read.
+        """
+
+    def exists(self, path: str) -> bool: ...
+
+    def is_mounted(self, path: str) -> bool:
+        """Whether a volume is mounted exactly there."""
+
+    def can_write(self, directory: str) -> bool:
+        """Whether files can be created in the directory, after it has been created if necessary."""
+
+    def is_own(self, host: str) -> bool:
+        """Whether this name leads other containers to this one."""
+
+    def output(self, command: str) -> str | None:
+        """What a shell command prints; None if it fails."""
+
+
+class Configuration:
+    """Settings in the order of their precedence, which can be looked up and replaced."""
+
+    def __init__(self, given: Iterable[Given]) -> None:
+        self.given = list(given)
+
+    def get(self, *keys: str) -> Given | None:
+        """The last setting of any of these keys; None if there is none, or if it is empty."""
+        last = next((given for given in reversed(self.given) if given.key in keys), None)
+        return last if last is not None and last.text else None
+
+    def text(self, *keys: str) -> str:
+        """The value of `get`, or an empty one."""
+        given = self.get(*keys)
+        return "" if given is None else given.text
+
+    def members(self, key: str) -> list[str]:
+        """The members of a comma-separated list."""
+        return [member.strip() for member in self.text(key).split(",") if member.strip()]
+
+    def set(self, key: str, text: str, origin: str = DEFAULT) -> None:
+        self.take(key)
+        self.given.append(Given(key, text, origin))
+
+    def set_default(self, key: str, text: str, origin: str = DEFAULT) -> None:
+        if self.get(key) is None:
+            self.set(key, text, origin)
+
+    def take(self, *keys: str) -> Given | None:
+        """As `get`, and remove the keys."""
+        last = self.get(*keys)
+        self.remove(lambda key: key in keys)
+        return last
+
+    def remove(self, is_meant: Callable[[str], bool]) -> None:
+        self.given = [given for given in self.given if not is_meant(given.key)]
+
+
+def refuse(given: Given, sentence: str) -> StartError:
+    """Build the error for a setting that is not secret. `sentence` says what to write instead."""
+    return StartError(f"{given.key}={given.text} ({given.origin}): {sentence}.")
+
+
+def choose_directory(
+    volumes: Mapping[str, Sequence[str]], has_data: Callable[[str], bool], machine: Machine
+) -> str:
+    """Choose the directory that already has data, or else the one on a volume, or else OWN_VOLUME.
+
+    Args:
+        volumes: The mount points for each other image's data directory.
+        has_data: Whether a directory has Klamm's data.
+        machine: The container.
+    """
+    used = [directory for directory in (OWN_VOLUME, *volumes) if has_data(directory)]
+    mounted = [directory for directory, at in volumes.items() if any(map(machine.is_mounted, at))]
+    return (*used, *mounted, OWN_VOLUME)[0]
+
+
+def with_parents(directory: str, count: int) -> tuple[str, ...]:
+    """The directory, and that many of its parents."""
+    return (directory, *map(str, PurePosixPath(directory).parents[:count]))
+
+
+def check_writable(directory: str, machine: Machine) -> None:
+    """Check the permissions of the data directory.
+
+    Raises:
+        StartError: The container's user cannot write to the data directory.
+    """
+    if not machine.can_write(directory):
+        raise StartError(
+            f"The data directory {directory} cannot be written by this container's user: add "
+            "`user: root` to the service, or make uid 1000 the owner of its volume."
+        )

@@ -1,0 +1,252 @@
+"""Runs a plan's nodes as child processes until SIGTERM.
+
+This process cannot simply exec a node, because it is PID 1 in the container. Linux ignores SIGTERM
+for PID 1 unless a handler is installed, and a node takes about a second to install its handler.
+"""
+
+import asyncio
+import json
+import re
+import secrets
+import subprocess
+import sys
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import AsyncExitStack, ExitStack, contextmanager, suppress
+from functools import partial
+from pathlib import Path
+
+from klamm.common.errors import CommitUnknownError, KlammError, StartError
+from klamm.config.broker import BrokerConfig
+from klamm.config.controller import controller_listeners
+from klamm.config.listeners import format_address, parse_voters
+from klamm.config.node import bootstrap_servers
+from klamm.config.settings import Problems, resolve
+from klamm.config.sources import Given
+from klamm.node import end, while_running
+from klamm_tools import server
+from klamm_tools.container import zookeeper_client
+from klamm_tools.container.credentials import ScramUser
+from klamm_tools.container.machine import broker_file, controllers_file
+from klamm_tools.container.membership import Response
+from klamm_tools.container.plan import Node, Undecided, ZooKeeper, joined, node_environment
+from klamm_tools.container.zookeeper_server import ZooKeeperServer
+
+FORMAT_TIMEOUT_S = 60
+SCRAM_ITERATIONS = 4_096
+SALT_BYTES = 16
+
+_FORMAT_KEYS = re.compile(
+    r"process\.roles|(node|broker)\.id|.*log\.dirs?|.*listeners|listener\.security\..*|controller\..*"
+)
+"""The keys that `kafka-storage format` needs."""
+
+
+async def run(plan: Node | ZooKeeper | Undecided, environment: Mapping[str, str]) -> int:
+    """Returns the exit code.
+
+    Raises:
+        StartError: The message says what to change.
+    """
+    stop = server.stop_on_signals()
+    if isinstance(plan, Node):
+        if plan.connect is not None:
+            return await _run_broker(plan, stop, environment)
+        return await _run_node(plan, plan.settings, stop, environment)
+    zookeeper = plan.zookeeper if isinstance(plan, Undecided) else plan
+    member = ZooKeeperServer(zookeeper, partial(_has_topics, plan))
+    async with AsyncExitStack() as stack:
+        if isinstance(plan, Undecided):
+            with suppress(StartError):  # A cluster of one node does not need that port.
+                await stack.enter_async_context(member.listening())
+            code = await _run_node_until(plan.node, (stop, member.is_wanted), environment)
+            if stop.is_set() or not member.is_wanted.is_set():
+                return code
+        else:
+            await stack.enter_async_context(member.listening())
+        controllers = ",".join(each.controller for each in zookeeper.ensemble.members)
+        stack.enter_context(_announced(controllers_file(), controllers))
+        return await member.run(stop, environment)
+
+
+def _has_topics(plan: ZooKeeper | Undecided) -> bool:
+    """Whether the container's own broker has the directory of a partition."""
+    return isinstance(plan, Undecided) and any(Path(plan.node.directory).glob("broker/*-[0-9]*/"))
+
+
+async def _run_node_until(
+    node: Node, events: Sequence[asyncio.Event], environment: Mapping[str, str]
+) -> int:
+    ends = asyncio.Event()
+    running = asyncio.create_task(_run_node(node, node.settings, ends, environment))
+    await while_running((), asyncio.wait((running,)), *(event.wait() for event in events))
+    ends.set()
+    return await running
+
+
+async def _run_broker(node: Node, stop: asyncio.Event, environment: Mapping[str, str]) -> int:
+    """A broker with zookeeper.connect."""
+    assert node.connect is not None, "the caller has checked it"
+    # A broker that cannot start must not begin a cluster.
+    example = Response(cluster_id="example", broker_id=1)
+    config = BrokerConfig.from_sources(joined(node, example, "localhost:1"))
+    timeout_ms = config.initial_broker_registration_timeout_ms
+    finding = asyncio.create_task(
+        zookeeper_client.find_cluster(node.connect, node.directory, timeout_ms)
+    )
+    await while_running((), stop.wait(), asyncio.wait((finding,)))
+    if stop.is_set():
+        finding.cancel()
+        return 0
+    response, address = finding.result()
+    watching = asyncio.create_task(
+        zookeeper_client.watch_cluster(node.connect, response.cluster_id, node.directory)
+    )
+    watching.add_done_callback(lambda _: stop.set())
+    code = await _run_node(node, joined(node, response, address), stop, environment)
+    if watching.done():
+        watching.result()
+    await end((watching,))
+    return code
+
+
+async def _run_node(
+    node: Node, settings: tuple[Given, ...], stop: asyncio.Event, environment: Mapping[str, str]
+) -> int:
+    if node.format_arguments:
+        await asyncio.to_thread(_format, node)
+    commands = server.commands(settings)
+    add_users = partial(_add_users, node.scram_users, settings) if node.scram_users else None
+    controllers = describe_controllers(settings, has_controller="controller" in commands)
+    with ExitStack() as files:
+        files.enter_context(_announced(controllers_file(), controllers))
+        if "broker" in commands:
+            broker = describe_broker(BrokerConfig.from_sources(settings))
+            files.enter_context(_announced(broker_file(), broker))
+        return await server.run(commands, stop, node_environment(environment, settings), add_users)
+
+
+def describe_controllers(settings: tuple[Given, ...], *, has_controller: bool) -> str:
+    """The content of `controllers_file`. A controller that has joined a quorum is included, because
+    it may outlast all of its bootstrap servers."""
+    resolved = resolve(settings, Problems())
+    voters = parse_voters(resolved.members("controller.quorum.voters"))
+    addresses = list(bootstrap_servers(resolved, voters, Problems()))
+    if has_controller and not voters:
+        _, advertised = controller_listeners(resolved, Problems())
+        if advertised is not None:
+            addresses.append(format_address(advertised.host or "localhost", advertised.port))
+    return ",".join(dict.fromkeys(addresses))
+
+
+def describe_broker(config: BrokerConfig) -> str:
+    """The content of `broker_file`."""
+    listeners = [
+        {
+            "address": format_address(listener.host or "localhost", listener.port),
+            "security_protocol": listener.security_protocol,
+        }
+        for listener in config.advertised_listeners
+    ]
+    return json.dumps({"cluster_id": config.cluster_id, "listeners": listeners})
+
+
+@contextmanager
+def _announced(file: Path, text: str) -> Iterator[None]:
+    """Tell `docker exec CONTAINER klamm …` where the nodes are, if /tmp can be written."""
+    with suppress(OSError):
+        file.write_text(text)
+    try:
+        yield
+    finally:
+        with suppress(OSError):
+            file.unlink()
+
+
+def _format(node: Node) -> None:
+    """Run `kafka-storage format` with STORAGE_FORMAT_ARGS.
+
+    Raises:
+        StartError.
+    """
+    keys = {given.key: given.text for given in node.settings}
+    lines = (f"{key}={text}\n" for key, text in keys.items() if _FORMAT_KEYS.fullmatch(key))
+    tool = (
+        sys.executable,
+        "-P",
+        "-c",
+        "from klamm_tools.kafka_cli.storage import main; main()",
+        "format",
+    )
+    own = ("--config=/dev/stdin", f"--cluster-id={keys['cluster.id']}", "--ignore-formatted")
+    try:
+        subprocess.run(  # noqa: S603 - the container's owner has written the arguments
+            (*tool, *own, *node.format_arguments),
+            input="".join(lines),
+            capture_output=True,
+            text=True,
+            timeout=FORMAT_TIMEOUT_S,
+            check=True,
+        )
+    except subprocess.CalledProcessError as error:
+        why = (error.stdout + error.stderr).strip().rpartition("\n")[2]
+        raise StartError(f"`kafka-storage format` rejected STORAGE_FORMAT_ARGS: {why}") from error
+    except subprocess.TimeoutExpired as error:
+        raise StartError(
+            f"{node.directory} was not formatted within {FORMAT_TIMEOUT_S} s."
+        ) from error
+
+
+async def _add_users(users: Sequence[ScramUser], settings: tuple[Given, ...]) -> None:
+    """Give the controllers the users' credentials.
+
+    Raises:
+        StartError.
+    """
+    # Imported here, since few containers have such users, and gRPC takes 20 MB.
+    from tenacity import AsyncRetrying, retry_if_exception_type, stop_after_delay
+
+    from klamm.controller_client.client import ControllerClient
+    from klamm.metadata.access import ScramMechanism
+    from klamm.rpc.transport import Transport
+    from klamm.security import scram
+    from klamm.v1 import admin_pb2
+
+    config = BrokerConfig.from_sources(settings)
+    transport = Transport(config.controller_tls)
+    client = ControllerClient(
+        config.controller_quorum_bootstrap_servers, transport=transport, is_node=True
+    )
+    timeout_ms = config.initial_broker_registration_timeout_ms
+    # Every start of the container sets these passwords, so a repetition is like a restart.
+    retrying = AsyncRetrying(
+        retry=retry_if_exception_type(CommitUnknownError),
+        stop=stop_after_delay(timeout_ms / 1_000),
+        reraise=True,
+    )
+    try:
+        # A request may name a user only once.
+        for name in dict.fromkeys(user.mechanism for user in users):
+            mechanism = ScramMechanism[name.replace("-", "_")]
+            request = admin_pb2.AlterUserScramCredentialsRequest(request_id="KAFKA_CLIENT_USERS")
+            for user in (user for user in users if user.mechanism == name):
+                salt = secrets.token_bytes(SALT_BYTES)
+                salted = scram.salted_password(mechanism, user.password, salt, SCRAM_ITERATIONS)
+                kept = scram.credential(mechanism, salted, salt, SCRAM_ITERATIONS)
+                request.credentials.add(
+                    user=user.name,
+                    mechanism=mechanism,
+                    salt=salt,
+                    stored_key=kept.stored_key,
+                    server_key=kept.server_key,
+                    iterations=SCRAM_ITERATIONS,
+                )
+            response: admin_pb2.AlterUserScramCredentialsResponse = await retrying(
+                client.alter_user_scram_credentials, request, timeout_ms
+            )
+            for result in response.users:
+                if result.error_code:
+                    raise StartError(result.error_message)
+    except KlammError as error:
+        raise StartError(f"The users in KAFKA_CLIENT_USERS cannot be added: {error}") from error
+    finally:
+        await client.close()

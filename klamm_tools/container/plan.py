@@ -1,0 +1,407 @@
+"""Decides what a container runs. It does no I/O, and inspects the container through a `Machine`.
+
+    KLAMM_BROKERS                     RunKlammUp: several nodes in this container
+    process.roles                     Node with these roles
+    zookeeper.connect                 Node: a broker, which asks there for its cluster
+    variables or data of ZooKeeper    ZooKeeper: a controller in its place
+    other settings                    Node with both roles: a cluster of one node
+    no settings at all                Undecided: some images of ZooKeeper need none either
+
+The first line that applies decides.
+"""
+
+import re
+import shlex
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+
+from klamm.common.errors import StartError
+from klamm.config.both_roles import has_mark
+from klamm.config.listeners import parse_address
+from klamm.config.load import META_PROPERTIES, Arguments
+from klamm.config.sources import (
+    Given,
+    from_environment,
+    from_file,
+    from_overrides,
+    key_of_variable,
+    variable_of_key,
+)
+from klamm_tools.container import credentials, ensemble, listeners
+from klamm_tools.container.configuration import (
+    OWN_VOLUME,
+    Configuration,
+    Machine,
+    check_writable,
+    choose_directory,
+    refuse,
+    with_parents,
+)
+from klamm_tools.container.credentials import ScramUser
+from klamm_tools.container.ensemble import Ensemble
+from klamm_tools.container.membership import (
+    CONTROLLERS_KEYS,
+    Request,
+    Response,
+    controllers_settings,
+)
+
+DEFAULT_CLUSTER_ID = "5L6g3nShT-eMCtK--X86sw"
+"""The default of Apache's image."""
+
+FILES = (
+    "/mnt/shared/config/server.properties",
+    "/bitnami/kafka/config/server.properties",
+    "/opt/bitnami/kafka/config/server.properties",
+)
+OWN_FILE = "/opt/kafka/config/server.properties"
+"""This file is part of the image, so it counts as one of FILES only if it is mounted."""
+VOLUMES = {
+    "/var/lib/kafka/data": with_parents("/var/lib/kafka/data", 1),
+    "/bitnami/kafka/data": with_parents("/bitnami/kafka/data", 2),
+    "/kafka/kafka-logs": with_parents("/kafka/kafka-logs", 1),
+}
+"""Other images' data directories, and the mount points for each."""
+
+ONE_BROKER = {
+    "offsets.topic.replication.factor": "1",
+    "transaction.state.log.replication.factor": "1",
+    "transaction.state.log.min.isr": "1",
+    "group.initial.rebalance.delay.ms": "0",
+}
+"""From the server.properties that Kafka comes with. Bitnami's and wurstmeister's images begin with
+that file; Confluent's and Apache's begin with an empty one."""
+
+_IDS = ("node.id", "broker.id")
+_COMMANDS = ("HOSTNAME_COMMAND", "PORT_COMMAND", "BROKER_ID_COMMAND", "RACK_COMMAND")
+"""Variables of wurstmeister's image with shell commands."""
+
+
+@dataclass(frozen=True, slots=True)
+class RunKlammUp:
+    command: tuple[str, ...]
+    directory: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Connect:
+    """How a broker asks for its cluster."""
+
+    given: Given
+    """Its zookeeper.connect."""
+    addresses: tuple[tuple[str, int], ...]
+    request: Request
+    is_confluents: bool
+    """Whether the broker's variables show that they are meant for Confluent's image."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Node:
+    settings: tuple[Given, ...]
+    """Later ones override earlier ones. With `connect`, `joined` completes them."""
+    directory: str
+    format_arguments: tuple[str, ...] = ()
+    """If there are any, `kafka-storage format` has to run with them first."""
+    scram_users: tuple[ScramUser, ...] = ()
+    connect: Connect | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ZooKeeper:
+    ensemble: Ensemble
+    settings: tuple[Given, ...]
+    """The container's own settings for the controller."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Undecided:
+    """Runs `node` until a broker asks on ZooKeeper's port, provided that `node` has no topics by
+    then."""
+
+    node: Node
+    zookeeper: ZooKeeper
+
+
+Plan = RunKlammUp | Node | ZooKeeper | Undecided
+
+
+def plan(arguments: Arguments, environment: Mapping[str, str], machine: Machine) -> Plan:
+    """What the container has to run.
+
+    Args:
+        arguments: The command line of `kafka-server-start`.
+        environment: The container's variables.
+        machine: The container.
+
+    Raises:
+        StartError: A variable or a file is invalid or unsupported. The message names it, and says
+            what to write instead. The values of Kafka's own keys are not checked here.
+    """
+    if environment.get("KLAMM_BROKERS") and arguments == Arguments():
+        return _local_cluster(environment)
+    config, roles_in_file = _read(arguments, environment, machine)
+    roles = config.get("process.roles")
+    connect = config.get("zookeeper.connect")
+    is_zookeeper = ensemble.is_meant(environment, machine)
+    # Kafka's own file has roles. A variable or an --override is closer to what the user wants.
+    if connect is not None and (roles is None or roles_in_file):
+        # Both services may have the same env_file.
+        if is_zookeeper and any(machine.is_own(host) for host, _ in zookeeper_addresses(connect)):
+            return plan_zookeeper(None, environment, machine)
+        return _node(config, environment, machine, connect)
+    if roles is None and is_zookeeper:
+        return plan_zookeeper(None, environment, machine)
+    if any(not given.key.startswith("klamm.http.") for given in config.given):
+        return _node(config, environment, machine, None)
+    found = ensemble.find(environment, None, machine)
+    if machine.exists(found.directory):
+        return plan_zookeeper(None, environment, machine)
+    zookeeper = ZooKeeper(ensemble=found, settings=tuple(config.given))
+    return Undecided(node=_node(config, environment, machine, None), zookeeper=zookeeper)
+
+
+def plan_zookeeper(file: str | None, environment: Mapping[str, str], machine: Machine) -> ZooKeeper:
+    """As `plan`, for a container that starts ZooKeeper by name, possibly with its `file`."""
+    found = ensemble.find(environment, file, machine)
+    check_writable(found.directory, machine)
+    own = (
+        given
+        for given in from_environment(environment)
+        if given.key in CONTROLLERS_KEYS or given.key.startswith(("klamm.http.", "klamm.log."))
+    )
+    return ZooKeeper(ensemble=found, settings=tuple(own))
+
+
+def joined(node: Node, response: Response, address: str) -> tuple[Given, ...]:
+    """The settings of a broker that has found its cluster.
+
+    Args:
+        node: A plan with `connect`.
+        response: The answer from ZooKeeper's port, with controllers.
+        address: host:port of the responding controller, with the host of zookeeper.connect.
+    """
+    assert node.connect is not None, "the broker has asked"
+    config = Configuration(node.settings)
+    origin = node.connect.given.origin
+    config.set("cluster.id", response.cluster_id, origin)
+    config.set_default("klamm.zookeeper.compatibility", "true")
+    config.set_default("node.id", str(response.broker_id), origin)
+    servers = dict.fromkeys((address, *response.controllers))
+    config.set("controller.quorum.bootstrap.servers", ",".join(servers), origin)
+    if not (node.connect.is_confluents or response.is_confluents):
+        _default_to_one_broker(config)
+    return tuple(config.given)
+
+
+def node_environment(environment: Mapping[str, str], settings: tuple[Given, ...]) -> dict[str, str]:
+    """The variables with which a node's process has these settings, and no others."""
+    others = {name: text for name, text in environment.items() if key_of_variable(name) is None}
+    return others | {variable_of_key(given.key): given.text for given in settings}
+
+
+def _local_cluster(environment: Mapping[str, str]) -> RunKlammUp:
+    options = {
+        "dir": f"{environment.get('KAFKA_LOG_DIRS') or OWN_VOLUME}/cluster",
+        "base-port": str(listeners.CLIENT_PORT),
+        "topics": environment.get("KAFKA_CREATE_TOPICS", ""),
+        "advertised-host": environment.get("KLAMM_ADVERTISED_HOST") or "localhost",
+    }
+    for option, name in (("brokers", "KLAMM_BROKERS"), ("controllers", "KLAMM_CONTROLLERS")):
+        options[option] = environment.get(name) or "3"
+        if not options[option].isdecimal():
+            raise StartError(f"{name} must be a number, such as 3, got {options[option]!r}.")
+    http = "--http-listen=0.0.0.0:9099" if environment.get("KLAMM_HTTP_TOKEN") else "--no-http"
+    words = (f"--{name}={text}" for name, text in options.items())
+    return RunKlammUp(("klamm", "up", *words, http, "--announce-brokers"), options["dir"])
+
+
+def _read(
+    arguments: Arguments, environment: Mapping[str, str], machine: Machine
+) -> tuple[Configuration, bool]:
+    """All settings, and whether only a file has roles while zookeeper.connect overrides it."""
+    files = list(filter(machine.exists, FILES))
+    if any(map(machine.is_mounted, with_parents(OWN_FILE, 1))) and machine.exists(OWN_FILE):
+        files.append(OWN_FILE)
+    file = str(arguments.file) if arguments.file else (*files, "")[0]
+    text = machine.read(file) if file else ""
+    if text is None:
+        raise StartError(
+            f"The file {file} does not exist: mount it, or start the container without it."
+        )
+    outputs = {
+        name: _output(name, environment, machine) for name in _COMMANDS if environment.get(name)
+    }
+    variables = from_environment(environment)
+    for name, output in outputs.items():
+        variables = tuple(
+            replace(given, text=given.text.replace(f"_{{{name}}}", output)) for given in variables
+        )
+    later = Configuration((*variables, *from_overrides(arguments.overrides)))
+    for name, key in (("BROKER_ID_COMMAND", "broker.id"), ("RACK_COMMAND", "broker.rack")):
+        if name in outputs:
+            later.set_default(key, outputs[name], name)
+    if "HOSTNAME_COMMAND" in outputs and later.get("listeners") is None:
+        later.set_default("advertised.host.name", outputs["HOSTNAME_COMMAND"], "HOSTNAME_COMMAND")
+    config = Configuration(from_file(file, text))
+    if later.get(*_IDS) is not None:
+        config.take(*_IDS)
+    config.given += later.given
+    return config, later.get("process.roles") is None and later.get("zookeeper.connect") is not None
+
+
+def _output(name: str, environment: Mapping[str, str], machine: Machine) -> str:
+    output = machine.output(environment[name])
+    if not output:
+        raise StartError(
+            f"{name} fails or prints nothing in Klamm's image: put its result directly in the "
+            "KAFKA_ variables instead."
+        )
+    return output
+
+
+def _node(
+    config: Configuration, environment: Mapping[str, str], machine: Machine, connect: Given | None
+) -> Node:
+    is_bitnami = any(name.startswith(("KAFKA_CFG_", "ALLOW_PLAINTEXT_")) for name in environment)
+    is_wurstmeisters = config.get("advertised.host.name") is not None
+    is_alone = connect is None and config.get("process.roles") is None
+    if (tls := config.get("zookeeper.ssl.client.enable")) and connect and tls.text == "true":
+        raise refuse(
+            tls,
+            "Klamm does not support TLS on this port: remove the setting and use ZooKeeper's "
+            "plaintext client port",
+        )
+    config.remove(lambda key: key.startswith("zookeeper."))
+    listeners.translate_host_and_port(config)
+    if connect is not None:
+        config.set("process.roles", "broker", connect.origin)
+    config.set_default("process.roles", "broker,controller")
+    roles = config.members("process.roles")
+    if is_alone and config.get(*_IDS) is None:
+        config.set("node.id", "1")
+    if is_alone and listeners.ports(config, "listeners").keys() <= {"PLAINTEXT", "CONTROLLER"}:
+        port = listeners.ports(config, "listeners").get("PLAINTEXT", listeners.CLIENT_PORT)
+        config.set_default("advertised.listeners", f"PLAINTEXT://localhost:{port}")
+    is_derived = "broker" in roles and listeners.derive(
+        config, keeps_default_port=is_bitnami or is_alone
+    )
+    if "controller" in roles:
+        port = listeners.add_controller_listener(config)
+        if is_alone and config.get("controller.quorum.voters") is None:
+            config.set_default("controller.quorum.bootstrap.servers", f"localhost:{port}")
+    users = credentials.translate(config, environment, machine, is_bitnami=is_bitnami)
+    directory, stored = _storage(config, machine)
+    if is_alone or is_bitnami or is_wurstmeisters:
+        _default_to_one_broker(config)
+    if connect is None:
+        _choose_cluster_id(config, stored)
+        if roles == ["controller"] and stored is None:  # Other images format an empty directory.
+            config.set_default("klamm.quorum.begin.alone", "true")
+        arguments = () if stored else _format_arguments(environment)
+        return Node(
+            settings=tuple(config.given),
+            directory=directory,
+            format_arguments=arguments,
+            scram_users=users,
+        )
+    request = _request(config, connect, stored)
+    asks = Connect(
+        given=connect,
+        addresses=zookeeper_addresses(connect),
+        request=request,
+        is_confluents=is_derived,
+    )
+    return Node(settings=tuple(config.given), directory=directory, scram_users=users, connect=asks)
+
+
+def _default_to_one_broker(config: Configuration) -> None:
+    for key, text in ONE_BROKER.items():
+        config.set_default(key, text)
+
+
+def _storage(config: Configuration, machine: Machine) -> tuple[str, Configuration | None]:
+    """The data directory, and its meta.properties if it is formatted. Sets `log.dirs`."""
+
+    def meta_files(directory: str) -> list[str]:
+        paths = (f"{directory}/{role}{META_PROPERTIES}" for role in ("", "broker/", "controller/"))
+        found = filter(machine.exists, paths)
+        return [path for path in found if not has_mark(machine.read(path) or "")]
+
+    if config.get("log.dirs") is None and config.get("log.dir") is None:
+        config.set("log.dirs", choose_directory(VOLUMES, lambda at: bool(meta_files(at)), machine))
+    directory = (*config.members("log.dirs"), config.text("log.dir"))[0]
+    check_writable(directory, machine)
+    if not (files := meta_files(directory)):
+        return directory, None
+    text = machine.read(files[0]) or ""
+    if text.startswith("#"):  # Java begins the file with the date.
+        raise StartError(
+            f"{directory} holds data from Apache Kafka, which Klamm cannot import: mount an empty "
+            "volume there, or remove this one (docker compose down -v)."
+        )
+    return directory, Configuration(from_file(files[0], text))
+
+
+def _choose_cluster_id(config: Configuration, stored: Configuration | None) -> None:
+    """As in Apache's image, CLUSTER_ID is for an empty directory, and a file has precedence."""
+    ids = [given for given in config.given if given.key == "cluster.id" and given.text]
+    own = [given for given in ids if not given.origin.startswith("CLUSTER_ID ")]
+    if not own and stored is not None:
+        own = [given for given in stored.given if given.key == "cluster.id"]
+    if chosen := own or ids:
+        # Kafka accepts the padding of base64.
+        config.set("cluster.id", chosen[-1].text.rstrip("="), chosen[-1].origin)
+    config.set_default("cluster.id", DEFAULT_CLUSTER_ID)
+
+
+def _format_arguments(environment: Mapping[str, str]) -> tuple[str, ...]:
+    try:
+        return tuple(shlex.split(environment.get("STORAGE_FORMAT_ARGS", "")))
+    except ValueError as error:
+        raise StartError(
+            "STORAGE_FORMAT_ARGS has an unclosed quote: it must contain options for "
+            "`kafka-storage format`, such as --standalone."
+        ) from error
+
+
+def _request(config: Configuration, connect: Given, stored: Configuration | None) -> Request:
+    """Build a broker's request to ZooKeeper's port, and remove the settings that the response
+    decides."""
+    config.take("cluster.id", "controller.quorum.voters", "controller.quorum.bootstrap.servers")
+    # With ZooKeeper, this is the name of an ordinary listener.
+    if config.get("controller.listener.names") is None and "CONTROLLER" in listeners.protocols(
+        config
+    ):
+        config.set("controller.listener.names", "ZOOKEEPER")
+    if config.text(*_IDS) == "-1":
+        config.take(*_IDS)
+    if own := config.take(*_IDS) or (stored and stored.get("node.id")):
+        config.set("node.id", own.text, own.origin)
+    _, slash, path = connect.text.partition("/")
+    return Request(
+        starts=True,
+        cluster_id="" if stored is None else stored.text("cluster.id"),
+        chroot=(slash + path).rstrip("/"),
+        settings=controllers_settings(config.given),
+        needs_id=not own,
+    )
+
+
+def zookeeper_addresses(connect: Given) -> tuple[tuple[str, int], ...]:
+    """The servers of zookeeper.connect, HOST[:PORT],…[/CHROOT].
+
+    Raises:
+        StartError.
+    """
+    servers = [server.strip() for server in connect.text.partition("/")[0].split(",")]
+    try:
+        return tuple(
+            parse_address(
+                server if re.search(r":[^\]]*$", server) else f"{server}:{ensemble.CLIENT_PORT}"
+            )
+            for server in servers
+        )
+    except ValueError as error:
+        raise refuse(
+            connect, "list the ZooKeeper services as HOST:PORT,…, such as zookeeper:2181"
+        ) from error

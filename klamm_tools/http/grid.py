@@ -1,0 +1,77 @@
+"""Builds the console's grid, which shows the state of each partition on each broker."""
+
+from collections.abc import Iterable
+from typing import Any
+
+from klamm.common.ids import NO_NODE
+from klamm.common.prose import counted
+from klamm.v1 import metadata_pb2 as pb
+from klamm_tools.admin_client.health import Severity
+from klamm_tools.admin_client.history.entries import INTERNAL
+
+PARTITIONS_MAX = 2_000
+"""The most partitions that the grid shows, across all topics. The rest are only counted."""
+
+WORST_FIRST = (Severity.OUTAGE, Severity.WARNING, Severity.OK)
+
+
+def of_topics(topics: Iterable[pb.Topic], brokers: Iterable[pb.Broker]) -> list[dict[str, Any]]:
+    """Return the topics as JSON: the most serious problems first, and otherwise internal ones last.
+
+    Each topic has its `name`, `severity`, `partition_count` and first `partitions`. A partition
+    maps the id of each broker with a replica to "leader", "in sync", "behind" or "offline".
+    `rejecting` lists the partitions that reject `acks=all` writes. An internal topic `is_collapsed`
+    to its one-line `summary`, because its many partitions would push the history off the screen.
+    """
+    serving = {broker.broker_id for broker in brokers if broker.state != pb.BROKER_STATE_FENCED}
+    ranked = [(_severity(topic), topic.name.startswith(INTERNAL), topic) for topic in topics]
+    ranked.sort(key=lambda row: (WORST_FIRST.index(row[0]), row[1]))
+    found = []
+    room = PARTITIONS_MAX
+    for severity, is_internal, topic in ranked:
+        shown = topic.partitions[:room]
+        room -= len(shown)
+        found.append(
+            {
+                "name": topic.name,
+                "severity": severity,
+                "is_collapsed": is_internal,
+                "summary": _summary(topic),
+                "partition_count": len(topic.partitions),
+                "partitions": [
+                    {broker: _state(row, broker, broker in serving) for broker in row.replicas}
+                    for row in shown
+                ],
+                "rejecting": [row.partition for row in shown if _rejects_writes(topic, row)],
+            }
+        )
+    return found
+
+
+def _rejects_writes(topic: pb.Topic, partition: pb.Partition) -> bool:
+    needed = min(topic.min_insync_replicas, len(partition.replicas))
+    return partition.leader_id == NO_NODE or len(partition.isr) < needed
+
+
+def _summary(topic: pb.Topic) -> str:
+    total = counted(len(topic.partitions), "partition")
+    if rejecting := sum(_rejects_writes(topic, row) for row in topic.partitions):
+        return f"{total}, {rejecting} rejecting writes"
+    if degraded := sum(len(row.isr) < len(row.replicas) for row in topic.partitions):
+        return f"{total}, {degraded} under-replicated"
+    return f"{total}, all in sync"
+
+
+def _severity(topic: pb.Topic) -> Severity:
+    if any(_rejects_writes(topic, partition) for partition in topic.partitions):
+        return Severity.OUTAGE
+    is_in_sync = all(len(row.isr) == len(row.replicas) for row in topic.partitions)
+    return Severity.OK if is_in_sync else Severity.WARNING
+
+
+def _state(partition: pb.Partition, broker: int, is_serving: bool) -> str:
+    if broker == partition.leader_id:
+        return "leader"
+    if not is_serving:  # As in Kafka, the replicas of fenced and unknown brokers are offline.
+        return "offline"
+    return "in sync" if broker in partition.isr else "behind"

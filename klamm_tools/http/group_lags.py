@@ -1,0 +1,64 @@
+"""Reads the console's table of consumer groups and share groups from the brokers."""
+
+from typing import Any, NamedTuple
+
+from klamm.common.errors import ApiError, ErrorCode, UnreachableError
+from klamm.common.ids import NO_NODE
+from klamm_tools.admin_client import groups, share_groups
+from klamm_tools.admin_client.kafka_client import KafkaClient
+
+GROUPS_MAX = 50
+"""The most groups of each kind that the console shows."""
+
+OFFSETS_TOPIC = "__consumer_offsets"
+
+
+class Table(NamedTuple):
+    rows: list[dict[str, Any]]
+    """Each group's name (`group`), its REST collection (`kind`), its `state`, the number of
+    `members`, and its `lag` in records. An unknown number is None."""
+    omitted_count: int = 0
+    """How many groups have no row because of GROUPS_MAX."""
+
+
+async def read(client: KafkaClient) -> Table:
+    """Read the consumer groups and the share groups, each in name order.
+
+    Raises:
+        UnreachableError: No broker responds, or the list would be incomplete.
+    """
+    # Each broker lists only the groups that it coordinates, so nobody reports the missing ones.
+    (offsets,) = (await client.metadata([OFFSETS_TOPIC])).topics
+    if any(partition.leader_id == NO_NODE for partition in offsets.partitions):
+        raise UnreachableError("some groups have no coordinator")
+    rows = []
+    omitted_count = 0
+    for kind, listing, describe in (
+        ("consumer-groups", await groups.list_groups(client), _consumer_group),
+        ("share-groups", await share_groups.list_groups(client), _share_group),
+    ):
+        omitted_count += len(listing[GROUPS_MAX:])
+        for listed in listing[:GROUPS_MAX]:
+            state = groups.snake_case(listed.group_state)
+            row: dict[str, Any] = {"group": listed.group_id, "kind": kind, "state": state}
+            try:
+                group, lag = await describe(client, listed.group_id)
+                rows.append(row | {"members": len(group.members), "lag": lag})
+            except ApiError as error:
+                if error.code is not ErrorCode.GROUP_ID_NOT_FOUND:  # It was deleted just now.
+                    rows.append(row | {"members": None, "lag": None})
+    return Table(rows, omitted_count)
+
+
+async def _consumer_group(client: KafkaClient, name: str) -> tuple[groups.Group, int | None]:
+    group, positions = await groups.progress(client, name, waits=False)
+    if any(position.end is None for position in positions):
+        return group, None
+    return group, sum(position.unread for position in positions)
+
+
+async def _share_group(client: KafkaClient, name: str) -> tuple[groups.Group, int | None]:
+    group = await share_groups.describe(client, name)
+    starts = await share_groups.offsets(client, name)
+    lags = [start.lag for start in starts.values() if start is not None]
+    return group, None if None in lags else sum(filter(None, lags))

@@ -1,0 +1,150 @@
+"""The REST routes for consumer groups, their members and their lag."""
+
+import re
+from typing import Annotated
+
+from fastapi import APIRouter
+from pydantic import Field
+
+from klamm_tools.admin_client import groups
+from klamm_tools.admin_client.groups import Position
+from klamm_tools.http.paths import GroupId
+from klamm_tools.http.rest.cluster import OF_CLUSTER, Body, Cluster, Here, Json, RestRoute, one_of
+
+GROUPS = "consumer-groups"
+
+routes = APIRouter(prefix=f"{OF_CLUSTER}/{GROUPS}", route_class=RestRoute)
+
+
+class NewPosition(Body):
+    current_offset: Annotated[int, Field(ge=0, lt=2**63)]
+
+
+@routes.get("")
+async def list_groups(cluster: Here) -> Json:
+    """List the consumer groups with their states."""
+    rows = [
+        _row(cluster, group.group_id, group.group_state, group.group_type)
+        for group in await groups.list_groups(cluster.client)
+    ]
+    return cluster.collection("KafkaConsumerGroup", (GROUPS,), rows)
+
+
+@routes.get("/{group}")
+async def describe_group(cluster: Here, group: GroupId) -> Json:
+    """Describe a consumer group."""
+    found = await groups.describe(cluster.client, group)
+    kind = "Classic" if found.epoch is None else "Consumer"
+    return {
+        **_row(cluster, group, found.state, kind),
+        "partition_assignor": found.assignor,
+        "coordinator": cluster.related("brokers", found.coordinator.broker_id),
+    }
+
+
+@routes.delete("/{group}", status_code=204)
+async def delete_group(cluster: Here, group: GroupId) -> None:
+    """Delete a group with its offsets. It must have no members."""
+    await groups.delete(cluster.client, group)
+
+
+@routes.get("/{group}/consumers")
+async def list_consumers(cluster: Here, group: GroupId) -> Json:
+    """List the members of a consumer group."""
+    found = await groups.describe(cluster.client, group)
+    rows = (
+        cluster.resource(
+            "KafkaConsumer",
+            (GROUPS, group, "consumers", member.id),
+            consumer_group_id=group,
+            consumer_id=member.id,
+            instance_id=member.instance_id,
+            client_id=member.client_id,
+            assignments=[
+                {"topic_name": topic, "partition_id": partition}
+                for topic, partition in member.partitions
+            ],
+        )
+        for member in found.members
+    )
+    return cluster.collection("KafkaConsumer", (GROUPS, group, "consumers"), rows)
+
+
+@routes.get("/{group}/consumers/{consumer}")
+async def describe_consumer(cluster: Here, group: GroupId, consumer: GroupId) -> Json:
+    """Describe a member of a consumer group."""
+    return one_of((await list_consumers(cluster, group))["data"], consumer_id=consumer)
+
+
+@routes.get("/{group}/lag-summary")
+async def summarize_lag(cluster: Here, group: GroupId) -> Json:
+    """The group's total lag, and the partition with the highest lag."""
+    _, positions = await groups.progress(cluster.client, group, waits=False)
+    most = max(positions, key=lambda position: position.unread, default=None)
+    member = None if most is None else most.member
+    return cluster.resource(
+        "KafkaConsumerGroupLagSummary",
+        (GROUPS, group, "lag-summary"),
+        consumer_group_id=group,
+        max_lag_consumer_id=member and member.id,
+        max_lag_instance_id=member and member.instance_id,
+        max_lag_client_id=member and member.client_id,
+        max_lag_topic_name=most and most.topic,
+        max_lag_partition_id=most and most.partition,
+        max_lag=most.unread if most else 0,
+        total_lag=sum(position.unread for position in positions),
+    )
+
+
+@routes.get("/{group}/lags")
+async def list_lags(cluster: Here, group: GroupId) -> Json:
+    """The group's committed offset and lag in each partition."""
+    _, positions = await groups.progress(cluster.client, group, waits=False)
+    rows = (_lag(cluster, group, position) for position in positions)
+    return cluster.collection("KafkaConsumerLag", (GROUPS, group, "lags"), rows)
+
+
+@routes.get("/{group}/lags/{topic}/partitions/{partition}")
+async def describe_lag(cluster: Here, group: GroupId, topic: str, partition: int) -> Json:
+    """The group's committed offset and lag in one partition."""
+    rows = (await list_lags(cluster, group))["data"]
+    return one_of(rows, topic_name=topic, partition_id=partition)
+
+
+@routes.put("/{group}/lags/{topic}/partitions/{partition}", status_code=204)
+async def set_position(
+    cluster: Here, group: GroupId, topic: str, partition: int, position: NewPosition
+) -> None:
+    """Set a group's committed offset in a partition. The group must have no members; it need not
+    exist."""
+    await groups.commit(cluster.client, group, {(topic, partition): position.current_offset})
+
+
+def _row(cluster: Cluster, name: str, state: str, kind: str) -> Json:
+    return cluster.resource(
+        "KafkaConsumerGroup",
+        (GROUPS, name),
+        consumer_group_id=name,
+        state=re.sub(r"\B(?=[A-Z])", "_", state).upper(),
+        type=kind.upper(),
+        consumers=cluster.related(GROUPS, name, "consumers"),
+        lag_summary=cluster.related(GROUPS, name, "lag-summary"),
+        lags=cluster.related(GROUPS, name, "lags"),
+    )
+
+
+def _lag(cluster: Cluster, group: str, position: Position) -> Json:
+    member = position.member
+    return cluster.resource(
+        "KafkaConsumerLag",
+        (GROUPS, group, "lags", position.topic, "partitions", position.partition),
+        consumer_group_id=group,
+        topic_name=position.topic,
+        partition_id=position.partition,
+        consumer_id=member and member.id,
+        instance_id=member and member.instance_id,
+        client_id=member and member.client_id,
+        current_offset=position.committed,
+        log_end_offset=position.end,
+        lag=position.unread,
+    )

@@ -1,0 +1,84 @@
+"""`kafka-broker-api-versions`: the versions of each API that brokers support."""
+
+from collections.abc import Iterable, Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from klamm.common.errors import KlammError
+from klamm_tools.kafka_cli import command
+from klamm_tools.kafka_cli.options import ToolParser
+
+if TYPE_CHECKING:
+    from klamm_tools.admin_client.kafka_client import KafkaClient
+
+BROKER_TIMEOUT_S = 5.0
+"""The timeout for one broker, so that a paused broker does not hide the others."""
+
+
+def main() -> None:
+    command.main(run)
+
+
+def run(arguments: Sequence[str]) -> int:
+    parser = ToolParser(
+        "kafka-broker-api-versions", "This tool helps to retrieve broker version information."
+    )
+    parser.add_connection()
+    options = parser.parse(arguments)
+    parser.require(options, "bootstrap-server")
+    command.request(options, print_versions)
+    return 0
+
+
+async def print_versions(client: "KafkaClient") -> None:
+    """Print the versions of each broker, or why it does not tell them."""
+    import asyncio
+
+    from klamm.protocol.messages.api_versions import ApiVersionsRequest
+    from klamm_tools.admin_client.kafka_client import check
+
+    for broker in sorted((await client.metadata([])).brokers, key=lambda row: row.node_id):
+        node = (
+            f"{broker.host}:{broker.port} (id: {broker.node_id} rack: {broker.rack or 'null'} "
+            "isFenced: false)"
+        )
+        request = ApiVersionsRequest(client_software_name="klamm", client_software_version="1")
+        try:
+            async with asyncio.timeout(BROKER_TIMEOUT_S):
+                answer = await client.ask((broker.host, broker.port), request)
+            check(answer)
+        except TimeoutError:
+            print(f"{node} -> ERROR: no response within {BROKER_TIMEOUT_S:g} s")
+            continue
+        except KlammError as error:
+            print(f"{node} -> ERROR: {command.text_of(error)}")
+            continue
+        supported = [(row.api_key, row.min_version, row.max_version) for row in answer.api_keys]
+        rows = ",\n\t".join(describe(supported))
+        print(f"{node} -> (\n\t{rows}\n)")
+
+
+def describe(supported: Iterable[tuple[int, int, int]]) -> list[str]:
+    """Compare a broker with Apache Kafka's clients, API by API.
+
+    Args:
+        supported: The broker's APIs: key, first and last version.
+    """
+    text = Path(__file__).with_name("api_versions.tsv").read_text()
+    cells = [line.split("\t") for line in text.splitlines() if not line.startswith("#")]
+    of_clients = {int(key): (name, int(first), int(last)) for key, name, first, last in cells}
+    lines = {key: f"{name}({key}): UNSUPPORTED" for key, (name, _, _) in of_clients.items()}
+    for key, first, last in supported:
+        versions = str(first) if first == last else f"{first} to {last}"
+        if key not in of_clients:
+            lines[key] = f"UNKNOWN({key}): {versions}"
+            continue
+        name, oldest, latest = of_clients[key]
+        if latest < first:
+            usable = "unusable: node too new"
+        elif last < oldest:
+            usable = "unusable: node too old"
+        else:
+            usable = f"usable: {min(latest, last)}"
+        lines[key] = f"{name}({key}): {versions} [{usable}]"
+    return [line for _, line in sorted(lines.items())]

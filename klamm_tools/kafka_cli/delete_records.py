@@ -1,0 +1,97 @@
+"""`kafka-delete-records`: delete the records before an offset."""
+
+import json
+from argparse import Namespace
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any
+
+from klamm.common.errors import ApiError
+from klamm_tools.kafka_cli import command
+from klamm_tools.kafka_cli.command import ToolError
+from klamm_tools.kafka_cli.options import ToolParser
+
+if TYPE_CHECKING:
+    from klamm_tools.admin_client.kafka_client import KafkaClient, Place
+
+VERSION = 1
+"""The version of the file's format."""
+
+_TYPES = {"topic": (str, "String"), "partition": (int, "Integer"), "offset": (int, "Long")}
+"""The fields of a partition, and Java's names for their types."""
+
+
+def main() -> None:
+    command.main(run)
+
+
+def run(arguments: Sequence[str]) -> int:
+    options = _parse(arguments)
+    to = _offsets(options.offset_json_file)
+    print("Executing records delete operation")
+    command.request(options, lambda client: _delete(client, to))
+    return 0
+
+
+def _parse(arguments: Sequence[str]) -> Namespace:
+    parser = ToolParser("kafka-delete-records", "Delete records before an offset.")
+    parser.add_connection()
+    parser.add_argument(
+        "--offset-json-file",
+        metavar="FILE",
+        help=(
+            'REQUIRED: {"partitions": [{"topic": "foo", "partition": 1, "offset": 1}], "version": '
+            "1}. The offset -1 means the end of the partition."
+        ),
+    )
+    options = parser.parse(arguments)
+    parser.require(options, "bootstrap-server", "offset-json-file")
+    return options
+
+
+def _offsets(path: str) -> "dict[Place, int]":
+    try:
+        with open(path, encoding="utf-8") as file:
+            content = json.load(file)
+    except OSError as error:
+        raise ToolError(f"Unable to read file {path}") from error
+    except ValueError as error:
+        raise ToolError("The input string is not a valid JSON") from error
+    _expect(content, dict, "JSON object")
+    if (version := content.get("version", VERSION)) != VERSION:
+        raise ToolError(f"Not supported version field value {version}")
+    if "partitions" not in content:
+        raise ToolError("Missing partitions field")
+    _expect(content["partitions"], list, "JSON array")
+    offsets: dict[Place, int] = {}
+    for row in content["partitions"]:
+        _expect(row, dict, "JSON object")
+        for field, (kind, name) in _TYPES.items():
+            if field not in row:
+                raise ToolError(f"No such field exists: `{field}`")
+            _expect(row[field], kind, f"`{name}` value")
+        place = (row["topic"], row["partition"])
+        if place in offsets:
+            raise ToolError(
+                f"Offset json file contains duplicate topic partitions: {place[0]}-{place[1]}"
+            )
+        offsets[place] = row["offset"]
+    return offsets
+
+
+def _expect(value: object, kind: type[Any], name: str) -> None:
+    if not isinstance(value, kind) or isinstance(value, bool):
+        raise ToolError(f"Expected {name}, received {json.dumps(value)}")
+
+
+async def _delete(client: "KafkaClient", to: "dict[Place, int]") -> None:
+    from klamm_tools.admin_client import offsets
+    from klamm_tools.admin_client.error_descriptions import java_text
+
+    deleted = await offsets.delete_records(client, to)
+    print("Records delete operation completed:")
+    for (topic, partition), result in deleted.items():
+        if isinstance(result, ApiError):
+            text = f"error: {java_text(result)}"
+        else:
+            text = f"low_watermark: {result}"
+        print(f"partition: {topic}-{partition}\t{text}")

@@ -1,0 +1,451 @@
+"""`kafka-reassign-partitions`: move partitions to other brokers, with plans in JSON files."""
+
+from argparse import Namespace
+from collections.abc import Iterable, Mapping, Sequence
+from typing import TYPE_CHECKING
+
+from klamm.common.errors import ApiError, ErrorCode, KlammError
+from klamm.common.ids import TopicPartition
+from klamm_tools.kafka_cli import command, reassignment_files
+from klamm_tools.kafka_cli.command import ToolError
+from klamm_tools.kafka_cli.options import ToolParser, is_set
+
+if TYPE_CHECKING:
+    from klamm_tools.admin_client.kafka_client import KafkaClient
+    from klamm_tools.admin_client.reassignments import LogDirs, Replica
+    from klamm_tools.kafka_cli.reassignment_files import Plan
+
+ACTIONS = ("generate", "execute", "verify", "cancel", "list")
+
+LOG_DIR_TIMEOUT_MS = 10_000
+LOG_DIR_PAUSE_S = 0.1
+"""The pause before another attempt to move a replica that is not there yet."""
+
+_THROTTLES = ("throttle", "replica-alter-log-dirs-throttle")
+
+_REQUIRED = {
+    "generate": ("topics-to-move-json-file", "broker-list"),
+    "execute": ("reassignment-json-file",),
+    "verify": ("reassignment-json-file",),
+    "cancel": ("reassignment-json-file",),
+    "list": (),
+}
+_PERMITTED = {
+    "generate": {"disable-rack-aware"},
+    "execute": {
+        "additional",
+        "throttle",
+        "replica-alter-log-dirs-throttle",
+        "timeout",
+        "disallow-replication-factor-change",
+    },
+    "verify": {"preserve-throttles"},
+    "cancel": {"preserve-throttles", "timeout"},
+    "list": set[str](),
+}
+
+
+def main() -> None:
+    command.main(run)
+
+
+def run(arguments: Sequence[str]) -> int:
+    options = _parse(arguments)
+    action = next(action for action in ACTIONS if is_set(options, action))
+    try:
+        command.request(options, lambda client: _RUN[action](client, options))
+    except KlammError as error:
+        from klamm_tools.admin_client.error_descriptions import java_text
+
+        print(f"Error: {java_text(error) if isinstance(error, ApiError) else error}")
+        return command.FAILED
+    return 0
+
+
+def _parse(arguments: Sequence[str]) -> Namespace:
+    parser = ToolParser(
+        "kafka-reassign-partitions", "This tool helps to move topic partitions between replicas."
+    )
+    parser.add_connection()
+    add = parser.add_argument
+    add("--generate", action="store_true", help="Propose a plan for topics and brokers.")
+    add("--execute", action="store_true", help="Start the moves of a plan.")
+    add(
+        "--verify",
+        action="store_true",
+        help="Show the progress of a plan's moves, and remove the throttles when they are "
+        "complete.",
+    )
+    add("--cancel", action="store_true", help="Cancel the moves of a plan.")
+    add("--list", action="store_true", help="Show all moves that are in progress.")
+    add(
+        "--reassignment-json-file",
+        metavar="FILE",
+        help='The plan: {"partitions": [{"topic": "orders", "partition": 1, "replicas": [1, 2]}]}, '
+        'and optionally "log_dirs": ["any", "/data"].',
+    )
+    add(
+        "--topics-to-move-json-file",
+        metavar="FILE",
+        help='For --generate: {"topics": [{"topic": "orders"}], "version": 1}',
+    )
+    add(
+        "--broker-list",
+        metavar="1,2,…",
+        help="For --generate: the ids of the brokers to move the partitions to.",
+    )
+    add("--disable-rack-aware", action="store_true", help="Ignore broker racks.")
+    add("--additional", action="store_true", help="Start even if other moves are in progress.")
+    add(
+        "--throttle",
+        type=int,
+        metavar="BYTES",
+        help="Throttle replication between brokers to this many bytes per second.",
+    )
+    add(
+        "--replica-alter-log-dirs-throttle",
+        type=int,
+        metavar="BYTES",
+        help="Throttle moves between a broker's log directories to this many bytes per second. "
+        "It has no effect on Klamm's brokers.",
+    )
+    add("--preserve-throttles", action="store_true", help="Do not remove the throttles.")
+    add(
+        "--disallow-replication-factor-change",
+        action="store_true",
+        help="Reject a plan that changes the replication factor.",
+    )
+    add("--timeout", type=int, metavar="MS", help="How long to wait for log directory moves.")
+    add("--bootstrap-controller", metavar="HOST:PORT,…", help="Not supported.")
+    options = parser.parse(arguments)
+    _check(parser, options)
+    return options
+
+
+def _check(parser: ToolParser, options: Namespace) -> None:
+    actions = [action for action in ACTIONS if is_set(options, action)]
+    if len(actions) != 1:
+        parser.fail(
+            "Command must include exactly one action: "
+            f"{', '.join(f'--{action}' for action in ACTIONS)}"
+        )
+    (action,) = actions
+    if options.bootstrap_server and options.bootstrap_controller:
+        parser.fail("Please don't specify both --bootstrap-server and --bootstrap-controller")
+    if options.bootstrap_controller:
+        raise ToolError(
+            "--bootstrap-controller is not supported by Klamm's kafka-reassign-partitions: use "
+            "--bootstrap-server."
+        )
+    if not options.bootstrap_server:
+        parser.fail("Please specify either --bootstrap-server or --bootstrap-controller")
+    parser.require(options, *_REQUIRED[action])
+    every = {name for names in (*_REQUIRED.values(), *_PERMITTED.values()) for name in names}
+    for name in sorted(every - {*_REQUIRED[action], *_PERMITTED[action]}):
+        if is_set(options, name):
+            parser.fail(f'Option "[{name}]" can\'t be used with action "[{action}]"')
+
+
+async def _generate(client: "KafkaClient", options: Namespace) -> None:
+    from random import randrange
+
+    from klamm_tools.admin_client import reassignments
+
+    brokers, topics = reassignment_files.read_topics(
+        command.read_text(options.topics_to_move_json_file), options.broker_list
+    )
+    current = await _assignment(client, topics)
+    racks = {row.node_id: row.rack for row in (await client.metadata([])).brokers}
+    usable = [broker for broker in brokers if broker in racks]
+    if options.disable_rack_aware:
+        racks = {}
+    elif len({racks[broker] is None for broker in usable}) > 1:
+        raise ToolError(
+            "Not all brokers have rack information. Add --disable-rack-aware in command line to "
+            "make replica assignment without rack information."
+        )
+    start = randrange(max(len(usable), 1))
+    proposed = reassignments.propose(current, usable, racks, start)
+    dirs = await _log_dirs(client, current)
+    print(f"Current partition replica assignment\n{reassignment_files.encode(current, dirs)}\n")
+    print("Proposed partition reassignment configuration")
+    print(reassignment_files.encode(proposed, {}))
+
+
+async def _assignment(
+    client: "KafkaClient", topics: Iterable[str]
+) -> dict[TopicPartition, list[int]]:
+    """The brokers of all partitions of these topics.
+
+    Raises:
+        ApiError: A topic does not exist.
+    """
+    wanted = sorted(set(topics))
+    if not wanted:
+        return {}
+    found: dict[TopicPartition, list[int]] = {}
+    for topic in (await client.metadata(wanted)).topics:
+        if topic.error_code:
+            message = f"Topic {topic.name} not found."
+            raise ApiError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, message)
+        for row in topic.partitions:
+            found[TopicPartition(str(topic.name), row.partition_index)] = row.replica_nodes
+    return found
+
+
+async def _log_dirs(
+    client: "KafkaClient", assignment: Mapping[TopicPartition, Sequence[int]]
+) -> "dict[Replica, str]":
+    """The log directories of all replicas."""
+    from klamm_tools.admin_client.reassignments import Replica, log_dirs
+
+    replicas = [
+        Replica(*partition, broker) for partition, row in assignment.items() for broker in row
+    ]
+    found = await log_dirs(client, replicas)
+    return {replica: dirs.current for replica, dirs in found.items() if dirs.current is not None}
+
+
+async def _execute(client: "KafkaClient", options: Namespace) -> None:
+    from klamm_tools.admin_client import reassignments
+
+    plan = _plan(options)
+    reassignment_files.check(plan)
+    ongoing = await reassignments.ongoing(client)
+    if ongoing and not options.additional:
+        raise ToolError(
+            "Cannot execute because there is an existing partition assignment.  Use --additional "
+            "to override this and create a new partition assignment in addition to the existing "
+            "one. The --additional flag can also be used to change the throttle by resubmitting "
+            "the current reassignment."
+        )
+    live = await client.brokers()
+    wanted = dict(plan.partitions)
+    if unknown := [broker for row in wanted.values() for broker in row if broker not in live]:
+        raise ToolError(f"Unknown broker id {unknown[0]}")
+    every = await _assignment(client, (partition.topic for partition in wanted))
+    if missing := [str(partition) for partition in wanted if partition not in every]:
+        message = f"Unable to find partition: {', '.join(missing)}"
+        raise ApiError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, message)
+    current = {partition: every[partition] for partition in wanted}
+    print("Current partition replica assignment\n")
+    print(reassignment_files.encode(current, await _log_dirs(client, current)))
+    print("\nSave this to use as the --reassignment-json-file option during rollback")
+    await _limit(client, options, plan, current)
+    refused = await reassignments.alter(
+        client,
+        wanted,
+        allow_replication_factor_change=not options.disallow_replication_factor_change,
+    )
+    if refused:
+        raise ToolError(f"Error reassigning partition(s):\n{_reasons(refused)}")
+    print(
+        f"Successfully started partition reassignment{_plural(wanted)} for "
+        f"{','.join(map(str, sorted(wanted)))}"
+    )
+    await _move_log_dirs(client, plan.log_dirs, options.timeout)
+
+
+async def _limit(
+    client: "KafkaClient",
+    options: Namespace,
+    plan: "Plan",
+    current: Mapping[TopicPartition, Sequence[int]],
+) -> None:
+    """Apply --throttle and --replica-alter-log-dirs-throttle."""
+    from klamm_tools.admin_client import configs, reassignments
+    from klamm_tools.admin_client.reassignments import Move
+
+    if not any(is_set(options, name) for name in _THROTTLES):
+        return
+    if options.replica_alter_log_dirs_throttle is not None and await configs.is_klamm(client):
+        command.no_effect(
+            "--replica-alter-log-dirs-throttle", "Klamm's brokers have one log directory"
+        )
+    print(
+        "Warning: You must run --verify periodically, until the reassignment completes, to ensure "
+        "the throttle is removed."
+    )
+    if options.throttle is not None:
+        moves = await reassignments.ongoing_copies(client)
+        for partition, replicas in plan.partitions:
+            sources = (
+                moves[partition].sources if partition in moves else frozenset(current[partition])
+            )
+            moves[partition] = Move(sources, frozenset(replicas) - sources)
+        await reassignments.limit_moves(client, moves, options.throttle)
+        print(f"The inter-broker throttle limit was set to {options.throttle} B/s")
+    if options.replica_alter_log_dirs_throttle is not None:
+        rate = options.replica_alter_log_dirs_throttle
+        brokers = {replica.broker for replica in plan.log_dirs}
+        await reassignments.limit_log_dir_moves(client, brokers, rate)
+        print(f"The replica-alter-dir throttle limit was set to {rate} B/s")
+
+
+async def _move_log_dirs(
+    client: "KafkaClient", wanted: "Mapping[Replica, str]", timeout_ms: int | None
+) -> None:
+    """Start to move replicas to other directories. Waits for those that are not there yet."""
+    import asyncio
+
+    from klamm.common.clock import SystemClock
+    from klamm_tools.admin_client.reassignments import move_log_dirs
+
+    clock = SystemClock()
+    limit_ms = clock.monotonic_ms() + (LOG_DIR_TIMEOUT_MS if timeout_ms is None else timeout_ms)
+    left = dict(wanted)
+    while left:
+        refused = await move_log_dirs(client, left)
+        for replica, error in refused.items():
+            if error.code is not ErrorCode.REPLICA_NOT_AVAILABLE:
+                raise ToolError(f"Failed to alter dir for {replica}")
+        for replica in sorted(left.keys() - refused.keys(), key=_by_broker):
+            print(
+                f"Successfully started moving log directory to {left.pop(replica)} for replica "
+                f"{replica.topic}-{replica.partition} with broker {replica.broker} "
+            )
+        if not left:
+            return
+        if clock.monotonic_ms() >= limit_ms:
+            names = ",".join(map(str, sorted(left, key=_by_broker)))
+            raise ToolError(
+                f"Timed out before log directory move{_plural(left)} could be started for: {names}"
+            )
+        await asyncio.sleep(LOG_DIR_PAUSE_S)
+
+
+async def _verify(client: "KafkaClient", options: Namespace) -> None:
+    from klamm_tools.admin_client import reassignments
+
+    plan = _plan(options)
+    ongoing = await reassignments.ongoing(client)
+    others = {partition.topic for partition, _ in plan.partitions if partition not in ongoing}
+    current: dict[TopicPartition, Sequence[int]] = {}
+    for topic in (await client.metadata(sorted(others))).topics if others else ():
+        for row in topic.partitions:
+            current[TopicPartition(str(topic.name), row.partition_index)] = row.replica_nodes
+    print("Status of partition reassignment:")
+    for partition, wanted in sorted(plan.partitions):
+        replicas = current.get(partition, [])
+        if partition in ongoing:
+            print(f"Reassignment of partition {partition} is still in progress.")
+        elif list(replicas) == list(wanted):
+            print(f"Reassignment of partition {partition} is completed.")
+        else:
+            print(
+                f"There is no active reassignment of partition {partition}, but replica set is "
+                f"{','.join(map(str, replicas))} rather than {','.join(map(str, wanted))}."
+            )
+    dirs = await reassignments.log_dirs(client, plan.log_dirs)
+    states = [
+        _state(replica, plan.log_dirs[replica], dirs.get(replica))
+        for replica in sorted(plan.log_dirs, key=_by_broker)
+    ]
+    print("\n".join(states))
+    is_moving = any(found.future is not None for found in dirs.values())
+    if not ongoing and not is_moving and not options.preserve_throttles:
+        await _remove_limits(client, plan)
+
+
+def _state(replica: "Replica", wanted: str, found: "LogDirs | None") -> str:
+    """The progress of a move to another log directory."""
+    partition = f"Partition {replica.topic}-{replica.partition}"
+    if found is None:
+        return (
+            f"{partition} is not found in any live log dir on broker {replica.broker}. There is "
+            "likely an offline log directory on the broker."
+        )
+    if found.future == wanted:
+        return f"Reassignment of replica {replica} is still in progress."
+    on_broker = f"{partition} on broker {replica.broker} is"
+    if found.future is not None:
+        return f"{on_broker} being moved to log dir {found.future} instead of {wanted}."
+    if found.current == wanted:
+        return f"Reassignment of replica {replica} completed successfully."
+    return f"{on_broker} not being moved from log dir {found.current} to {wanted}."
+
+
+async def _cancel(client: "KafkaClient", options: Namespace) -> None:
+    from klamm_tools.admin_client import reassignments
+
+    plan = _plan(options)
+    ongoing = await reassignments.ongoing(client)
+    active = sorted(partition for partition, _ in plan.partitions if partition in ongoing)
+    if active:
+        refused = await reassignments.alter(client, dict.fromkeys(active))
+        if refused:
+            raise ToolError(
+                f"Error cancelling partition reassignment{_plural(refused)} for:\n"
+                f"{_reasons(refused)}"
+            )
+        print(
+            f"Successfully cancelled partition reassignment{_plural(active)} for: "
+            f"{','.join(map(str, active))}"
+        )
+    else:
+        print("None of the specified partition reassignments are active.")
+    dirs = await reassignments.log_dirs(client, plan.log_dirs)
+    moving = {
+        replica: found.current
+        for replica, found in dirs.items()
+        if found.future is not None and found.current is not None
+    }
+    if moving:
+        await _move_log_dirs(client, moving, options.timeout)
+    else:
+        print("None of the specified partition moves are active.", end="")
+    if not options.preserve_throttles:
+        await _remove_limits(client, plan)
+
+
+async def _remove_limits(client: "KafkaClient", plan: "Plan") -> None:
+    from klamm_tools.admin_client.reassignments import remove_limits
+
+    live = await client.brokers()
+    brokers = sorted({*live, *(broker for _, row in plan.partitions for broker in row)})
+    topics = sorted({partition.topic for partition, _ in plan.partitions})
+    names = ",".join(map(str, brokers))
+    print(f"Clearing broker-level throttles on broker{_plural(brokers)} {names}")
+    await remove_limits(client, (), live)
+    print(f"Clearing topic-level throttles on topic{_plural(topics)} {','.join(topics)}")
+    await remove_limits(client, topics, ())
+
+
+async def _list(client: "KafkaClient", _options: Namespace) -> None:
+    from klamm_tools.admin_client.reassignments import ongoing
+
+    rows = await ongoing(client)
+    print("Current partition reassignments:" if rows else "No partition reassignments found.")
+    for partition, row in sorted(rows.items()):
+        text = f"{partition}: replicas: {','.join(map(str, row.replicas))}."
+        for word, brokers in (("adding", row.adding_replicas), ("removing", row.removing_replicas)):
+            if brokers:
+                text += f" {word}: {','.join(map(str, brokers))}."
+        print(text)
+
+
+def _plan(options: Namespace) -> "Plan":
+    return reassignment_files.read_plan(command.read_text(options.reassignment_json_file))
+
+
+def _reasons(refused: "Mapping[TopicPartition, ApiError]") -> str:
+    return "\n".join(
+        f"{partition}: {command.text_of(error)}" for partition, error in sorted(refused.items())
+    )
+
+
+def _plural(items: Iterable[object]) -> str:
+    return "" if len(list(items)) == 1 else "s"
+
+
+def _by_broker(replica: "Replica") -> tuple[int, str, int]:
+    return replica.broker, replica.topic, replica.partition
+
+
+_RUN = {
+    "generate": _generate,
+    "execute": _execute,
+    "verify": _verify,
+    "cancel": _cancel,
+    "list": _list,
+}

@@ -1,0 +1,168 @@
+"""Creates the certificates of a local cluster with TLS, and the settings of its clients."""
+
+import os
+import ssl
+from collections.abc import Mapping
+from pathlib import Path
+
+from klamm.common.errors import StartError
+from klamm.config.client import client_security
+from klamm.config.security import PLAIN_TEXT, LinkSecurity
+from klamm_tools.local_cluster.processes.certificate_authority import Authority, Certificate
+
+CLIENT_NAME = "client.properties"
+LIBRDKAFKA_NAME = "librdkafka.properties"
+
+ADMIN = "CN=admin"
+NODE = "CN=node"
+"""The certificates' subjects. All nodes share one, so that nodes can be added later."""
+
+SUPER_USERS = f"User:{ADMIN};User:{NODE}"
+
+HOSTS = ("localhost", "127.0.0.1", "::1")
+"""The names and addresses in the nodes' certificates."""
+
+_DIRECTORY = "security"
+
+
+def node_keys(directory: Path, node: str) -> dict[str, str]:
+    """The part of a node's configuration that sets up ACLs and TLS for all ports. All but the HTTP
+    port require client certificates.
+
+    Args:
+        directory: The cluster's directory.
+        node: The node's name.
+    """
+    return {
+        "listener.security.protocol.map": "CONTROLLER:SSL,SSL:SSL",
+        "security.inter.broker.protocol": "SSL",
+        "ssl.keystore.type": "PEM",
+        "ssl.keystore.location": str(directory / _DIRECTORY / f"{node}.pem"),
+        "ssl.truststore.type": "PEM",
+        "ssl.truststore.location": str(authority_file(directory)),
+        "ssl.client.auth": "required",
+        "klamm.http.tls": "true",
+        "listener.name.http.ssl.client.auth": "none",
+        "authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+        "super.users": SUPER_USERS,
+    }
+
+
+def authority_file(directory: Path) -> Path:
+    """The certificate of the authority that has signed all certificates of the cluster."""
+    return directory / _DIRECTORY / "authority.pem"
+
+
+def tls_without_identity(directory: Path) -> ssl.SSLContext:
+    """TLS for connections to a node without a client certificate."""
+    return ssl.create_default_context(cafile=authority_file(directory))
+
+
+def client_security_in(directory: Path) -> LinkSecurity:
+    """The settings with which clients connect to the cluster in this directory; plain text if it
+    has no TLS.
+
+    Raises:
+        StartError: The file is damaged.
+    """
+    path = directory / CLIENT_NAME
+    return read_client_security(path) if path.exists() else PLAIN_TEXT
+
+
+def read_client_security(path: Path) -> LinkSecurity:
+    """Read a file for --command-config.
+
+    Raises:
+        StartError.
+    """
+    try:
+        return client_security(str(path), path.read_text())
+    except (OSError, ValueError) as error:
+        why = error.strerror if isinstance(error, OSError) else "it is not a text file"
+        raise StartError(f"Cannot read {path}: {why}.") from error
+
+
+def client_settings(directory: Path, bootstrap_servers: str) -> Mapping[str, str]:
+    """Settings for librdkafka, with the administrator's certificate if the cluster has TLS."""
+    if not authority_file(directory).exists():
+        return {"bootstrap.servers": bootstrap_servers}
+    return tls_client_settings(directory, bootstrap_servers)
+
+
+def tls_client_settings(directory: Path, bootstrap_servers: str) -> dict[str, str]:
+    """`client_settings` for a cluster that has TLS. Reads no file."""
+    admin = str(directory / _DIRECTORY / "admin.pem")
+    return {
+        "bootstrap.servers": bootstrap_servers,
+        "security.protocol": "ssl",
+        "ssl.ca.location": str(authority_file(directory)),
+        "ssl.certificate.location": admin,
+        "ssl.key.location": admin,
+    }
+
+
+def write(directory: Path, nodes: tuple[str, ...], bootstrap_servers: str) -> None:
+    """Create certificates for these nodes and for clients.
+
+    Raises:
+        StartError: A file cannot be written.
+    """
+    where = directory / _DIRECTORY
+    try:
+        where.mkdir(mode=0o700, exist_ok=True)
+        authority = _authority(where)
+        _write_store(where / "admin.pem", authority.issue(ADMIN))
+        for node in nodes:
+            _write_store(where / f"{node}.pem", authority.issue(NODE, HOSTS))
+        admin = str(where / "admin.pem")
+        of_kafka = {
+            "bootstrap.servers": bootstrap_servers,
+            "security.protocol": "SSL",
+            "ssl.truststore.type": "PEM",
+            "ssl.truststore.location": str(authority_file(directory)),
+            "ssl.keystore.type": "PEM",
+            "ssl.keystore.location": admin,
+        }
+        _write_properties(directory / CLIENT_NAME, of_kafka)
+        _write_properties(
+            directory / LIBRDKAFKA_NAME, client_settings(directory, bootstrap_servers)
+        )
+    except OSError as error:
+        raise StartError(f"Cannot write {error.filename}: {error.strerror}.") from error
+    except ValueError as error:
+        raise StartError(
+            f"{where} is damaged: {error}. If you delete it, the cluster will create a new "
+            "certificate authority, which all clients must then trust."
+        ) from error
+
+
+def _authority(where: Path) -> Authority:
+    """The authority from an earlier start, or a new one."""
+    key = where / "authority.key"
+    certificate = where / "authority.pem"
+    if key.exists():
+        return Authority.load(Certificate(key.read_bytes(), certificate.read_bytes()))
+    made = Authority.new("klamm up")
+    _write_secret(certificate, made.pem.certificate)
+    _write_secret(key, made.pem.key)  # Written last: the authority is complete if its key exists.
+    return made
+
+
+def _write_store(path: Path, issued: Certificate) -> None:
+    _write_secret(path, issued.key + issued.certificate)
+
+
+def _write_properties(path: Path, keys: Mapping[str, str]) -> None:
+    head = "# Client settings for this cluster's administrator. Overwritten at each start.\n"
+    lines = (f"{key}={value.replace(chr(92), chr(92) * 2)}\n" for key, value in keys.items())
+    _write_secret(path, (head + "".join(lines)).encode())
+
+
+def _write_secret(path: Path, data: bytes) -> None:
+    """Write a file atomically, so that it is never readable by anyone but its owner."""
+    beside = path.with_name(f".{path.name}.{os.getpid()}")
+    beside.unlink(missing_ok=True)
+    descriptor = os.open(beside, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+    with os.fdopen(descriptor, "wb") as file:
+        file.write(data)
+    beside.replace(path)

@@ -1,0 +1,191 @@
+"""The results of one test run, and how its data differs from other runs."""
+
+from collections import Counter
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from klamm.faults.fault import OBSERVER, TEST_PRODUCER
+from klamm.faults.recorded import RecordedRequest
+from klamm_tools.sweep.errors import Error
+from klamm_tools.sweep.verdict import Fact, TopicContents, some, value_text
+
+
+class ApplicationRun(NamedTuple):
+    """What happened to a process started with `Cluster.application`."""
+
+    name: str
+    errors: Sequence[Error] = ()
+    """One error for each time that it failed on its own."""
+    is_gone: bool = False
+    """Whether it exited on its own and was not restarted."""
+    output: str = ""
+    """The end of its log, or of its last failed process's log if there is one."""
+
+
+@dataclass(slots=True)
+class Run:
+    """A run of the test."""
+
+    error: Error | None = None
+    """None if the test has passed."""
+    output: str = ""
+    """The end of what the test has printed and logged."""
+    is_skipped: bool = False
+    is_stopped: bool = False
+    """Whether the sweep has stopped the test."""
+    took_s: float = 0.0
+    """How long the test took. The time limit of later runs is derived from it."""
+    requests: Sequence[RecordedRequest] = ()
+    can_kill: bool = False
+    """Whether the test could do without one of the brokers."""
+    applications: Sequence[ApplicationRun] = ()
+    hits: int = 0
+    """How often the fault has happened."""
+    by_fixtures: int = 0
+    """How many requests that match the fault were sent before the test function began."""
+    timeline: str = ""
+    facts: Sequence[Fact] = ()
+    """What went wrong with the data."""
+    topics: Mapping[str, TopicContents] = field(default_factory=dict)
+    """The topics that received all their records during this run."""
+
+    @property
+    def crashes(self) -> list[Error]:
+        """The errors with which applications have failed."""
+        return [error for one in self.applications for error in one.errors]
+
+
+def is_of_code(request: RecordedRequest) -> bool:
+    """Whether a request may come from the code under test, rather than from the fixture."""
+    return request.client_id not in (TEST_PRODUCER, OBSERVER)
+
+
+def topics_of(request: RecordedRequest) -> list[str]:
+    """The names of a request's topics."""
+    return [*dict.fromkeys(str(place["topic"]) for place in request.places if "topic" in place)]
+
+
+def inputs(requests: Sequence[RecordedRequest]) -> set[str]:
+    """The topics from which the code under test gets its work. It fetched their records, which were
+    written either by the fixture or before it had fetched anything else."""
+    fetched: set[str] = set()
+    derived: dict[str, bool] = {}
+    for request in requests:
+        if request.api == "Fetch" and request.is_done and is_of_code(request):
+            fetched.update(topics_of(request))
+        for topic in topics_of(request) if request.api == "Produce" else ():
+            derived.setdefault(topic, is_of_code(request) and bool(fetched - {topic}))
+    return {topic for topic in fetched if not derived.get(topic)}
+
+
+def outputs(requests: Sequence[RecordedRequest]) -> set[str]:
+    """The other topics that the code under test has written to."""
+    written = (request for request in requests if request.api == "Produce" and is_of_code(request))
+    return {topic for request in written for topic in topics_of(request)} - inputs(requests)
+
+
+class Difference(NamedTuple):
+    """How the output of a run differs from that of runs without faults."""
+
+    lines: Sequence[str] = ()
+    """The differences, in sentences."""
+    has_output: bool = False
+    """Whether the runs without faults have an output that can be compared."""
+    has_fewer: bool = False
+    """Whether records are missing, with no others, such as dead letters, in their place."""
+    has_more: bool = False
+    """There are duplicates, or more records than without the fault."""
+    has_more_in_transactions: bool = False
+    """Like `has_more`, for a topic that is written in transactions."""
+    has_all_input: bool = True
+    """Whether the test got far enough to write as much input as usual."""
+    uncommitted: int | None = None
+    """The number of input records that no group has committed. None if there is no input, or if
+    runs without faults leave some, too."""
+
+
+def difference(usual: Sequence[Run], run: Run, odd: int = 0) -> Difference:
+    """Compare a run's data with that of runs without faults. Values are compared if those runs
+    agree on them, and otherwise record counts, if they agree on those. `odd` is the number of
+    records that a fault added to the input."""
+    lasting = set.intersection(*(set(one.topics) for one in usual))
+    # A consumer that is stuck may not have fetched its input.
+    read = inputs(run.requests) | (inputs(usual[0].requests) & lasting)
+    first, *others = (_written(one, lasting, inputs(one.requests)) for one in usual)
+    if unknown := outputs(run.requests) - run.topics.keys():
+        # The test has deleted these topics, or they could not be read. That is not a loss.
+        first = {key: first[key] for key in first.keys() & lasting - unknown}
+    now = _written(run, lasting, read)
+    lines = []
+    doubled_in = set()
+    compared = 0
+    surplus = sum(values.total() for key, values in now.items() if not first.get(key))
+    elsewhere = surplus  # Such as dead letters.
+    for key, expected in sorted(first.items()):
+        if not expected or any(
+            one.get(key, Counter()).total() != expected.total() for one in others
+        ):
+            continue
+        values = now.get(key, Counter())
+        name = key or "The output"
+        compared += expected.total()
+        more = values.total() - expected.total()
+        if all(other.get(key) == expected for other in others):
+            missing = expected - values
+            extra = values - expected
+            doubled = [value for value in extra if value in expected]
+            new = [value for value in extra if value not in expected]
+            lines += [f"{name} is missing {_some(missing)}."] if missing else []
+            lines += [f"{name} has duplicates of {_some(doubled)}."] if doubled else []
+            lines += [f"{name} unexpectedly has {_some(new)}."] if new else []
+            surplus += len(new) - missing.total()
+            doubled_in |= {key} if doubled else set()
+        elif more:
+            lines += [
+                f"{name} has {values.total()} records, but {expected.total()} without the fault."
+            ]
+            surplus += more
+            doubled_in |= {key} if more > 0 else set()
+    in_transactions = {
+        name if name in lasting else "" for name, one in run.topics.items() if one.is_transactional
+    }
+    left = uncommitted(run, read)
+    return Difference(
+        lines,
+        has_output=compared > 0,
+        has_fewer=surplus < 0,
+        has_more=bool(doubled_in) or (compared > 0 and surplus > elsewhere),
+        has_more_in_transactions=bool(doubled_in & in_transactions),
+        has_all_input=_count(run, read) - odd >= _count(usual[0], inputs(usual[0].requests)),
+        uncommitted=left if left == 0 or commits_all(usual) else None,
+    )
+
+
+def commits_all(runs: Sequence[Run]) -> bool:
+    """Whether all input was committed in each of these runs."""
+    return all(uncommitted(one, inputs(one.requests)) == 0 for one in runs)
+
+
+def uncommitted(run: Run, topics: set[str]) -> int | None:
+    """How many records of these topics no group has committed; None if none of them is known."""
+    known = topics & run.topics.keys()
+    return sum(run.topics[topic].uncommitted for topic in known) if known else None
+
+
+def _written(run: Run, lasting: set[str], read: set[str]) -> dict[str, Counter[bytes | None]]:
+    """The values in each output. Outputs whose names are new in each run count as one, named ""."""
+    found: dict[str, Counter[bytes | None]] = {}
+    for topic in sorted((outputs(run.requests) - read) & run.topics.keys()):
+        key = topic if topic in lasting else ""
+        found.setdefault(key, Counter()).update(run.topics[topic].values)
+    return found
+
+
+def _count(run: Run, topics: set[str]) -> int:
+    """The number of records in these topics."""
+    return sum(one.values.total() for name, one in run.topics.items() if name in topics)
+
+
+def _some(values: Iterable[bytes | None]) -> str:
+    return some([value_text(value) for value in values])

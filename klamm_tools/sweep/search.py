@@ -1,0 +1,194 @@
+"""Runs a test once per fault, using a function supplied by the caller, and confirms each finding.
+
+run with the fault ─▶ finding? ─▶ again with the fault ─▶ again without it ─▶ report
+"""
+
+from collections.abc import Callable, Collection, Sequence
+from dataclasses import dataclass, replace
+from typing import NamedTuple
+
+from klamm.faults.fault import OF_GROUPS
+from klamm_tools.sweep.judgement import Demands, Outcome, judged
+from klamm_tools.sweep.report import Report
+from klamm_tools.sweep.runs import Run, commits_all, difference, inputs, uncommitted
+from klamm_tools.sweep.trials import Scope, Trial, is_chosen, planned
+
+RUN_S = 5.0
+RUN_FACTOR = 2.0
+"""With a fault, a test is stopped after RUN_S and RUN_FACTOR times its usual time."""
+
+REBALANCE_S = 7.0
+"""A rebalance may take this much more: two heartbeats of most clients."""
+
+COMMIT_S = 7.0
+"""How long consumers get after a test to commit their input. Most clients commit every 5 s."""
+EFFECT_S = 2.0
+"""How long code that does not commit all its input gets, after a test with a fault."""
+
+AGAIN_FACTOR = 2.5
+"""A run that confirms a finding gets this many times as long, so that a slow test or a busy machine
+is not mistaken for a stuck consumer."""
+
+
+class Settings(NamedTuple):
+    """What the user has asked for."""
+
+    timeout_s: float
+    """The time limit of a run without faults."""
+    is_all: bool = False
+    only: Collection[str] = ()
+    """With `is_all`, it chooses the faults; see `trials.is_chosen`."""
+    demands: Demands = Demands()
+
+
+@dataclass(frozen=True, slots=True)
+class Attempt:
+    """How to run the test once."""
+
+    trial: Trial | None
+    limit_s: float
+    """When the test is stopped."""
+    settle_s: float = COMMIT_S
+    """How long to wait after the test until `is_settled`."""
+    usual: Sequence[Run] = ()
+    """The first two runs, which had no faults. It is empty during those two runs."""
+
+    def is_settled(self, run: Run) -> bool:
+        """Whether waiting would change nothing, because the input is committed and the output is
+        complete."""
+        if not self.usual:
+            return not uncommitted(run, inputs(run.requests))
+        data = difference(self.usual, run)
+        has_input = bool(inputs(self.usual[0].requests))
+        return not data.has_fewer and (data.uncommitted == 0 or not has_input)
+
+    @property
+    def needs_applications(self) -> bool:
+        """Whether to stop the test when its applications are gone. In some tests they are jobs,
+        which exit on their own."""
+        return bool(self.usual) and not any(one.is_gone for one in self.usual[0].applications)
+
+
+RunTest = Callable[[Attempt], Run]
+
+
+def search(report: Report, run: RunTest, settings: Settings, say: Callable[[str], None]) -> None:
+    """Find the faults that break a test.
+
+    Args:
+        report: Filled in as the search proceeds, so it keeps the results so far if `run` is
+            interrupted.
+        run: Runs the test.
+        settings: What the user asked for.
+        say: Receives a progress line before each run.
+    """
+    usual: list[Run] = []
+    for number in (1, 2):
+        say(f"run {number} of 2 without faults")
+        usual.append(last := run(Attempt(None, settings.timeout_s)))
+        if last.is_skipped:
+            report.unsuitable = "it is skipped"
+            report.unfinished = ""
+            return
+        if failure := _failure(last):
+            report.unfinished = f"it fails without faults: {failure}"
+            report.without_fault = last
+            return
+    has_applications = bool(usual[0].applications)
+    # An application knows only one broker's address, and could not start again without that broker.
+    scope = Scope(not has_applications and all(one.can_kill for one in usual), has_applications)
+    for trial in planned(usual[0].requests, usual[1].requests, scope):
+        is_wanted = is_chosen(trial, settings.only, is_all=settings.is_all)
+        (report.planned if is_wanted else report.unchosen).append(trial)
+    if not report.planned:
+        report.unsuitable = _why_no_trials(report, usual)
+        report.unfinished = ""
+        return
+    searching = _Search(report, run, usual, settings.demands, say)
+    for number, trial in enumerate(report.planned, start=1):
+        say(f"{number} of {len(report.planned)}: {trial.what}")
+        if any(one.is_finding and one.trial.cause == trial.cause for one in report.outcomes):
+            say("  skipped: a similar fault has already shown a finding")
+        else:
+            searching.try_out(trial)
+        if report.without_fault is not None:
+            return
+        report.done = number
+    missed = [trial.what for trial in report.without_hit if trial.is_first]
+    report.unfinished = f"the fault was not triggered in two runs: {missed[0]}" if missed else ""
+
+
+class _Search:
+    """The runs with faults."""
+
+    def __init__(
+        self,
+        report: Report,
+        run: RunTest,
+        usual: Sequence[Run],
+        demands: Demands,
+        say: Callable[[str], None],
+    ) -> None:
+        self._report = report
+        self._run = run
+        self._usual = usual
+        self._demands = demands
+        self._say = say
+        self._limit_s = RUN_S + RUN_FACTOR * max(one.took_s for one in usual)
+        self._settle_s = COMMIT_S if commits_all(usual) else EFFECT_S
+
+    def try_out(self, trial: Trial) -> None:
+        """Run the test with a fault, and add what that shows to the report."""
+        report = self._report
+        run, outcome = self._judged(trial, 1.0)
+        if not run.hits and trial.is_first:
+            self._say("  not triggered; trying again")
+            run, outcome = self._judged(trial, AGAIN_FACTOR)
+        if outcome and outcome.is_finding:
+            self._say(f"  possible finding ({outcome.harm}); running again to confirm")
+            report.unconfirmed = outcome  # Ctrl-C may come first.
+            run, outcome = self._judged(trial, AGAIN_FACTOR)
+        if outcome and (outcome.is_finding or (outcome.run.error and not run.hits)):
+            self._say("  running again without the fault")
+            # A failed run may leave something behind that makes all later runs fail.
+            check = self._run(Attempt(None, AGAIN_FACTOR * self._limit_s, 0.0, self._usual))
+            if failure := _failure(check):
+                report.without_fault = check
+                report.unfinished = (
+                    f"it now fails even without faults: {failure}. Does a run leave something "
+                    "behind, such as an unclosed client?"
+                )
+                return
+        first = report.unconfirmed
+        report.unconfirmed = None
+        if not run.hits:
+            report.without_hit.append(trial)
+        elif outcome is not None:
+            report.outcomes.append(outcome)
+        elif first is not None:
+            facts = [*first.facts, "This did not happen again in a second run with more time."]
+            report.outcomes.append(replace(first, is_finding=False, facts=facts))
+        else:
+            report.passed.append(trial.what)
+
+    def _judged(self, trial: Trial, factor: float) -> tuple[Run, Outcome | None]:
+        limit_s = self._limit_s + (REBALANCE_S if trial.fault.then in OF_GROUPS else 0)
+        run = self._run(Attempt(trial, factor * limit_s, factor * self._settle_s, self._usual))
+        return run, judged(trial, run, self._usual, self._demands)
+
+
+def _failure(run: Run) -> str:
+    """What went wrong in a run without faults, or ""."""
+    crashed = (f"{one.name} exited with {one.errors[0]}" for one in run.applications if one.errors)
+    return next(crashed, str(run.error or ""))
+
+
+def _why_no_trials(report: Report, usual: Sequence[Run]) -> str:
+    if report.unchosen:
+        return "none of the selected faults applies to its requests; the full list has others"
+    if not usual[0].requests:
+        return "it sent nothing to the cluster"
+    return (
+        "the code under test did not produce, fetch, commit or change topics with its own client; "
+        "faults are not injected into the fixture's calls"
+    )

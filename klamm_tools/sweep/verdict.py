@@ -1,0 +1,469 @@
+"""Explains what went wrong with the data in a failed test.
+
+    the leaders' logs ──────────────────┐
+    requests that a fault has affected ─┤
+    where clients have begun to read ───┴─▶ verdict ─▶ a line for each fact, with its cause
+
+An application may send identical records on purpose, so they prove nothing by themselves. They
+count as duplicates only if the client could not have known that the first copy was stored.
+"""
+
+import struct
+from base64 import b64decode
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from enum import Enum, auto
+from itertools import pairwise
+from math import inf
+from typing import NamedTuple
+
+from klamm.common.ids import TopicPartition
+from klamm.common.prose import listed
+from klamm.faults.fault import (
+    BROKER_KILLED,
+    OUTCOMES,
+    REQUEST_LOST,
+    RESPONSE_HELD,
+    RESPONSE_LATE,
+    RESPONSE_LOST,
+)
+from klamm.faults.recorded import AffectedPartition, ReadStart
+from klamm.storage.record_batch import NO_PRODUCER_ID, BatchHeader, read_records
+from klamm.storage.records import ControlType, CorruptBatchError, Header, Record, control_type
+
+LINES_MAX = 20
+NAMED_MAX = 3
+"""How many records or partitions are named in a line."""
+TEXT_MAX = 40
+"""How many characters of a value are shown."""
+
+NOT_LOOKED_AT = "Not checked:"
+"""The prefix of lines that are not facts about the data."""
+
+GROUP_OFFSETS = "__consumer_offsets"
+_OFFSET_KEYS = (b"\0\0", b"\0\1")
+"""The versions that start the keys of committed offsets in this topic, followed by the group, topic
+and partition. In values, the offset follows the version."""
+
+TRANSACTION_STATE = "__transaction_state"
+_ONGOING = 1
+"""The status of an open transaction in this topic."""
+_TRANSACTION_VALUE = struct.Struct(">hqhib")
+"""The first fields of its values: version, producer id, epoch, timeout and status."""
+_TRANSACTIONAL_ID_AT = 4
+"""In its keys, after the version and the length."""
+
+_UNANSWERED = {
+    RESPONSE_LOST: "the response to the first Produce was lost",
+    RESPONSE_LATE: "the response to the first Produce was late",
+    RESPONSE_HELD: "the response to the first Produce was held",
+    BROKER_KILLED: "the broker was killed after handling the first Produce",
+}
+"""What can happen after a request was carried out."""
+_ERRORS = (RESPONSE_LOST, BROKER_KILLED)
+"""The faults after which a producer reports an error to the application, unless it retries."""
+
+
+class FactKind(Enum):
+    """The kinds of facts that the sweep's judge tells apart."""
+
+    MISSING = auto()
+    """A refused record is in no log."""
+    RESENT = auto()
+    """A producer that is not idempotent has stored a retry."""
+    READ_AGAIN = auto()
+    """A client has read records again, because it could not commit."""
+    UNCHECKED = auto()
+    """Not a fact: some data could not be examined."""
+    OTHER = auto()
+
+
+class Fact(NamedTuple):
+    """Something that went wrong with the data."""
+
+    kind: FactKind
+    text: str
+    """One sentence."""
+
+
+class TopicContents(NamedTuple):
+    """A topic's contents after a test, excluding aborted and open transactions."""
+
+    values: Counter[bytes | None]
+    uncommitted: int
+    """The number of records that are after the committed offsets of all groups."""
+    is_transactional: bool
+
+
+class Batch(NamedTuple):
+    """A batch of a log, with its records decoded."""
+
+    header: BatchHeader
+    records: Sequence[Record]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Evidence:
+    """What is known after a test."""
+
+    logs: Mapping[TopicPartition, Sequence[Batch]] = field(default_factory=dict)
+    """The leaders' logs, including those of internal topics."""
+    noticed: Sequence[AffectedPartition | ReadStart] = ()
+    """What faults have affected, and where clients have begun to read, in this order."""
+    knows_reads: bool = False
+    """Whether `noticed` has all reads."""
+    unread: Mapping[TopicPartition, str] = field(default_factory=dict)
+    """Partitions that could not be looked at, and why."""
+    now_ms: int = 0
+    """In milliseconds since the Unix epoch."""
+
+
+def facts(evidence: Evidence) -> list[Fact]:
+    """What went wrong. Anything uncertain is left out."""
+    topics = _topics(evidence)
+    found = [Fact(FactKind.OTHER, text) for text in _open_transactions(topics, evidence.now_ms)]
+    for index, affected in enumerate(evidence.noticed):
+        if isinstance(affected, AffectedPartition) and affected.topic in topics:
+            if affected.group:
+                again = _of_commit(affected, evidence.noticed[index + 1 :])
+                found += (Fact(FactKind.READ_AGAIN, text) for text in again)
+            else:
+                found += _of_produce(topics[affected.topic], affected)
+    reads = [start for start in evidence.noticed if isinstance(start, ReadStart)]
+    if evidence.knows_reads and reads:
+        found += (Fact(FactKind.OTHER, text) for text in _never_read(topics, reads))
+    for name, topic in topics.items():
+        if not _is_internal(name):
+            found += (Fact(FactKind.RESENT, text) for text in _repeated_at_new_leader(topic))
+    found = list(dict.fromkeys(found))
+    if len(found) > LINES_MAX:
+        found[LINES_MAX:] = [Fact(FactKind.OTHER, f"… and {len(found) - LINES_MAX} more")]
+    for why in dict.fromkeys(evidence.unread.values()):
+        places = [str(place) for place, reason in evidence.unread.items() if reason == why]
+        found.append(Fact(FactKind.UNCHECKED, f"{NOT_LOOKED_AT} {some(places)}, because {why}."))
+    return found
+
+
+def contents(evidence: Evidence) -> dict[str, TopicContents]:
+    """The topics' contents, excluding internal topics and any that could not be read completely."""
+    topics = _topics(evidence)
+    ends = Counter[TopicPartition]()
+    for (_, place), offset in _committed(topics).items():
+        ends[place] = max(ends[place], offset)
+    unread = {place.topic for place in evidence.unread}
+    found = {}
+    for name, topic in topics.items():
+        stored = [
+            one
+            for log in topic.logs.values()
+            for one in log
+            if one.record.offset < topic.open.get(one.header.producer_id, {}).get(one.place, inf)
+        ]
+        if not _is_internal(name) and name not in unread:
+            found[name] = TopicContents(
+                Counter(one.record.value for one in stored),
+                sum(one.record.offset >= ends[one.place] for one in stored),
+                any(one.header.is_transactional for one in stored),
+            )
+    return found
+
+
+def _topics(evidence: Evidence) -> dict[str, "_Topic"]:
+    topics: dict[str, _Topic] = defaultdict(_Topic)
+    for place, batches in sorted(evidence.logs.items()):
+        topics[place.topic].add(place, batches)
+    for place in evidence.unread:
+        topics[place.topic].is_whole = False
+    return topics
+
+
+class _Stored(NamedTuple):
+    place: TopicPartition
+    record: Record
+    header: BatchHeader
+    """The header of its batch."""
+
+
+Content = tuple[bytes | None, bytes | None, tuple[Header, ...]]
+
+
+def _content(record: Record) -> Content:
+    return record.key, record.value, record.headers
+
+
+class _Topic:
+    """The records of a topic, without those of aborted transactions."""
+
+    def __init__(self) -> None:
+        self.is_whole = True
+        """Whether every record that was ever stored is known, because none was deleted or
+        compacted."""
+        self.logs: dict[TopicPartition, list[_Stored]] = {}
+        self.open: dict[int, dict[TopicPartition, int]] = defaultdict(dict)
+        """For the producers of open transactions, the first offset in each partition."""
+        self.equal: dict[Content, list[_Stored]] = defaultdict(list)
+        """Records with equal keys, values and headers."""
+
+    def add(self, place: TopicPartition, batches: Iterable[Batch]) -> None:
+        """Add the log of a partition."""
+        stored: list[_Stored] = []
+        aborted: set[int] = set()
+        pending: dict[int, list[int]] = defaultdict(list)
+        end = 0
+        for header, records in batches:
+            is_whole = header.records_count == header.last_offset_delta + 1
+            self.is_whole &= header.base_offset == end and is_whole
+            end = header.next_offset
+            if header.is_control:
+                ended = pending.pop(header.producer_id, [])
+                if control_type(records[0].key) == ControlType.ABORT:
+                    aborted.update(ended)
+                continue
+            stored += [_Stored(place, record, header) for record in records]
+            if header.is_transactional:
+                pending[header.producer_id] += [record.offset for record in records]
+        for producer_id, offsets in pending.items():
+            self.open[producer_id][place] = offsets[0]
+        self.logs[place] = [one for one in stored if one.record.offset not in aborted]
+        for one in self.logs[place]:
+            self.equal[_content(one.record)].append(one)
+
+
+def _open_transactions(topics: Mapping[str, _Topic], now_ms: int) -> Iterator[str]:
+    """Describe open transactions, unless their coordinator is about to end them."""
+    ongoing: dict[str, tuple[int, int]] = {}
+    logs = topics[TRANSACTION_STATE].logs if TRANSACTION_STATE in topics else {}
+    for _, record, _ in (stored for log in logs.values() for stored in log):
+        name = (record.key or b"")[_TRANSACTIONAL_ID_AT:].decode(errors="replace")
+        _, producer_id, _, _, status = _TRANSACTION_VALUE.unpack_from(record.value or bytes(17))
+        if status != _ONGOING:
+            ongoing.pop(name, None)
+        else:  # It gets a record for each partition that is added.
+            ongoing.setdefault(name, (producer_id, record.timestamp_ms))
+    for name, (producer_id, since_ms) in sorted(ongoing.items()):
+        starts = [
+            f"offset {offset} of {place}"
+            for topic in topics
+            if not _is_internal(topic)
+            for place, offset in topics[topic].open.get(producer_id, {}).items()
+        ]
+        if starts:
+            yield (
+                f"The transaction of {name} (producer {producer_id}) has been open for "
+                f"{max(0, now_ms - since_ms) / 1000:.1f} s. Consumers with read_committed receive "
+                f"nothing from {some(starts)} onward."
+            )
+
+
+def _of_commit(
+    affected: AffectedPartition, later: Iterable[AffectedPartition | ReadStart]
+) -> Iterator[str]:
+    """A client reads records again, because their offset was not committed."""
+    why = _refusal(affected.then)
+    if why is None:
+        return
+    for start in later:
+        if (
+            isinstance(start, ReadStart)
+            and (start.client_id, start.topic, start.partition)
+            == (affected.client_id, affected.topic, affected.partition)
+            and start.offset < affected.offset
+        ):
+            yield (
+                f"Group {affected.group} could not commit offset {affected.offset} of "
+                f"{affected.topic}-{affected.partition}, because the request {why}. Its client "
+                f"{affected.client_id} then read again from offset {start.offset}."
+            )
+            return
+
+
+def _never_read(topics: Mapping[str, _Topic], reads: Iterable[ReadStart]) -> Iterator[str]:
+    """Records before a group's committed offset that no client has read. The group will not read
+    them either."""
+    starts: dict[TopicPartition, int] = {}
+    for start in reads:
+        place = TopicPartition(start.topic, start.partition)
+        starts[place] = min(start.offset, starts.get(place, start.offset))
+    for (group, place), committed in sorted(_committed(topics).items()):
+        log = topics[place.topic].logs.get(place, []) if place.topic in topics else []
+        first = min(committed, starts.get(place, committed))
+        unread = [one.record.offset for one in log if one.record.offset < first]
+        if unread:
+            which = f"offset {unread[0]}"
+            if len(unread) > 1:
+                which = f"offsets {unread[0]} to {unread[-1]}"
+            yield (
+                f"No consumer read {which} of {place}, but group {group} committed offset "
+                f"{committed}."
+            )
+
+
+def _committed(topics: Mapping[str, _Topic]) -> dict[tuple[str, TopicPartition], int]:
+    """The committed offsets of all groups."""
+    found: dict[tuple[str, TopicPartition], int] = {}
+    topic = topics[GROUP_OFFSETS] if GROUP_OFFSETS in topics else _Topic()
+    for place, log in topic.logs.items():
+        for _, record, header in log:
+            key = record.key or b""
+            if key[:2] not in _OFFSET_KEYS or place in topic.open.get(header.producer_id, {}):
+                continue
+            group, rest = _string(key[2:])
+            name, rest = _string(rest)
+            partition = TopicPartition(name, int.from_bytes(rest))
+            found.pop((group, partition), None)
+            if record.value is not None:
+                found[group, partition] = int.from_bytes(record.value[2:10])
+    return found
+
+
+def _string(data: bytes) -> tuple[str, bytes]:
+    """A text after its length, and what follows it."""
+    end = 2 + int.from_bytes(data[:2])
+    return data[2:end].decode(errors="replace"), data[end:]
+
+
+def _of_produce(topic: _Topic, affected: AffectedPartition) -> Iterator[Fact]:
+    """What became of the records in a request that a fault has affected."""
+    place = TopicPartition(affected.topic, affected.partition)
+    try:
+        sent = read_records(b64decode(affected.batch))
+    except CorruptBatchError:  # It was refused for that.
+        return
+    if affected.then in _UNANSWERED:
+        yield from _repeated(topic, place, affected, sent)
+    elif (why := _refusal(affected.then)) is not None:
+        yield from _refused(topic, place, affected, sent, why)
+
+
+def _refusal(then: str) -> str | None:
+    """Why a request was not carried out; None if it was."""
+    if then == REQUEST_LOST:
+        return "was lost"
+    return None if then in OUTCOMES else f"got {then}"
+
+
+def _repeated(
+    topic: _Topic, place: TopicPartition, affected: AffectedPartition, sent: Sequence[Record]
+) -> Iterator[Fact]:
+    """Records that were stored, but that the client sent again because it did not know."""
+    why = _UNANSWERED[affected.then]
+    twice: list[str] = []
+    sent_anew: list[str] = []
+    for (content, created_ms), number in Counter(
+        (_content(record), record.timestamp_ms) for record in sent
+    ).items():
+        equal = topic.equal.get(content, [])
+        same = [
+            one.record.offset
+            for one in equal
+            if one.place == place
+            and one.record.timestamp_ms == created_ms
+            and one.record.offset >= affected.offset
+        ]
+        if len(same) > number:
+            twice.append(f"{_text(content)} at offsets {same[0]} and {same[number]}")
+        elif (
+            affected.then in _ERRORS
+            and len(same) == number == 1
+            and len(equal) == 2
+            and equal[0].header.producer_id == NO_PRODUCER_ID
+        ):
+            # An application, or KafkaJS by itself, has sent a new record, maybe elsewhere.
+            other = next(one for one in equal if (one.place, one.record.offset) != (place, same[0]))
+            later_ms = other.record.timestamp_ms - created_ms
+            where = "" if other.place == place else f" of {other.place}"
+            if later_ms > 0:
+                sent_anew.append(
+                    f"{_text(content)} at offset {same[0]}, and an identical record is at offset "
+                    f"{other.record.offset}{where}, created {later_ms} ms later"
+                )
+    if sent_anew:
+        more = f"; likewise for {len(sent_anew) - 1} more" if len(sent_anew) > 1 else ""
+        yield Fact(FactKind.RESENT, f"{place} has {sent_anew[0]}{more}: {why}.")
+    if twice:
+        text = f"{place} has duplicate records, {some(twice)}: {why}, and the client sent it again."
+        yield Fact(FactKind.RESENT, text)
+
+
+def _refused(
+    topic: _Topic,
+    place: TopicPartition,
+    affected: AffectedPartition,
+    sent: Sequence[Record],
+    why: str,
+) -> Iterator[Fact]:
+    """Records that were not stored when they were first sent."""
+    missing = [record for record in sent if not topic.equal.get(_content(record))]
+    if missing:
+        names = some([_text(_content(record)) for record in missing])
+        if topic.is_whole:
+            yield Fact(FactKind.MISSING, f"{affected.topic} is missing {names}: the Produce {why}.")
+        return
+    first = sent[0]
+    again = [
+        one
+        for one in topic.equal[_content(first)]
+        if one.place == place
+        and one.record.timestamp_ms == first.timestamp_ms
+        and one.record.offset >= affected.offset
+    ]
+    passed = [
+        _text(_content(one.record))
+        for one in topic.logs[place]
+        if again
+        and affected.offset <= one.record.offset < again[0].record.offset
+        and one.header.producer_id == again[0].header.producer_id
+        and one.record.key == first.key
+        and one.record.timestamp_ms >= first.timestamp_ms
+    ]
+    if passed:
+        yield Fact(
+            FactKind.OTHER,
+            f"{place} has {_text(_content(first))} at offset {again[0].record.offset}, after later "
+            f"records, {some(passed)}: its first Produce {why}.",
+        )
+
+
+def _repeated_at_new_leader(topic: _Topic) -> Iterator[str]:
+    """Records that a client sent to one leader and again to the next. They have the same timestamp,
+    and their producer is not idempotent."""
+    twice: dict[TopicPartition, list[str]] = defaultdict(list)
+    for content, equal in topic.equal.items():
+        for one, other in pairwise(equal):
+            if (
+                one.place == other.place
+                and one.record.timestamp_ms == other.record.timestamp_ms
+                and one.header.producer_id == other.header.producer_id == NO_PRODUCER_ID
+                and one.header.leader_epoch < other.header.leader_epoch
+            ):
+                offsets = f"{one.record.offset} and {other.record.offset}"
+                twice[one.place].append(f"{_text(content)} twice, at offsets {offsets}")
+    for place, texts in twice.items():
+        yield f"{place} has {some(texts)}: the leader changed between them."
+
+
+def _text(content: Content) -> str:
+    """A record as people know it: by its value."""
+    key, value, _ = content
+    return f"the tombstone of {key!r}" if value is None else value_text(value)
+
+
+def value_text(value: bytes | None) -> str:
+    """A record's value, short and in quotation marks."""
+    if value is None:
+        return "a tombstone"
+    try:
+        text = value.decode()
+    except UnicodeDecodeError:
+        return f"a record of {len(value)} bytes"
+    return f'"{text}"' if len(text) <= TEXT_MAX else f'"{text[:TEXT_MAX]}…"'
+
+
+def some(names: Sequence[str]) -> str:
+    """Format one or more names as an English list that ends by saying how many more there are."""
+    return listed(names, at_most=NAMED_MAX)
+
+
+def _is_internal(topic: str) -> bool:
+    return topic.startswith("__")
