@@ -105,7 +105,7 @@ async def fetch_from(host: str, port: int, topic: str, partitions: list[int]) ->
                 for number, offset in offsets.items()
             ]
             request = FetchRequest(topics=[FetchTopic(topic=topic, partitions=wanted)])
-            response = await link.ask(FETCH_VERSION, request, TIMEOUT_MS)
+            response = await link.send(FETCH_VERSION, request, TIMEOUT_MS)
             for result in response.responses[0].partitions:
                 if result.error_code:
                     raise ConnectionError(

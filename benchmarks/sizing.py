@@ -114,7 +114,7 @@ async def open_link(port: int, stack: AsyncExitStack) -> KafkaLink:
     """A connection that has had a request, and is closed with `stack`."""
     link = await KafkaLink.connect("sizing", HOST, port, REQUEST_TIMEOUT_MS)
     stack.callback(link.close)
-    await link.ask(12, MetadataRequest(topics=[]), REQUEST_TIMEOUT_MS)
+    await link.send(12, MetadataRequest(topics=[]), REQUEST_TIMEOUT_MS)
     return link
 
 
@@ -124,7 +124,7 @@ async def wait_for_records(link: KafkaLink, partition: Partition) -> None:
     topics = [FetchTopic(topic=partition.topic, partitions=[position])]
     request = FetchRequest(max_wait_ms=FETCH_WAIT_MS, min_bytes=1, topics=topics)
     while True:
-        response = await link.ask(12, request, REQUEST_TIMEOUT_MS)
+        response = await link.send(12, request, REQUEST_TIMEOUT_MS)
         if code := response.responses[0].partitions[0].error_code:
             raise ConnectionError(f"a fetch of {partition} has failed with error code {code}")
 

@@ -245,7 +245,7 @@ class Client:
             if broker not in self._links:
                 host, port = self._addresses[broker]
                 self._links[broker] = await KafkaLink.connect("benchmark", host, port, timeout_ms)
-            return await self._links[broker].ask(VERSIONS[request.api_key], request, timeout_ms)
+            return await self._links[broker].send(VERSIONS[request.api_key], request, timeout_ms)
         except OSError as error:
             self._last_error = f"broker {broker}: {error}"
             if broker in self._links:

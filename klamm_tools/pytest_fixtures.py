@@ -45,7 +45,7 @@ class Held(NamedTuple):
     """A cluster held by `kafka_module` or `kafka_session`."""
 
     cluster: "Cluster"
-    asked: dict[str, Any]
+    options: dict[str, Any]
     """The arguments of the marker with which the cluster was started."""
 
 
@@ -106,7 +106,7 @@ def kafka_session(request: pytest.FixtureRequest) -> Iterator["Cluster"]:
 @pytest.fixture(scope="module")
 def kafka_module(request: pytest.FixtureRequest) -> Iterator["Cluster"]:
     """A Kafka cluster whose topics and groups remain until the module's last test has run."""
-    asked = _asked(request.node)
+    options = _marker_options(request.node)
     tests = (item for item in request.session.items if request.node in item.listchain())
     if any(set(WIDE) <= set(getattr(test, "fixturenames", ())) for test in tests):
         request.getfixturevalue("kafka_session")
@@ -114,8 +114,8 @@ def kafka_module(request: pytest.FixtureRequest) -> Iterator["Cluster"]:
         if held := request.config.stash[HELD].get("kafka_session"):
             yield from _hold(request, held)
             return
-    with _borrowed(request.session, asked) as cluster:
-        yield from _hold(request, Held(cluster, asked))
+    with _borrowed(request.session, options) as cluster:
+        yield from _hold(request, Held(cluster, options))
 
 
 @pytest.fixture
@@ -124,7 +124,7 @@ def kafka(request: pytest.FixtureRequest) -> Iterator["Cluster"]:
     if held := _held_for(request.config, request.fixturenames):
         yield held.cluster
         return
-    with _borrowed(request.session, _asked(request.node)) as cluster:
+    with _borrowed(request.session, _marker_options(request.node)) as cluster:
         from klamm_tools.local_cluster.host.remote import HostEndedError
         from klamm_tools.local_cluster.visit import Visit
 
@@ -154,7 +154,7 @@ def pytest_runtest_call(item: pytest.Item) -> None:
     """Arrange to clear the test's faults from any cluster that outlives it. Its data stays."""
     item.addfinalizer(lambda: _end_faults(item.config, id(item)))
     if held := _held_for(item.config, getattr(item, "fixturenames", ())):
-        if _asked(item) not in ({}, held.asked):
+        if _marker_options(item) not in ({}, held.options):
             _fail(
                 "pytest.mark.klamm asks for a different cluster than the one kafka_session or "
                 "kafka_module provides for this test. Configure kafka_session in pytest.ini, and "
@@ -284,11 +284,11 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
             report.sections += item.stash[VISIT].run(Visit.report)
 
 
-def _asked(node: pytest.Item | pytest.Collector) -> dict[str, Any]:
+def _marker_options(node: pytest.Item | pytest.Collector) -> dict[str, Any]:
     """Return the cluster arguments from the closest `klamm` marker that has any."""
     for marker in node.iter_markers("klamm"):
-        if asked := {name: value for name, value in marker.kwargs.items() if name != "sweep"}:
-            return asked
+        if options := {name: value for name, value in marker.kwargs.items() if name != "sweep"}:
+            return options
     return {}
 
 
@@ -317,11 +317,12 @@ def _hold(request: pytest.FixtureRequest, held: Held) -> Iterator["Cluster"]:
 
 
 @contextmanager
-def _borrowed(session: pytest.Session, asked: dict[str, Any]) -> Iterator["Cluster"]:
+def _borrowed(session: pytest.Session, options: dict[str, Any]) -> Iterator["Cluster"]:
     """Provide a cluster in its initial state, for exclusive use during the block.
 
     Args:
-        asked: The marker's arguments. If there are any, a dedicated cluster is started and stopped.
+        options: The marker's arguments. If there are any, a dedicated cluster is started and
+            stopped.
     """
     config = session.config
     stash = session.stash
@@ -332,11 +333,11 @@ def _borrowed(session: pytest.Session, asked: dict[str, Any]) -> Iterator["Clust
                 f"Only one cluster can use port {port}, and {holder} is using it. Make this test "
                 f"use {holder} too."
             )
-        if asked and SHARED in stash:
+        if options and SHARED in stash:
             stash[SHARED].close()
             del stash[SHARED]
-    if asked:
-        with closing(_start_cluster(config, **asked)) as own:
+    if options:
+        with closing(_start_cluster(config, **options)) as own:
             yield own
         return
     if SHARED not in stash:
@@ -373,7 +374,7 @@ def _port(config: pytest.Config) -> int:
     return int(text)
 
 
-def _start_cluster(pytest_config: pytest.Config, **asked: Any) -> "Cluster":
+def _start_cluster(pytest_config: pytest.Config, **options: Any) -> "Cluster":
     if not os.path.exists(__file__):
         _fail(
             "A cluster cannot start while the file system is faked, for example by pyfakefs. "
@@ -383,19 +384,19 @@ def _start_cluster(pytest_config: pytest.Config, **asked: Any) -> "Cluster":
     from klamm_tools.sweep.watch import notice_reads
     from klamm_tools.testing import Cluster
 
-    if unknown := set(asked) - {*SIZES, "config", "topics", "secure"}:
+    if unknown := set(options) - {*SIZES, "config", "topics", "secure"}:
         raise pytest.UsageError(f"pytest.mark.klamm does not accept {', '.join(sorted(unknown))}")
     controllers, brokers = (
-        int(asked.get(size, pytest_config.getini(f"klamm_{size}"))) for size in SIZES
+        int(options.get(size, pytest_config.getini(f"klamm_{size}"))) for size in SIZES
     )
     keys = dict(text.split("=", 1) for text in pytest_config.getini("klamm_config"))
     try:
         cluster = Cluster(
             controllers=controllers,
             brokers=brokers,
-            config={**keys, **asked.get("config", {})},
-            topics=asked.get("topics", pytest_config.getini("klamm_topics")),
-            secure=bool(asked.get("secure")),
+            config={**keys, **options.get("config", {})},
+            topics=options.get("topics", pytest_config.getini("klamm_topics")),
+            secure=bool(options.get("secure")),
             base_port=_port(pytest_config),
         ).start()
     except StartError as error:

@@ -160,7 +160,7 @@ async def _offsets(link: Link, timestamp: int, places: Iterable[Place]) -> dict[
         replica_id=NO_NODE,
         topics=[ListOffsetsTopic(name=name, partitions=rows) for name, rows in topics.items()],
     )
-    answer = await link.ask(LIST_OFFSETS_VERSION, request, ASK_TIMEOUT_MS)
+    answer = await link.send(LIST_OFFSETS_VERSION, request, ASK_TIMEOUT_MS)
     return {
         (topic.name, row.partition_index): row.offset
         for topic in answer.topics

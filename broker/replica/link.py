@@ -49,4 +49,4 @@ class TcpLink(KafkaLink):
     """A connection over TCP."""
 
     async def fetch(self, request: FetchRequest, timeout_ms: int) -> FetchResponse:
-        return await self.ask(FETCH_VERSION, request, timeout_ms)
+        return await self.send(FETCH_VERSION, request, timeout_ms)

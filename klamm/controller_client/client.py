@@ -593,7 +593,7 @@ class ControllerClient:
                 no majority that could elect one. The message suggests what to do.
         """
         if self.controllers.leader is None:
-            status = await self._discovery.ask_why_no_leader()
+            status = await self._discovery.diagnose_no_leader()
             if status.state is QuorumState.NO_MAJORITY:
                 raise NoMajorityError(wording.problem(status))
         request = metadata.MetadataServiceDescribeQuorumRequest()
@@ -976,7 +976,7 @@ class ControllerClient:
         async def attempt() -> Response:
             nonlocal unknown
             try:
-                return await self._ask_leader(call, deadline_ms)
+                return await self._call_leader(call, deadline_ms)
             except IndefiniteError as error:
                 unknown = error
                 raise
@@ -1001,7 +1001,7 @@ class ControllerClient:
             )
             raise CommitUnknownError(why) from error
 
-    async def _ask_leader(
+    async def _call_leader(
         self, call: Callable[[Node, float], Awaitable[Response]], deadline_ms: int
     ) -> Response:
         """Find the leader, and call it once."""
@@ -1057,21 +1057,21 @@ class ControllerClient:
 
         async def attempt() -> Response:
             node = self._connections.any()
-            asked = [asyncio.create_task(ask(node))]
+            queries = [asyncio.create_task(query(node))]
             try:
-                done, _ = await asyncio.wait(asked, timeout=SLOW_QUERY_MS / 1_000)
+                done, _ = await asyncio.wait(queries, timeout=SLOW_QUERY_MS / 1_000)
                 if not done and len(self._connections.addresses) > 1:
                     self._connections.avoid(node)
-                    asked.append(asyncio.create_task(ask(self._connections.any())))
-                for first in asyncio.as_completed(asked):
+                    queries.append(asyncio.create_task(query(self._connections.any())))
+                for first in asyncio.as_completed(queries):
                     with suppress(KlammError):
                         return await first
-                return asked[0].result()
+                return queries[0].result()
             finally:
-                for task in asked:
+                for task in queries:
                     task.cancel()
 
-        async def ask(node: Node) -> Response:
+        async def query(node: Node) -> Response:
             timeout = min(self._left(deadline_ms), wait_ms + READ_ATTEMPT_MS_MAX) / 1_000
             try:
                 return await self._checked(node, call(node, timeout))
@@ -1123,7 +1123,7 @@ class ControllerClient:
         """
         failures = self._connections.describe()
         # A query that waits for a leader just times out, so ask separately for the reason.
-        status = await self._discovery.ask_why_no_leader()
+        status = await self._discovery.diagnose_no_leader()
         if status.state in (QuorumState.NO_MAJORITY, QuorumState.NO_LEADER):
             return self._connections.describe()
         self._discovery.check_not_replaced()

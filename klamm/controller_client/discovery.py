@@ -31,11 +31,11 @@ from klamm.v1 import metadata_pb2 as pb
 
 LEARN_INTERVAL_S = 5.0
 
-ASK_WAIT_MS = 1_000
+QUERY_WAIT_MS = 1_000
 """A controller that knows no leader may hold a request for this long, and is then asked again."""
 
-ASK_GRACE_MS = 500
-"""A controller that has not responded this long after ASK_WAIT_MS counts as unreachable."""
+QUERY_GRACE_MS = 500
+"""A controller that has not responded this long after QUERY_WAIT_MS counts as unreachable."""
 
 REASON_WAIT_MS = 200
 """How long to wait for the controllers to say why a query has failed."""
@@ -152,14 +152,14 @@ class Discovery:
         """Ask a controller for a leader that a majority confirms within `wait_ms`. Returns None if
         it names none. Raises as `identify`."""
         request = pb.FindControllerRequest(after_epoch=NO_EPOCH, max_wait_ms=wait_ms)
-        response = await self._find_controller(node, request, wait_ms + ASK_GRACE_MS)
+        response = await self._find_controller(node, request, wait_ms + QUERY_GRACE_MS)
         return None if response is None or response.header.leader_id == NO_NODE else response
 
-    async def ask_for_leader(self, node: Node, after: Epoch) -> pb.FindControllerResponse | None:
+    async def query_leader(self, node: Node, after: Epoch) -> pb.FindControllerResponse | None:
         """Ask for a leader with an epoch later than `after`, and learn the addresses in the
         response. Returns and raises like `identify`."""
-        request = pb.FindControllerRequest(after_epoch=after, max_wait_ms=ASK_WAIT_MS)
-        response = await self._find_controller(node, request, ASK_WAIT_MS + ASK_GRACE_MS)
+        request = pb.FindControllerRequest(after_epoch=after, max_wait_ms=QUERY_WAIT_MS)
+        response = await self._find_controller(node, request, QUERY_WAIT_MS + QUERY_GRACE_MS)
         if response is None:
             self._connections.mark_unreachable(node.address)
             return None
@@ -169,18 +169,18 @@ class Discovery:
                 self._connections.add(controller.grpc, NodeId(controller.node_id))
         return response
 
-    async def ask_why_no_leader(self) -> QuorumStatus:
+    async def diagnose_no_leader(self) -> QuorumStatus:
         """Ask all controllers why there is no leader, for at most REASON_WAIT_MS. That is too short
         to confirm one, so the state is never LEADER.
 
         Raises:
             WrongClusterError: As `on_response`.
         """
-        asked = (
+        queries = (
             self.identify(self._connections.node(address), REASON_WAIT_MS)
             for address in self._connections.addresses
         )
-        await asyncio.gather(*asked)
+        await asyncio.gather(*queries)
         return self._connections.seen.status()
 
     async def _find_controller(
@@ -232,7 +232,7 @@ class Discovery:
         """Ask the leader, or a different controller each time while there is none."""
         node = self._connections.pinned_or_any()
         self._connections.try_another()
-        response = await self.identify(node, ASK_WAIT_MS)
+        response = await self.identify(node, QUERY_WAIT_MS)
         if response is None:
             return
         for controller in response.controllers:
@@ -245,7 +245,7 @@ class Discovery:
         for address in dict.fromkeys((current, *reversed(self._connections.addresses))):
             if address not in self._connections.addresses:
                 continue
-            response = await self.identify(self._connections.node(address), ASK_WAIT_MS)
+            response = await self.identify(self._connections.node(address), QUERY_WAIT_MS)
             if response is not None and response.header.leader_id != NO_NODE:
                 await asyncio.gather(*map(self._add_if_reachable, response.controllers))
                 self._forget_former_voters(response)
@@ -261,6 +261,6 @@ class Discovery:
         if voter.grpc not in self._connections.addresses:
             node = self._connections.new_node(voter.grpc)
             async with node.channel:
-                if await self.identify(node, ASK_WAIT_MS) is None:
+                if await self.identify(node, QUERY_WAIT_MS) is None:
                     return
         self._connections.add(voter.grpc, NodeId(voter.node_id))

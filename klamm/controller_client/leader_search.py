@@ -140,10 +140,10 @@ class LeaderSearch:
 
     async def _poll(self, address: str) -> Leader | None:
         if self._evidence is Evidence.HINT:
-            return await self._ask(address)
-        return await _until_found(partial(self._ask, address))
+            return await self._query(address)
+        return await _until_found(partial(self._query, address))
 
-    async def _ask(self, address: str) -> Leader | None:
+    async def _query(self, address: str) -> Leader | None:
         if address in self._tried:
             self._connections.try_new_connection(self._tried.pop(address))
         if address not in self._connections.addresses:
@@ -151,7 +151,7 @@ class LeaderSearch:
         node = self._connections.node(address)
         was_connected = node.is_connected
         after_epoch = self._after_epoch(address)
-        response = await self._discovery.ask_for_leader(node, after_epoch)
+        response = await self._discovery.query_leader(node, after_epoch)
         # Keep a connection that is still being established over a slow link.
         if was_connected or response is not None:
             self._tried[address] = node

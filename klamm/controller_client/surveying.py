@@ -30,24 +30,27 @@ async def take_survey(
 ) -> Survey:
     """See `ControllerClient.describe_controllers`."""
 
-    async def ask_advertised(address: str) -> OwnView | None:
+    async def describe_advertised(address: str) -> OwnView | None:
         node = controllers.connections.new_node(address)
         async with node.channel:
-            view = await _ask(controllers, node, request, timeout_ms)
+            view = await _describe_controller(controllers, node, request, timeout_ms)
         # An address that works only inside a container network would delay later queries.
         if view is not None and view.id in view.voters:
             controllers.connections.add(address, NodeId(view.id))
         return view
 
     known = controllers.connections.addresses
-    asked = (
-        _ask(controllers, controllers.connections.node(at), request, timeout_ms) for at in known
+    queries = (
+        _describe_controller(controllers, controllers.connections.node(at), request, timeout_ms)
+        for at in known
     )
-    results = dict(zip(known, await asyncio.gather(*asked), strict=True))
+    results = dict(zip(known, await asyncio.gather(*queries), strict=True))
     for _ in range(DISCOVERY_ROUNDS):
         views = [view for view in results.values() if view is not None]
         missing = sorted(_missing_addresses(views).difference(results))
-        results |= zip(missing, await asyncio.gather(*map(ask_advertised, missing)), strict=True)
+        results |= zip(
+            missing, await asyncio.gather(*map(describe_advertised, missing)), strict=True
+        )
     views = [view for view in results.values() if view is not None]
     failures = {
         at: controllers.connections.seen.at(at) for at, view in results.items() if view is None
@@ -55,7 +58,7 @@ async def take_survey(
     return Survey(tuple(views), failures, await _forwarded(controllers, views, timeout_ms))
 
 
-async def _ask(
+async def _describe_controller(
     controllers: Controllers, node: Node, request: DescribeQuorumRequest, timeout_ms: int
 ) -> OwnView | None:
     response = await controllers.discovery.identify(node, timeout_ms)

@@ -96,7 +96,7 @@ class KafkaLink(asyncio.BufferedProtocol):
             self._following = asyncio.create_task(names.wait_moved(host, peer[0]))
             self._following.add_done_callback(lambda _: self.close())
 
-    async def ask(self, version: int, request: Request[Response], timeout_ms: int) -> Response:
+    async def send(self, version: int, request: Request[Response], timeout_ms: int) -> Response:
         """Send a request, and wait for its response.
 
         Raises:
@@ -152,14 +152,14 @@ class KafkaLink(asyncio.BufferedProtocol):
         """
 
         async def exchange(message: bytes) -> bytes:
-            asked = SaslAuthenticateRequest(auth_bytes=message)
-            answer = await self.ask(1, asked, timeout_ms)
+            request = SaslAuthenticateRequest(auth_bytes=message)
+            answer = await self.send(1, request, timeout_ms)
             if answer.error_code:
                 raise PermissionError(f"{login.user} could not log in: {answer.error_message}")
             return answer.auth_bytes
 
         chosen = SaslHandshakeRequest(mechanism=login.mechanism)
-        answer = await self.ask(1, chosen, timeout_ms)
+        answer = await self.send(1, chosen, timeout_ms)
         if answer.error_code:
             offered = ", ".join(answer.mechanisms) or "the listener does not accept passwords"
             raise PermissionError(

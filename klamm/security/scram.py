@@ -88,9 +88,9 @@ class ServerSession:
         if authorized is not None:
             self._channel = b64encode(f"n,a={authorized},".encode()).decode()
         self._kept = kept
-        asked = f"r={self._nonce},s={b64encode(kept.salt).decode()},i={kept.iterations}"
-        self._transcript = f"{first},{asked}"
-        return asked.encode()
+        server_first = f"r={self._nonce},s={b64encode(kept.salt).decode()},i={kept.iterations}"
+        self._transcript = f"{first},{server_first}"
+        return server_first.encode()
 
     def verify(self, message: bytes) -> bytes:
         """Check the proof in the client's second message. Returns the response to it."""

@@ -101,7 +101,7 @@ async def describe(
         resource_type=resource.type, resource_name=resource.name, configuration_keys=None
     )
     request = DescribeConfigsRequest(resources=[wanted], include_synonyms=with_synonyms)
-    answer = await _ask(client, resource, request)
+    answer = await _send(client, resource, request)
     check(answer.results[0])
     return answer.results[0].configs
 
@@ -117,7 +117,7 @@ async def describe_brokers(
         )
         return DescribeConfigsRequest(resources=[own])
 
-    responses = await client.ask_all(request)
+    responses = await client.send_to_all(request)
     for response in responses.values():
         check(response.results[0])
     return {broker_id: response.results[0].configs for broker_id, response in responses.items()}
@@ -163,7 +163,7 @@ async def describe_topics(
 async def alter(client: KafkaClient, resource: Resource, changes: Iterable[Change]) -> None:
     """Change configs of a resource. All of the changes are made, or none."""
     request = _alter_request({resource: changes})
-    answer = await _ask(client, resource, request)
+    answer = await _send(client, resource, request)
     check(answer.responses[0])
 
 
@@ -209,7 +209,7 @@ def _chunks(topics: Iterable[str]) -> list[list[str]]:
     return [every[start : start + RESOURCES_PER_REQUEST] for start in starts]
 
 
-async def _ask(client: KafkaClient, resource: Resource, request: Request[Response]) -> Response:
+async def _send(client: KafkaClient, resource: Resource, request: Request[Response]) -> Response:
     """Send a request to any broker, or to the broker whose configs it concerns."""
     of_one_broker = resource.type in (ResourceType.BROKER, ResourceType.BROKER_LOGGER)
     if not of_one_broker or not resource.name.isdecimal():
@@ -218,4 +218,4 @@ async def _ask(client: KafkaClient, resource: Resource, request: Request[Respons
     if address is None:
         message = f"Timed out waiting for a node assignment: there is no broker {resource.name}"
         raise ApiError(ErrorCode.REQUEST_TIMED_OUT, message)
-    return await client.ask(address, request)
+    return await client.send(address, request)

@@ -128,7 +128,7 @@ async def all_pages(
     """
     request = copy(request)
     request.page_size = PAGE_SIZE
-    responses: AsyncIterator[Any] = pages(lambda asked: call(asked, timeout_ms), request)
+    responses: AsyncIterator[Any] = pages(lambda request: call(request, timeout_ms), request)
     whole = await anext(responses)
     async for response in responses:
         whole.MergeFrom(response)

@@ -145,7 +145,7 @@ async def list_groups(
     while True:
         found = []
         try:
-            for answer in (await client.ask_all(lambda _: request)).values():
+            for answer in (await client.send_to_all(lambda _: request)).values():
                 check(answer)
                 found += answer.groups
         except ApiError as error:
@@ -176,7 +176,7 @@ async def describe(client: KafkaClient, name: str) -> Group:
         return await _describe_classic(client, name)
     try:
         request = ConsumerGroupDescribeRequest(group_ids=[name])
-        row = await _ask(client, name, request, lambda response: response.groups[0])
+        row = await _send(client, name, request, lambda response: response.groups[0])
     except ApiError as error:
         if error.code not in (ErrorCode.GROUP_ID_NOT_FOUND, ErrorCode.UNSUPPORTED_VERSION):
             raise
@@ -194,7 +194,7 @@ async def describe(client: KafkaClient, name: str) -> Group:
 
 async def _describe_classic(client: KafkaClient, name: str) -> Group:
     request = DescribeGroupsRequest(groups=[name])
-    row = await _ask(client, name, request, lambda response: response.groups[0])
+    row = await _send(client, name, request, lambda response: response.groups[0])
     return Group(
         name,
         row.group_state,
@@ -239,7 +239,7 @@ def _classic_member(row: describe_groups.DescribedGroupMember) -> Member:
 async def fetch_offsets(client: KafkaClient, name: str) -> dict[Place, Committed]:
     """The committed offsets of a group; none if there is no such group."""
     request = OffsetFetchRequest(group_id=name, groups=[OffsetFetchRequestGroup(group_id=name)])
-    row = await _ask(client, name, request, _offsets_of_group)
+    row = await _send(client, name, request, _offsets_of_group)
     found = {}
     for topic in row.topics:
         for partition in topic.partitions:
@@ -367,13 +367,13 @@ async def commit(client: KafkaClient, name: str, to: Mapping[Place, int]) -> Non
     ]
     if topics:
         request = OffsetCommitRequest(group_id=name, topics=topics)
-        await _ask(client, name, request, _worst_partition)
+        await _send(client, name, request, _worst_partition)
 
 
 async def delete(client: KafkaClient, name: str) -> None:
     """Delete a group with its offsets. It must have no members."""
     request = DeleteGroupsRequest(groups_names=[name])
-    await _ask(client, name, request, lambda response: response.results[0])
+    await _send(client, name, request, lambda response: response.results[0])
 
 
 async def delete_offsets(
@@ -388,19 +388,21 @@ async def delete_offsets(
         for topic, indexes in by_topic(places).items()
     ]
     request = OffsetDeleteRequest(group_id=name, topics=topics)
-    answer = await _ask(client, name, request, lambda response: response)
+    answer = await _send(client, name, request, lambda response: response)
     return {
         place: error_of(row.error_code) if row.error_code else None
         for place, row in by_place(answer.topics).items()
     }
 
 
-async def _ask(
+async def _send(
     client: KafkaClient, name: str, request: Request[Response], result: Callable[[Response], Part]
 ) -> Part:
-    """Send a request to the group's coordinator (see `KafkaClient.coordinate`)."""
+    """Send a request to the group's coordinator (see `KafkaClient.send_to_coordinator`)."""
     kind = CoordinatorType.GROUP
-    return await client.coordinate(kind, name, request, result, version_max=VERSION_WITH_NAMES)
+    return await client.send_to_coordinator(
+        kind, name, request, result, version_max=VERSION_WITH_NAMES
+    )
 
 
 def _offsets_of_group(

@@ -1,13 +1,14 @@
 """A Kafka protocol client that works with both Klamm and Apache Kafka brokers.
 
-client.any          one of the bootstrap servers; brokers forward metadata changes to the controller
-client.ask          one broker; `client.brokers` has the addresses of all
-client.ask_all      every broker that is not fenced
-client.ask_leaders  the leader of each partition
-client.coordinate   the coordinator of a group or a transactional id
+client.any                  one of the bootstrap servers, which forwards metadata changes to the
+                            controller
+client.send                 one broker; `client.brokers` has the addresses of all
+client.send_to_all          every broker that is not fenced
+client.send_to_leaders      the leader of each partition
+client.send_to_coordinator  the coordinator of a group or a transactional id
 
-A paused broker accepts connections but never responds. Every method except `ask` therefore gives up
-on a new connection after CONNECT_S, and tries the next bootstrap server or whichever broker the
+A paused broker accepts connections but never responds. Every method except `send` therefore gives
+up on a new connection after CONNECT_S, and tries the next bootstrap server or whichever broker the
 latest metadata names.
 """
 
@@ -270,7 +271,7 @@ class KafkaClient:
         changed, so it becomes CommitUnknownError once this client has sent any change."""
         return CommitUnknownError(str(error)) if self._has_sent_change else error
 
-    async def ask(
+    async def send(
         self,
         address: Address,
         request: Request[Response],
@@ -303,7 +304,7 @@ class KafkaClient:
         is_change = not (key.name.startswith(_QUERIES) or getattr(request, "validate_only", False))
         self._has_sent_change |= is_change
         try:
-            response = await link.ask(version, request, self._timeout_ms)
+            response = await link.send(version, request, self._timeout_ms)
         except OSError as error:
             del self._links[address]
             why = f"The broker at {_text(address)} is not responding: {error}"
@@ -321,13 +322,13 @@ class KafkaClient:
 
     async def any(self, request: Request[Response]) -> Response:
         """Send a request to the first bootstrap server that responds, starting with one that is
-        already connected. Raises the errors of `ask`."""
+        already connected. Raises the errors of `send`."""
         began_s = time.monotonic()
         while True:
             refusals: dict[Address, KlammError] = {}
             for address in sorted(self._servers, key=lambda server: server not in self._links):
                 try:
-                    return await self.ask(address, request, replaceable=True)
+                    return await self.send(address, request, replaceable=True)
                 except (UnreachableError, WrongClusterError) as error:
                     refusals[address] = error
             self.obstacle = self._summarize(refusals)
@@ -344,7 +345,7 @@ class KafkaClient:
                 self._on_refusal = _ignore
             await self._wait_to_retry(began_s)
 
-    async def ask_all(self, request: Callable[[int], Request[Response]]) -> dict[int, Response]:
+    async def send_to_all(self, request: Callable[[int], Request[Response]]) -> dict[int, Response]:
         """Send a request to every broker, and return the responses by broker id. `request` builds
         the request for a given id.
 
@@ -356,7 +357,7 @@ class KafkaClient:
             brokers = await self.brokers()
             try:
                 return {
-                    broker_id: await self.ask(address, request(broker_id), replaceable=True)
+                    broker_id: await self.send(address, request(broker_id), replaceable=True)
                     for broker_id, address in brokers.items()
                 }
             except UnreachableError as error:
@@ -384,7 +385,7 @@ class KafkaClient:
             check(topic)
         return sorted(by_place(answer.topics))
 
-    async def ask_leaders(
+    async def send_to_leaders(
         self,
         partitions: Iterable[Place],
         request: Callable[[Topics], Request[Response]],
@@ -412,7 +413,7 @@ class KafkaClient:
             is_slow = False
             for address, topics in (await self._by_leader(left)).items():
                 try:
-                    answer = await self.ask(
+                    answer = await self.send(
                         address, request(topics), version_max=version_max, replaceable=True
                     )
                 except UnreachableError as error:  # There will be another leader.
@@ -472,7 +473,7 @@ class KafkaClient:
             self.obstacle = f"{name} has no coordinator ({ErrorCode(row.error_code).name})"
             await self._wait_to_retry(began_s)
 
-    async def coordinate(
+    async def send_to_coordinator(
         self,
         kind: CoordinatorType,
         name: str,
@@ -497,7 +498,7 @@ class KafkaClient:
         while True:
             _, host, port = await self.coordinator(kind, name)
             try:
-                answer = await self.ask(
+                answer = await self.send(
                     (host, port), request, version_max=version_max, replaceable=True
                 )
             except UnreachableError as error:  # There will be another coordinator.
@@ -578,7 +579,7 @@ class KafkaClient:
                 )
                 try:
                     # Version 0 is the only one that every broker understands.
-                    answer = await link.ask(0, ApiVersionsRequest(), self._timeout_ms)
+                    answer = await link.send(0, ApiVersionsRequest(), self._timeout_ms)
                     versions = {row.api_key: row.max_version for row in answer.api_keys}
                     if self._checks_brokers and ApiKey.DESCRIBE_CLUSTER in versions:
                         await self._check_identity(address, link)
@@ -607,7 +608,7 @@ class KafkaClient:
             OSError, ApiError: It does not respond, or responds with an error.
         """
         request = DescribeClusterRequest(include_cluster_uid=True)
-        response = await link.ask(0, request, self._timeout_ms)
+        response = await link.send(0, request, self._timeout_ms)
         check(response)
         uid = "" if response.cluster_uid == ZERO_UUID else format_uuid(response.cluster_uid)
         shown = Identity(response.cluster_id, uid)

@@ -1,6 +1,6 @@
 """Finds offsets in the logs of partitions, and deletes records before an offset.
 
-All functions raise the errors of `KafkaClient.ask_leaders`.
+All functions raise the errors of `KafkaClient.send_to_leaders`.
 """
 
 from collections.abc import Collection, Iterable, Mapping
@@ -68,7 +68,7 @@ async def find_with_errors(
             timeout_ms=TIMEOUT_MS,
         )
 
-    rows = await client.ask_leaders(
+    rows = await client.send_to_leaders(
         partitions, request, lambda response: by_place(response.topics), waits=waits
     )
     return {
@@ -119,7 +119,9 @@ async def delete_records(
             timeout_ms=TIMEOUT_MS,
         )
 
-    rows = await client.ask_leaders(offsets, request, lambda response: by_place(response.topics))
+    rows = await client.send_to_leaders(
+        offsets, request, lambda response: by_place(response.topics)
+    )
     return {
         place: error_of(row.error_code) if row.error_code else row.low_watermark
         for place, row in sorted(rows.items())

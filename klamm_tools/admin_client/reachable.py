@@ -182,7 +182,7 @@ async def check_controllers(addresses: Sequence[str]) -> None:
         if await _is_grpc_server(address) is not False:
             return
         try:
-            await _ask(PLAIN_TEXT, address)
+            await _probe(PLAIN_TEXT, address)
         except (OSError, TimeoutError):
             return
     raise UnreachableError(
@@ -221,7 +221,7 @@ async def check_access(security: LinkSecurity, addresses: Sequence[str]) -> None
         *addresses,
     ):  # Tried twice, because a broker that is stopping closes connections, too.
         try:
-            await _ask(security, address)
+            await _probe(security, address)
         except PermissionError as error:
             raise CommandError(f"{address}: {str(error).rstrip('.')}.") from error
         except (ConnectionRefusedError, socket.gaierror, TimeoutError):
@@ -248,7 +248,7 @@ async def _check_not_controller(security: LinkSecurity, address: str) -> None:
         )
 
 
-async def _ask(security: LinkSecurity, address: str) -> None:
+async def _probe(security: LinkSecurity, address: str) -> None:
     """Send a request that requires authentication.
 
     Raises:
@@ -260,7 +260,7 @@ async def _ask(security: LinkSecurity, address: str) -> None:
         )
         try:
             # In version 0, an empty list would stand for all topics.
-            await link.ask(1, MetadataRequest(topics=[]), _REQUEST_TIMEOUT_MS)
+            await link.send(1, MetadataRequest(topics=[]), _REQUEST_TIMEOUT_MS)
         finally:
             link.close()
 

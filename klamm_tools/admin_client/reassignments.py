@@ -153,7 +153,7 @@ async def log_dirs(client: KafkaClient, replicas: Iterable[Replica]) -> dict[Rep
                 for name, partitions in topics.items()
             ]
         )
-        answer = await client.ask(addresses[broker], request)
+        answer = await client.send(addresses[broker], request)
         check(answer)
         for result in answer.results:
             for topic in result.topics:
@@ -181,7 +181,7 @@ async def move_log_dirs(
         if replica.broker not in addresses:
             refused[replica] = error_of(ErrorCode.BROKER_NOT_AVAILABLE)
             continue
-        answer = await client.ask(addresses[replica.broker], request)
+        answer = await client.send(addresses[replica.broker], request)
         code = answer.results[0].partitions[0].error_code
         if code:
             refused[replica] = error_of(code)

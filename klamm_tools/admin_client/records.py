@@ -1,6 +1,6 @@
 """Reads the records of a topic from any position, without a consumer group.
 
-All functions raise the errors of `KafkaClient.ask_leaders`.
+All functions raise the errors of `KafkaClient.send_to_leaders`.
 """
 
 from collections import deque
@@ -141,7 +141,7 @@ async def _fetch_rows(
     size_bytes = 0
     places = [(topic, index) for index in positions]
     while places and size_bytes < FETCHED_BYTES_MAX:
-        responses = await client.ask_leaders(
+        responses = await client.send_to_leaders(
             places, request, rows_of, waits=False, version_max=LEADERS_VERSION
         )
         left_out = []

@@ -61,7 +61,7 @@ async def describe(client: KafkaClient, name: str) -> Group:
         ApiError: The group does not exist (GROUP_ID_NOT_FOUND).
     """
     request = ShareGroupDescribeRequest(group_ids=[name])
-    row = await client.coordinate(
+    row = await client.send_to_coordinator(
         CoordinatorType.GROUP, name, request, lambda response: response.groups[0]
     )
     return Group(
@@ -91,7 +91,7 @@ async def offsets(client: KafkaClient, name: str) -> dict[Place, Start | None]:
     request = DescribeShareGroupOffsetsRequest(
         groups=[DescribeShareGroupOffsetsRequestGroup(group_id=name, topics=None)]
     )
-    row = await client.coordinate(
+    row = await client.send_to_coordinator(
         CoordinatorType.GROUP, name, request, lambda response: response.groups[0]
     )
     found: dict[Place, Start | None] = {}
@@ -126,7 +126,7 @@ async def reset(client: KafkaClient, name: str, to: Mapping[Place, int]) -> None
     ]
     if topics:
         request = AlterShareGroupOffsetsRequest(group_id=name, topics=topics)
-        answer = await client.coordinate(
+        answer = await client.send_to_coordinator(
             CoordinatorType.GROUP, name, request, lambda response: response
         )
         for topic in answer.responses:
@@ -143,7 +143,7 @@ async def delete_offsets(
         group_id=name,
         topics=[DeleteShareGroupOffsetsRequestTopic(topic_name=topic) for topic in topics],
     )
-    answer = await client.coordinate(
+    answer = await client.send_to_coordinator(
         CoordinatorType.GROUP, name, request, lambda response: response
     )
     return {

@@ -76,7 +76,7 @@ async def list_transactions(
         transactional_id_pattern=pattern,
     )
     found = []
-    answers = await client.ask_all(lambda _: request)
+    answers = await client.send_to_all(lambda _: request)
     for broker_id, answer in answers.items():
         if answer.error_code:
             raise error_of(
@@ -98,7 +98,7 @@ async def describe(client: KafkaClient, transactional_id: str) -> TransactionSta
         ApiError: TRANSACTIONAL_ID_NOT_FOUND.
     """
     try:
-        state = await client.coordinate(
+        state = await client.send_to_coordinator(
             CoordinatorType.TRANSACTION,
             transactional_id,
             DescribeTransactionsRequest(transactional_ids=[transactional_id]),
@@ -121,7 +121,7 @@ async def terminate(client: KafkaClient, transactional_id: str) -> None:
         transactional_id=transactional_id, transaction_timeout_ms=TERMINATION_TIMEOUT_MS
     )
     kind = CoordinatorType.TRANSACTION
-    await client.coordinate(kind, transactional_id, request, lambda response: response)
+    await client.send_to_coordinator(kind, transactional_id, request, lambda response: response)
 
 
 async def producers(
@@ -144,12 +144,12 @@ async def producers(
         )
 
     if broker is None:
-        rows = await client.ask_leaders(
+        rows = await client.send_to_leaders(
             partitions, request, lambda response: by_place(response.topics)
         )
     else:
         topics = by_topic(partitions)
-        answer = await client.ask(broker, request(topics))
+        answer = await client.send(broker, request(topics))
         rows = by_place(answer.topics)
     for row in rows.values():
         check(row)
@@ -188,7 +188,7 @@ async def abort_at(client: KafkaClient, place: Place, producer: ProducerState) -
         )
         return WriteTxnMarkersRequest(markers=[marker])
 
-    rows = await client.ask_leaders(
+    rows = await client.send_to_leaders(
         [place], request, lambda response: by_place(response.markers[0].topics)
     )
     check(rows[place])

@@ -56,11 +56,11 @@ def backup(
     _check(path, force=force)
     part = path.with_name(f".{path.name}.{os.getpid()}.part")
 
-    async def question(controllers: ControllerApi) -> None:
+    async def work(controllers: ControllerApi) -> None:
         await receive(controllers, part, connection.timeout_ms, _progress())
 
     try:
-        connection.ask(question, at_most_s=BACKUP_S_MAX)
+        connection.call_controllers(work, at_most_s=BACKUP_S_MAX)
         _check(path, force=force)
         taken = keep(files, part, path)
     finally:

@@ -32,14 +32,14 @@ def list_(connection: Connection, format_: OutputOption = Output.TABLE) -> None:
     klamm brokers list -o json --controller localhost:9093
     """
 
-    async def question(controllers: ControllerApi) -> list[dict[str, Any]]:
+    async def work(controllers: ControllerApi) -> list[dict[str, Any]]:
         from klamm.v1 import metadata_pb2 as metadata
 
         request = metadata.ListBrokersRequest()
         response = await all_pages(controllers.list_brokers, request, connection.timeout_ms)
         return [broker_json(broker) for broker in response.brokers]
 
-    brokers = connection.ask(question)
+    brokers = connection.call_controllers(work)
     if format_ is Output.JSON:
         output.write_json(brokers)
     else:

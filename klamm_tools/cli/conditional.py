@@ -1,8 +1,8 @@
 """Implements `--if-unchanged-since`, which rejects a change if the topic was modified meanwhile.
 
 Kafka's protocol has no conditional requests, so these go directly to the controllers. The functions
-raise the same errors as `Connection.ask`, and RefusedItemsError if a change is rejected, for
-example because of a conflict.
+raise the same errors as `Connection.call_controllers`, and RefusedItemsError if a change is
+rejected, for example because of a conflict.
 """
 
 from collections.abc import Mapping, Sequence
@@ -57,7 +57,7 @@ def alter_configs(
         topic.alterations.add(key=key, operation=admin.ALTER_CONFIG_OPERATION_SET, value=value)
     for key in deleted:
         topic.alterations.add(key=key, operation=admin.ALTER_CONFIG_OPERATION_DELETE)
-    response = connection.ask(
+    response = connection.call_controllers(
         lambda controllers: controllers.incremental_alter_configs(request, connection.timeout_ms)
     )
     check_items(response)
@@ -70,7 +70,7 @@ def create_partitions(connection: Connection, name: str, count: int, offset: int
 
     request = admin.CreatePartitionsRequest(if_unchanged_since=offset)
     request.topics.add(name=name, num_partitions=count)
-    response = connection.ask(
+    response = connection.call_controllers(
         lambda controllers: controllers.create_partitions(request, connection.timeout_ms)
     )
     check_items(response)
@@ -83,7 +83,7 @@ def delete(connection: Connection, names: Sequence[str], offset: int, *, if_exis
 
     topics = [admin.TopicReference(name=name) for name in names]
     request = admin.DeleteTopicsRequest(topics=topics, if_unchanged_since=offset)
-    response = connection.ask(
+    response = connection.call_controllers(
         lambda controllers: controllers.delete_topics(request, connection.timeout_ms)
     )
     for result in response.results:
@@ -104,7 +104,7 @@ def reassign(connection: Connection, moves: Sequence[Move], offset: int) -> None
     for partition, replicas in moves:
         brokers = BrokerList(broker_ids=replicas) if replicas else None
         request.partitions.add(topic=partition.topic, partition=partition.number, replicas=brokers)
-    response = connection.ask(
+    response = connection.call_controllers(
         lambda controllers: controllers.alter_partition_reassignments(
             request, connection.timeout_ms
         )

@@ -75,18 +75,18 @@ class Connection:
             return self
         return replace(self, timeout_s=DISPLAY_TIMEOUT_S)
 
-    def ask(
+    def call_controllers(
         self,
-        question: Callable[[ControllerApi], Awaitable[Answer]],
+        work: Callable[[ControllerApi], Awaitable[Answer]],
         *,
         at_most_s: float | None = None,
         needs_majority: bool = True,
     ) -> Answer:
-        """Send requests to the controllers, as `target.ask` does."""
-        return target.ask(
+        """Send requests to the controllers, as `target.call_controllers` does."""
+        return target.call_controllers(
             self.network,
             self.target,
-            question,
+            work,
             self.timeout_s,
             at_most_s=at_most_s,
             without_majority=self.without_majority if needs_majority else WithoutMajority.GO_ON,
@@ -94,12 +94,13 @@ class Connection:
 
     def quorum_status(self) -> QuorumStatus:
         """The state of the quorum. If it has no leader but may elect one, this waits until the
-        timeout. Raises the errors of `ask` only if no controller's address can be used."""
+        timeout. Raises the errors of `call_controllers` only if no controller's address can be
+        used."""
         deadline_s = time.monotonic() + self.timeout_s
 
-        async def question(controllers: ControllerApi) -> QuorumStatus:
-            ask_each = partial(diagnosis.quorum_status, controllers, self.target.directory)
-            status = await ask_each()
+        async def work(controllers: ControllerApi) -> QuorumStatus:
+            poll_status = partial(diagnosis.quorum_status, controllers, self.target.directory)
+            status = await poll_status()
             has_waited = False
             while status.state is not QuorumState.LEADER and time.monotonic() < deadline_s:
                 # Controllers that have just started say the same until they have connected.
@@ -110,13 +111,14 @@ class Connection:
                 wait_s = min(diagnosis.ELECTION_S, deadline_s - time.monotonic())
                 await controllers.has_leader(round(wait_s * 1_000))
                 has_waited = True
-                status = await ask_each()
+                status = await poll_status()
             return status
 
-        return self.ask(question, at_most_s=FOREVER_S, needs_majority=False)
+        return self.call_controllers(work, at_most_s=FOREVER_S, needs_majority=False)
 
     def check_majority(self) -> None:
-        """Call this before a change that does not use `ask`; see `target.check_majority`."""
+        """Call this before a change that does not use `call_controllers`; see
+        `target.check_majority`."""
         target.check_majority(self.network, self.target, self.without_majority, self.timeout_s)
 
     def request(self, work: "Callable[[KafkaClient], Awaitable[Answer]]") -> Answer:

@@ -75,7 +75,7 @@ def events(
     def is_wanted(entry: Entry) -> bool:
         return entry.at_ms >= since_ms and (all_ or not is_internal(entry))
 
-    async def question(controllers: ControllerApi) -> Reader:
+    async def work(controllers: ControllerApi) -> Reader:
         reader, wording = open_history(
             controllers, connection.target.directory, connection.timeout_ms
         )
@@ -90,7 +90,7 @@ def events(
                 previous = entry
         return reader
 
-    reader = connection.ask(question, at_most_s=target.FOREVER_S, needs_majority=False)
+    reader = connection.call_controllers(work, at_most_s=target.FOREVER_S, needs_majority=False)
     if reader.freshness is Freshness.LAST_KNOWN:
         output.note("This is the last known history. Newer events may be missing.")
     elif reader.freshness is Freshness.UNAVAILABLE:
@@ -124,7 +124,7 @@ def why(
     klamm why orders 0
     """
 
-    async def question(controllers: ControllerApi) -> tuple[Reader, Wording]:
+    async def work(controllers: ControllerApi) -> tuple[Reader, Wording]:
         reader, wording = open_history(
             controllers, connection.target.directory, connection.timeout_ms
         )
@@ -143,7 +143,9 @@ def why(
             await _note_offline_reasons(controllers, topic, facts, connection.timeout_ms)
         return reader, wording
 
-    reader, wording = connection.ask(question, at_most_s=target.FOREVER_S, needs_majority=False)
+    reader, wording = connection.call_controllers(
+        work, at_most_s=target.FOREVER_S, needs_majority=False
+    )
     history = reader.history
     facts = history.explain_quorum() if topic is None else history.explain(topic, partition)
     if format_ is Output.JSON:

@@ -85,11 +85,11 @@ def dump(
         _write_events(read_metadata_log(log_dir, from_offset), format_)
         return
     if image:
-        state = connection.ask(_image(at, connection.timeout_ms))
+        state = connection.call_controllers(_image(at, connection.timeout_ms))
         output.write_json(state)
         return
 
-    async def question(controllers: ControllerApi) -> None:
+    async def work(controllers: ControllerApi) -> None:
         end = await _end_offset(controllers, connection.timeout_ms)
         async for answer in controllers.watch(
             Offset(from_offset),
@@ -100,13 +100,13 @@ def dump(
             if not follow and answer.header.offset >= end:
                 return
 
-    connection.ask(question, at_most_s=target.FOREVER_S if follow else None)
+    connection.call_controllers(work, at_most_s=target.FOREVER_S if follow else None)
 
 
 def _image(at: int | None, timeout_ms: int) -> Callable[[ControllerApi], Awaitable[dict[str, Any]]]:
     """Get the cluster's metadata, as it was before the offset `at` if that is given."""
 
-    async def question(controllers: ControllerApi) -> dict[str, Any]:
+    async def work(controllers: ControllerApi) -> dict[str, Any]:
         from klamm.v1 import metadata_pb2 as metadata
 
         consistency = metadata.Consistency()
@@ -125,7 +125,7 @@ def _image(at: int | None, timeout_ms: int) -> Callable[[ControllerApi], Awaitab
             "topics": [output.message_json(topic) for topic in answer.topics],
         }
 
-    return question
+    return work
 
 
 async def _end_offset(controllers: ControllerApi, timeout_ms: int) -> int:

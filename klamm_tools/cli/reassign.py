@@ -60,7 +60,7 @@ COLUMNS = {
     "removing_replicas": "LEAVE",
 }
 
-Asked = Sequence[tuple[str, int | None]]
+Selection = Sequence[tuple[str, int | None]]
 """Topics and partitions to move. None stands for all partitions of a topic."""
 
 
@@ -150,12 +150,12 @@ def reassign(
     _check_one_action(is_move, throttle == OFF, cancel, list_)
     if if_unchanged_since is not None:
         _check_conditional(connection, names, is_plain=not (throttle or list_ or dry_run))
-    asked = [_named(name) for name in names or []]
+    requested = [_named(name) for name in names or []]
     if not (list_ or dry_run):
         connection.check_majority()
-    rows, brokers = _read(connection, asked, if_unchanged_since)
+    rows, brokers = _read(connection, requested, if_unchanged_since)
     if throttle == OFF:
-        _lift(connection, rows, asked, dry_run)
+        _lift(connection, rows, requested, dry_run)
         return
     if cancel or list_:
         cancels = cancel and not dry_run
@@ -167,7 +167,7 @@ def reassign(
             except UnreachableError:
                 output.note(output.LAST_KNOWN)
         return
-    moves = _planned(rows, brokers, constraints, asked)
+    moves = _planned(rows, brokers, constraints, requested)
     begun = _begun(rows, moves)
     _write_plan(moves, format_, len(begun))
     every = [*moves, *begun]
@@ -258,16 +258,16 @@ def _named(text: str) -> tuple[str, int | None]:
 
 
 def _read(
-    connection: Connection, asked: Asked, if_unchanged_since: int | None
+    connection: Connection, requested: Selection, if_unchanged_since: int | None
 ) -> tuple[list[Row], list[Broker]]:
     """The selected partitions, and the registered brokers. With a condition, they come from
     the controllers: a broker's metadata may be older than its offset."""
 
-    async def question(controllers: ControllerApi) -> tuple[list[Row], list[Broker]]:
+    async def work(controllers: ControllerApi) -> tuple[list[Row], list[Broker]]:
         from klamm.v1 import metadata_pb2 as pb
 
         timeout_ms = connection.timeout_ms
-        request = pb.DescribeTopicsRequest(names={topic for topic, _ in asked})
+        request = pb.DescribeTopicsRequest(names={topic for topic, _ in requested})
         described = await all_pages(controllers.describe_topics, request, timeout_ms)
         registered = await all_pages(controllers.list_brokers, pb.ListBrokersRequest(), timeout_ms)
         rows = []
@@ -289,8 +289,8 @@ def _read(
     if if_unchanged_since is None:
         rows, brokers = connection.request(_describe)
     else:
-        rows, brokers = connection.ask(question)
-    return _selected(rows, asked), brokers
+        rows, brokers = connection.call_controllers(work)
+    return _selected(rows, requested), brokers
 
 
 async def _describe(client: "KafkaClient") -> tuple[list[Row], list[Broker]]:
@@ -338,21 +338,21 @@ async def _clear_completed_moves(client: "KafkaClient", rows: Sequence[Row]) -> 
             row.update(replicas=replicas, adding_replicas=[], removing_replicas=[])
 
 
-def _selected(rows: Sequence[Row], asked: Asked) -> list[Row]:
+def _selected(rows: Sequence[Row], requested: Selection) -> list[Row]:
     """The partitions that the user has named, or all partitions.
 
     Raises:
         CommandError: A named topic or partition does not exist.
     """
     counts = Counter(row["topic"] for row in rows)
-    for topic, number in asked:
+    for topic, number in requested:
         if topic not in counts:
             raise CommandError(f"Topic {topic} does not exist.")
         if number is not None and number >= counts[topic]:
             raise CommandError(
                 f"{topic} has no partition {number}; its partitions are 0 to {counts[topic] - 1}."
             )
-    wanted = set(asked)
+    wanted = set(requested)
     return [
         row
         for row in rows
@@ -378,15 +378,15 @@ def _partition(row: Row) -> Partition:
 
 
 def _planned(
-    rows: Sequence[Row], brokers: Sequence[Broker], constraints: Constraints, asked: Asked
+    rows: Sequence[Row], brokers: Sequence[Broker], constraints: Constraints, requested: Selection
 ) -> list[Move]:
     if constraints == Constraints():
         return []
     partitions = [_partition(row) for row in rows]
     if (
-        asked
+        requested
         and constraints == Constraints(to=constraints.to)
-        and all(number is not None for _, number in asked)
+        and all(number is not None for _, number in requested)
     ):
         plan([], brokers, constraints)  # Checks that the brokers are available.
         return [
@@ -446,10 +446,10 @@ def _throttled(
     return throttle.during(connection, moves, rate, {row["topic"] for row in rows})
 
 
-def _lift(connection: Connection, rows: Sequence[Row], asked: Asked, dry_run: bool) -> None:
+def _lift(connection: Connection, rows: Sequence[Row], requested: Selection, dry_run: bool) -> None:
     from klamm_tools.cli import throttle
 
-    if any(number is not None for _, number in asked):
+    if any(number is not None for _, number in requested):
         raise typer.BadParameter(f"--throttle {OFF} takes topics, not single partitions")
     throttle.lift(connection, {row["topic"] for row in rows}, dry_run)
 

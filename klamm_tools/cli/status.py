@@ -83,9 +83,9 @@ def status(
             # The given controllers may be cut off from the leader that the survey has found.
             confirmed = [view.address for view in quorum.survey.views if view.is_confirmed]
             connection = replace(connection, controller=",".join(confirmed))
-        question = partial(_with_leader, quorum=quorum, timeout_ms=connection.timeout_ms)
+        work = partial(_with_leader, quorum=quorum, timeout_ms=connection.timeout_ms)
         try:
-            cluster = connection.ask(question)
+            cluster = connection.call_controllers(work)
         except KlammError:
             if not quorum.failing_tasks:
                 raise
@@ -95,7 +95,9 @@ def status(
         return
     brokers = {}
     if quorum.survey.views:
-        brokers = connection.ask(_last_known_brokers, at_most_s=FOREVER_S, needs_majority=False)
+        brokers = connection.call_controllers(
+            _last_known_brokers, at_most_s=FOREVER_S, needs_majority=False
+        )
     _write(_without_description(quorum, brokers, directory), directory, format_)
     raise diagnosis.error_of(quorum, directory)
 

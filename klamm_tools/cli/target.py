@@ -208,10 +208,10 @@ def in_directory(directory: Path) -> Target:
     )
 
 
-def ask(
+def call_controllers(
     network: Network,
     target: Target,
-    question: Callable[[ControllerApi], Awaitable[Answer]],
+    work: Callable[[ControllerApi], Awaitable[Answer]],
     timeout_s: float,
     *,
     at_most_s: float | None = None,
@@ -222,7 +222,7 @@ def ask(
     Args:
         network: The network.
         target: The cluster.
-        question: Sends the requests with a client of the controllers, and returns the result.
+        work: Sends the requests with a client of the controllers, and returns the result.
         timeout_s: The timeout of a single request.
         at_most_s: The timeout for everything; by default `timeout_s`.
         without_majority: What to do if the quorum has no majority.
@@ -248,7 +248,7 @@ def ask(
             ):  # The request's own error is more helpful.
                 if may_disagree and without_majority is not WithoutMajority.GO_ON:
                     await controllers.identify(round(timeout_s * 1_000))
-                return await question(controllers)
+                return await work(controllers)
         except (TimeoutError, UnreachableError) as error:
             if isinstance(error, HandshakeError):
                 raise  # The message says what to do.
@@ -339,7 +339,7 @@ def brokers(
 
     timeout_ms = round(timeout_s * 1_000)
 
-    async def question(consistency: pb.Consistency, controllers: ControllerApi) -> "Brokers":
+    async def work(consistency: pb.Consistency, controllers: ControllerApi) -> "Brokers":
         request = pb.ListBrokersRequest(consistency=consistency)
         try:
             listed = await controllers.list_brokers(request, timeout_ms=timeout_ms)
@@ -354,11 +354,11 @@ def brokers(
         )
 
     local = pb.Consistency(level=pb.CONSISTENCY_LEVEL_LOCAL)
-    found = ask(network, target, partial(question, local), timeout_s)
+    found = call_controllers(network, target, partial(work, local), timeout_s)
     if may_be_empty:
         return found
     if not found.servers:  # A controller that has just started knows none until it has a leader.
-        found = ask(network, target, partial(question, pb.Consistency()), timeout_s)
+        found = call_controllers(network, target, partial(work, pb.Consistency()), timeout_s)
     if not found.servers:
         raise UnreachableError("The cluster has no brokers yet.")
     return found

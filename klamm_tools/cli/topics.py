@@ -132,7 +132,7 @@ def list_(
     klamm topics list --prefix orders. -o json
     """
 
-    async def question(controllers: ControllerApi) -> list[dict[str, Any]]:
+    async def call(controllers: ControllerApi) -> list[dict[str, Any]]:
         from klamm.v1 import metadata_pb2 as metadata
 
         request = metadata.ListTopicsRequest(name_prefix=prefix)
@@ -165,7 +165,7 @@ def list_(
         _write(connection.request(work), format_)
         return
     try:
-        _write(connection.for_display().ask(question), format_)
+        _write(connection.for_display().call_controllers(call), format_)
     except (UnreachableError, ApiError):  # The user may have access only to the brokers.
         _write(connection.request(work), format_)
         output.note(output.LAST_KNOWN)
@@ -201,7 +201,7 @@ def describe(
     """
     wanted = names or []
 
-    async def question(controllers: ControllerApi) -> tuple[list[dict[str, Any]], list[str]]:
+    async def work(controllers: ControllerApi) -> tuple[list[dict[str, Any]], list[str]]:
         from klamm.v1 import metadata_pb2 as metadata
 
         request = metadata.DescribeTopicsRequest(names=wanted)
@@ -210,7 +210,7 @@ def describe(
         topics = [output.message_json(topic) | offset for topic in response.topics]
         return topics, [*response.unknown_names]
 
-    topics, unknown = connection.ask(question)
+    topics, unknown = connection.call_controllers(work)
     for topic in topics:
         topic["partitions"] = [
             partition

@@ -172,8 +172,8 @@ async def _connect_to_controllers(
     network = connection.network.to(brokers.security, brokers.identity)
 
     async def find() -> Sequence[str]:
-        ask = partial(network.find_controllers, brokers.servers, connection.timeout_s)
-        addresses, _ = await asyncio.wrap_future(lookups.in_thread(ask))
+        find_controllers = partial(network.find_controllers, brokers.servers, connection.timeout_s)
+        addresses, _ = await asyncio.wrap_future(lookups.in_thread(find_controllers))
         return addresses
 
     timeout_s = connection.timeout_s

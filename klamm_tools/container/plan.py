@@ -305,13 +305,15 @@ def _node(
             scram_users=users,
         )
     request = _request(config, connect, stored)
-    asks = Connect(
+    zookeeper = Connect(
         given=connect,
         addresses=zookeeper_addresses(connect),
         request=request,
         is_confluents=is_derived,
     )
-    return Node(settings=tuple(config.given), directory=directory, scram_users=users, connect=asks)
+    return Node(
+        settings=tuple(config.given), directory=directory, scram_users=users, connect=zookeeper
+    )
 
 
 def _default_to_one_broker(config: Configuration) -> None:

@@ -45,7 +45,7 @@ async def is_open(host: str, port: int) -> bool:
     return False
 
 
-async def ask(host: str, port: int, request: Request) -> Response | None:
+async def send_request(host: str, port: int, request: Request) -> Response | None:
     """Returns None if no Klamm container responds there."""
     with suppress(ValueError):
         data = await send(host, port, COMMAND + membership.encode(request))
@@ -73,7 +73,7 @@ async def find_cluster(connect: Connect, directory: str, timeout_ms: int) -> tup
         async with asyncio.timeout(timeout_ms / 1_000):
             while True:
                 for host, port in connect.addresses:
-                    response = await ask(host, port, connect.request)
+                    response = await send_request(host, port, connect.request)
                     if response is None:
                         await _refuse_zookeeper(host, port, connect)
                         continue
@@ -126,5 +126,5 @@ async def watch_cluster(connect: Connect, cluster_id: str, directory: str) -> No
     while True:
         for host, port in connect.addresses:
             await asyncio.sleep(WATCH_S)
-            if response := await ask(host, port, request):
+            if response := await send_request(host, port, request):
                 membership.check_response(request, response, connect.given, directory)

@@ -94,7 +94,7 @@ class View:
         while True:
             self._has_changes.clear()
             try:
-                self._report = await self._ask_leader()
+                self._report = await self._query_leader()
                 self._problem = None
                 if self._report.cluster.header.epoch != self._quorum().epoch:
                     self._is_survey_due.set()
@@ -167,12 +167,14 @@ class View:
                 self._version = self._version + 1
                 self._changed.notify_all()
 
-    async def _ask_leader(self) -> overview.Report:
+    async def _query_leader(self) -> overview.Report:
         from klamm.v1 import metadata_pb2 as pb
 
-        ask = self.controllers()
-        cluster = await ask.describe_cluster(pb.DescribeClusterRequest(), timeout_ms=TIMEOUT_MS)
-        topics = await ask.describe_topics(
+        controllers = self.controllers()
+        cluster = await controllers.describe_cluster(
+            pb.DescribeClusterRequest(), timeout_ms=TIMEOUT_MS
+        )
+        topics = await controllers.describe_topics(
             pb.DescribeTopicsRequest(page_size=TOPICS_MAX), timeout_ms=TIMEOUT_MS
         )
         if self.directory is None:  # At the start, the controllers may have known no brokers.

@@ -45,7 +45,7 @@ async def print_versions(client: "KafkaClient") -> None:
         request = ApiVersionsRequest(client_software_name="klamm", client_software_version="1")
         try:
             async with asyncio.timeout(BROKER_TIMEOUT_S):
-                answer = await client.ask((broker.host, broker.port), request)
+                answer = await client.send((broker.host, broker.port), request)
             check(answer)
         except TimeoutError:
             print(f"{node} -> ERROR: no response within {BROKER_TIMEOUT_S:g} s")

@@ -148,10 +148,10 @@ async def describe(harness: Harness, topic: str) -> list[metadata_pb2.Topic]:
     """
     if majority.why_missing(harness):
         brokers = harness.local.layout.brokers
-        asked = (_topic_at(harness, broker.address, topic) for broker in brokers)
+        queries = (_topic_at(harness, broker.address, topic) for broker in brokers)
         views = {
             broker.node_id: view
-            for broker, view in zip(brokers, await asyncio.gather(*asked), strict=True)
+            for broker, view in zip(brokers, await asyncio.gather(*queries), strict=True)
             if view is not None
         }
         if len(views) == len(brokers) and not any(view.partitions for view in views.values()):
@@ -342,7 +342,7 @@ class _Leader:
 
         async def states_at(broker: Address) -> list[str]:
             try:
-                response = await self._client.ask(broker, request, replaceable=True)
+                response = await self._client.send(broker, request, replaceable=True)
             except KlammError:  # Only the coordinator has to respond.
                 return []
             return [listed.transaction_state for listed in response.transaction_states]
@@ -367,7 +367,7 @@ class _Leader:
         request = ListOffsetsRequest(
             replica_id=CLIENT_REPLICA_ID, isolation_level=isolation_level, topics=[topic]
         )
-        response = await self._client.ask(self._address, request)
+        response = await self._client.send(self._address, request)
         (row,) = response.topics[0].partitions
         check(row)
         return row.offset
@@ -386,7 +386,7 @@ class _Leader:
         )
         topic = FetchTopic(topic=self._topic, partitions=[partition])
         request = FetchRequest(isolation_level=READ_COMMITTED, topics=[topic])
-        response = await self._client.ask(self._address, request, version_max=TOPIC_NAMES_VERSION)
+        response = await self._client.send(self._address, request, version_max=TOPIC_NAMES_VERSION)
         check(response)
         if not response.responses:
             why = f"a quota has throttled the fetch from {self._name}"

@@ -154,7 +154,7 @@ async def _wait_for(links: KafkaClient, broker: NodeLayout, end: Offset) -> None
     address = parse_address(broker.address)
     request = ApiVersionsRequest(client_software_name="klamm", client_software_version="1")
     while True:
-        answer = await links.ask(address, request)
+        answer = await links.send(address, request)
         if answer.finalized_features_epoch >= end:
             return
         await asyncio.sleep(POLL_S)

@@ -94,13 +94,13 @@ def _entering(
 class AsyncCluster(Addresses):
     """`Cluster` for coroutines. Its methods have the same arguments, results and errors."""
 
-    def __init__(self, cluster: Cluster | None = None, **asked: Any) -> None:
+    def __init__(self, cluster: Cluster | None = None, **options: Any) -> None:
         """
         Args:
             cluster: A running cluster, or None to create a new cluster.
-            asked: The arguments of `Cluster`, for a new cluster.
+            options: The arguments of `Cluster`, for a new cluster.
         """
-        self.blocking = Cluster(**asked) if cluster is None else cluster
+        self.blocking = Cluster(**options) if cluster is None else cluster
 
     async def __aenter__(self) -> Self:
         require_asyncio()

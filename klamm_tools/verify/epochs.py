@@ -24,20 +24,22 @@ async def latest_leader_epoch(
     topic: Topic, partition: int, controllers: ControllerApi | None
 ) -> int:
     """Ask every broker and the quorum. Returns NO_EPOCH if none of them responds."""
-    queries = [_ask_broker(server, topic, partition) for server in topic.brokers.servers.split(",")]
+    queries = [
+        _epoch_from_broker(server, topic, partition) for server in topic.brokers.servers.split(",")
+    ]
     if controllers is not None:
-        queries.append(_ask_quorum(controllers, topic, partition))
+        queries.append(_epoch_from_quorum(controllers, topic, partition))
     return max(await asyncio.gather(*map(_unless_unreachable, queries)))
 
 
-async def _ask_broker(server: str, topic: Topic, partition: int) -> int:
+async def _epoch_from_broker(server: str, topic: Topic, partition: int) -> int:
     with closing(topic.client([server], TIMEOUT_S)) as client:
         metadata = await client.metadata([topic.name])
     described = by_place(metadata.topics).get((topic.name, partition))
     return NO_EPOCH if described is None else int(described.leader_epoch)
 
 
-async def _ask_quorum(controllers: ControllerApi, topic: Topic, partition: int) -> int:
+async def _epoch_from_quorum(controllers: ControllerApi, topic: Topic, partition: int) -> int:
     response = await quorum_probe.read(controllers, topic.name, round(TIMEOUT_S * 1_000))
     epochs = {
         row.partition: row.leader_epoch for each in response.topics for row in each.partitions

@@ -82,7 +82,7 @@ class Links:
         """Ask the leader for its current ISR. Raises ApiError if the epoch has changed."""
         topics = [MetadataRequestTopic(name=self.topic)]
         request = MetadataRequest(topics=topics, allow_auto_topic_creation=False)
-        metadata = await self.client.ask(self.live[self.leader_id], request)
+        metadata = await self.client.send(self.live[self.leader_id], request)
         links = Links.of(self.client, metadata, self.topic, self.partition)
         if links.epoch != self.epoch:
             raise ApiError(ErrorCode.FENCED_LEADER_EPOCH, "The leader epoch has changed")
@@ -106,7 +106,7 @@ class Links:
             topics=[FetchTopic(topic=self.topic, partitions=[partition])],
         )
         version = LEADERS_VERSION if broker_id == self.leader_id else _BY_NAME_VERSION_MAX
-        response = await self.client.ask(self.live[broker_id], request, version_max=version)
+        response = await self.client.send(self.live[broker_id], request, version_max=version)
         check(response)
         if not response.responses:  # A quota has throttled the request (KIP-219).
             return b""
@@ -134,7 +134,7 @@ class Links:
             topic_data=[TopicProduceData(name=self.topic, partition_data=[partition])],
         )
         address = self.live[self.leader_id]
-        response = await self.client.ask(address, request, version_max=_BY_NAME_VERSION_MAX)
+        response = await self.client.send(address, request, version_max=_BY_NAME_VERSION_MAX)
         result = response.responses[0].partition_responses[0]
         check(result)
         return range(max(result.log_start_offset, 0), result.base_offset + 1)

@@ -13,6 +13,6 @@ def request_producer_ids(address: str, count: int) -> list[int]:
     async def work(client: KafkaClient) -> list[int]:
         request = InitProducerIdRequest(transactional_id=None)
         broker = parse_address(address)
-        return [(await client.ask(broker, request)).error_code for _ in range(count)]
+        return [(await client.send(broker, request)).error_code for _ in range(count)]
 
     return KafkaClient.run(address, DEADLINE_S, PLAIN_TEXT, work)

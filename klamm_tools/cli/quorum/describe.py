@@ -103,7 +103,9 @@ def _best_description(
     if status.leader_description is not None:
         return status.leader_description
     if status.state is QuorumState.LEADER:  # If the user lacks the right, the error will say so.
-        return connection.ask(lambda asked: asked.describe_quorum_by_leader(connection.timeout_ms))
+        return connection.call_controllers(
+            lambda controllers: controllers.describe_quorum_by_leader(connection.timeout_ms)
+        )
     description = DescribeQuorumResponse(leader_epoch=-1, high_watermark=-1)
     if status.latest_view is not None and status.latest_view.description is not None:
         description.CopyFrom(status.latest_view.description)
@@ -155,7 +157,7 @@ def transfer(
     klamm quorum transfer --to controller-2 -o json | jq .took_ms
     """
 
-    async def question(controllers: ControllerApi) -> "admin.TransferLeadershipResponse":
+    async def work(controllers: ControllerApi) -> "admin.TransferLeadershipResponse":
         from klamm.v1 import admin_pb2 as admin
 
         timeout_ms = connection.timeout_ms
@@ -163,7 +165,7 @@ def transfer(
         return await controllers.transfer_leadership(request, timeout_ms=timeout_ms)
 
     voter_id = connection.target.controller_id("--to", to)
-    answer = connection.ask(question)
+    answer = connection.call_controllers(work)
     leader = cluster_file.controller_label(answer.leader_id, connection.target.directory)
     former = cluster_file.controller_label(answer.former_leader_id, connection.target.directory)
     if format_ is Output.JSON:

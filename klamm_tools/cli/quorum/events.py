@@ -33,7 +33,7 @@ def events(connection: Connection, format_: OutputOption = Output.TABLE) -> None
     """
     directory = connection.target.directory
 
-    async def question(controllers: ControllerApi) -> QuorumStatus:
+    async def work(controllers: ControllerApi) -> QuorumStatus:
         from klamm.v1.quorum_pb2 import DescribeQuorumRequest
 
         request = DescribeQuorumRequest(include_events=True)
@@ -47,7 +47,7 @@ def events(connection: Connection, format_: OutputOption = Output.TABLE) -> None
             )
         return status
 
-    status = connection.ask(question, at_most_s=FOREVER_S, needs_majority=False)
+    status = connection.call_controllers(work, at_most_s=FOREVER_S, needs_majority=False)
     if format_ is Output.JSON:
         output.write_json([_controller_json(row, status.name) for row in status.controllers])
         return

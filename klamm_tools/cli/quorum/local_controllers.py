@@ -48,7 +48,7 @@ def add(network: Network, directory: Path, timeout_s: float, write: Write) -> No
     lifecycle.change_controllers(directory, "add", name)
     request = admin.ChangeVotersRequest(add=records.Voter(voter_id=node_id))
     try:
-        answer = ask(network, target.in_directory(directory), request, timeout_s)
+        answer = change_voters(network, target.in_directory(directory), request, timeout_s)
     except ApiError as error:
         raise ApiError(
             error.code,
@@ -84,23 +84,24 @@ def remove(
     known = _describe(network, where, timeout_s)
     if node_id in {voter.voter_id for voter in known.voters}:
         request = admin.ChangeVotersRequest(remove=records.Voter(voter_id=node_id))
-        write(ask(network, where, request, timeout_s))
+        write(change_voters(network, where, request, timeout_s))
     name = controller_name(node_id)
     lifecycle.change_controllers(where.directory, "remove", name)
     typer.echo(f"{name} was stopped; its directory {where.directory / name} was kept.", err=True)
 
 
-def ask(
+def change_voters(
     network: Network, where: target.Target, request: "admin.ChangeVotersRequest", timeout_s: float
 ) -> "admin.ChangeVotersResponse":
-    """Change the voters. Raises the errors of `target.ask`, and ApiError if it is refused."""
+    """Change the voters. Raises the errors of `target.call_controllers`, and ApiError if it is
+    refused."""
 
-    async def question(controllers: ControllerApi) -> "admin.ChangeVotersResponse":
+    async def work(controllers: ControllerApi) -> "admin.ChangeVotersResponse":
         timeout_ms = round(timeout_s * 1_000)
         request.timeout_ms = max(1, timeout_ms)
         return await controllers.change_voters(request, timeout_ms=timeout_ms + MARGIN_MS)
 
-    return target.ask(network, where, question, timeout_s + MARGIN_MS / 1_000)
+    return target.call_controllers(network, where, work, timeout_s + MARGIN_MS / 1_000)
 
 
 def _describe(
@@ -108,10 +109,10 @@ def _describe(
 ) -> "quorum.DescribeQuorumResponse":
     """The quorum as its leader sees it, because only a leader can change the voters."""
 
-    async def question(controllers: ControllerApi) -> "quorum.DescribeQuorumResponse":
+    async def work(controllers: ControllerApi) -> "quorum.DescribeQuorumResponse":
         return await controllers.describe_quorum_by_leader(round(timeout_s * 1_000))
 
-    return target.ask(network, where, question, timeout_s)
+    return target.call_controllers(network, where, work, timeout_s)
 
 
 def _unused(voters: set[int], directory: Path) -> int:

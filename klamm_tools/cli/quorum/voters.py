@@ -13,7 +13,7 @@ from klamm_tools.cli import output
 from klamm_tools.cli.connection import Connection, pass_connection
 from klamm_tools.cli.options import Output, OutputOption, TimeoutOption
 from klamm_tools.cli.quorum import local_controllers
-from klamm_tools.cli.quorum.local_controllers import ask
+from klamm_tools.cli.quorum.local_controllers import change_voters
 from klamm_tools.local_cluster.processes import cluster_file
 
 if TYPE_CHECKING:
@@ -98,8 +98,8 @@ def add(
             _writer(format_, where.directory),
         )
         return
-    asked = _request("add", where.controller_id("--id", id_), dry_run, readmit=readmit)
-    _run(connection, format_, asked)
+    request = _request("add", where.controller_id("--id", id_), dry_run, readmit=readmit)
+    _run(connection, format_, request)
 
 
 @pass_connection
@@ -172,8 +172,8 @@ def update(
     if endpoint is None:
         raise typer.BadParameter("--endpoint HOST:PORT is required")
     node_id = connection.target.controller_id("--id", id_)
-    asked = _request("update", node_id, dry_run, endpoint=endpoint)
-    _run(connection, format_, asked)
+    request = _request("update", node_id, dry_run, endpoint=endpoint)
+    _run(connection, format_, request)
 
 
 def _request(
@@ -206,10 +206,10 @@ def endpoint_of(address: str) -> Any:
     return records.Endpoint(name="CONTROLLER", host=host.strip("[]"), port=int(port))
 
 
-def _run(connection: Connection, format_: Output, asked: "admin.ChangeVotersRequest") -> None:
+def _run(connection: Connection, format_: Output, request: "admin.ChangeVotersRequest") -> None:
     connection.check_majority()
-    answer = ask(connection.network, connection.target, asked, connection.timeout_s)
-    _writer(format_, connection.target.directory, dry_run=asked.dry_run)(answer)
+    answer = change_voters(connection.network, connection.target, request, connection.timeout_s)
+    _writer(format_, connection.target.directory, dry_run=request.dry_run)(answer)
 
 
 def _writer(

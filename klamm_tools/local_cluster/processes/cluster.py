@@ -547,13 +547,13 @@ def _check_same(
             f"{layout.directory} holds a cluster that was created without --secure; choose another "
             "directory with --dir."
         )
-    for kind, asked, have in (
+    for kind, requested, have in (
         ("controllers", controllers, len(layout.controllers)),
         ("brokers", brokers, len(layout.brokers)),
     ):
-        if asked is not None and asked != have:
+        if requested is not None and requested != have:
             raise StartError(
-                f"{layout.directory} holds a cluster with {have} {kind}, not {asked}; choose "
+                f"{layout.directory} holds a cluster with {have} {kind}, not {requested}; choose "
                 "another directory with --dir, or omit the number."
             )
     first = min(node.port for node in layout.nodes)
@@ -603,8 +603,8 @@ def _check_overrides(layout: ClusterLayout) -> None:
     """Report an invalid key here once, instead of in the log of each node."""
     for node in (layout.controllers[0], layout.brokers[0]):
         written = from_file(str(layout.properties_file(node)), layout.properties(node))
-        asked = from_overrides([f"{key}={text}" for key, text in layout.overrides.items()])
-        given = (*written, *asked)
+        requested = from_overrides([f"{key}={text}" for key, text in layout.overrides.items()])
+        given = (*written, *requested)
         if node.kind is NodeKind.CONTROLLER:
             ControllerConfig.from_sources(given)
         else:

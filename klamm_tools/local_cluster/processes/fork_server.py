@@ -134,14 +134,14 @@ class ForkServer:
             with theirs, log_file.open("ab") as log, self._lock:
                 files = [theirs.fileno(), log.fileno(), place]
                 try:
-                    pid, pidfd = self._ask(command[0], request, files)
+                    pid, pidfd = self._exchange(command[0], request, files)
                 except OSError:  # The fork server had ended.
-                    pid, pidfd = self._ask(command[0], request, files)
+                    pid, pidfd = self._exchange(command[0], request, files)
         finally:
             os.close(place)
         return pid, pidfd, ours
 
-    def _ask(self, kind: str, request: bytes, files: Sequence[int]) -> tuple[int, int]:
+    def _exchange(self, kind: str, request: bytes, files: Sequence[int]) -> tuple[int, int]:
         self._start()
         requests = self._requests[kind]
         try:

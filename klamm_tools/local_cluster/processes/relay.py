@@ -83,10 +83,10 @@ class Relay:
         """Cut off these pairs, and no others. Returns when it is done."""
         await self._send({"cut": sorted(pairs)})
 
-    async def _send(self, asked: Mapping[str, object]) -> None:
+    async def _send(self, update: Mapping[str, object]) -> None:
         assert self._process.stdin is not None
         assert self._process.stdout is not None
-        self._process.stdin.write(json.dumps(asked).encode() + b"\n")
+        self._process.stdin.write(json.dumps(update).encode() + b"\n")
         async with asyncio.timeout(REQUEST_TIMEOUT_S):
             await self._process.stdout.readline()
 
@@ -106,10 +106,10 @@ class _Network:
         self._changed = asyncio.Event()
         self._strangers: dict[asyncio.StreamWriter, None] = {}
 
-    def update(self, asked: Mapping[str, Any]) -> None:
-        self._names = asked.get("names", self._names)
-        if "cut" in asked:
-            self._cut = {frozenset(pair) for pair in asked["cut"]}
+    def update(self, update: Mapping[str, Any]) -> None:
+        self._names = update.get("names", self._names)
+        if "cut" in update:
+            self._cut = {frozenset(pair) for pair in update["cut"]}
         self._changed.set()
         self._changed = asyncio.Event()
 
@@ -196,9 +196,9 @@ async def _main() -> None:
     loop = asyncio.get_running_loop()
     server = await asyncio.start_server(network.serve, "127.0.0.1", 0)
     _say(f"{server.sockets[0].getsockname()[1]} {network.password}")
-    asked = asyncio.StreamReader()
-    await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(asked), sys.stdin)
-    while line := await asked.readline():
+    updates = asyncio.StreamReader()
+    await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(updates), sys.stdin)
+    while line := await updates.readline():
         network.update(json.loads(line))
         _say("done")
 

@@ -126,7 +126,7 @@ class Node(ABC):
     async def ask_in(self, key: ApiKey, version: int, fields: dict[str, Any]) -> Any:
         """As `ask`, in any version. Raises OSError if the broker closes the connection."""
         with closing(await KafkaLink.connect("oracle", HOST, self.port, DEADLINE_MS)) as link:
-            return await link.ask(version, message(key, fields), DEADLINE_MS)
+            return await link.send(version, message(key, fields), DEADLINE_MS)
 
     async def ask_until_served(self, key: ApiKey, version: int, fields: dict[str, Any]) -> Any:
         """As `ask_in`, again and again until the response has no error."""

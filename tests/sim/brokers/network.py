@@ -231,7 +231,7 @@ class Link:
         self._ends = sender, receiver
         self._closed: asyncio.Future[None] = network.loop.create_future()
 
-    async def ask(self, version: int, request: Request[Response], timeout_ms: int) -> Response:
+    async def send(self, version: int, request: Request[Response], timeout_ms: int) -> Response:
         if self._closed.done():
             raise ConnectionAbortedError("the link was closed")
         asking = asyncio.ensure_future(
@@ -245,7 +245,7 @@ class Link:
         return response
 
     async def fetch(self, request: FetchRequest, timeout_ms: int) -> FetchResponse:
-        return await self.ask(17, request, timeout_ms)
+        return await self.send(17, request, timeout_ms)
 
     def close(self) -> None:
         if not self._closed.done():

@@ -322,14 +322,14 @@ async def test_the_partitions_of_a_lookup_wait_for_the_disk_together(
 async def test_the_admin_client_does_not_take_cold_partitions_for_empty(
     several: Replicas, disk: Disk, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def ask_leaders(places: Any, make: Any, *_: Any, **__: Any) -> Any:
+    async def send_to_leaders(places: Any, make: Any, *_: Any, **__: Any) -> Any:
         response = await handle_fetch(several, make({TOPIC: [index for _, index in places]}))
         rows = response.responses[0].partitions
         for data in rows:
             data.records = bytes(data.records)
         return {(TOPIC, data.partition_index): data for data in rows}
 
-    client = Mock(ask_leaders=ask_leaders)
+    client = Mock(send_to_leaders=send_to_leaders)
     positions = dict.fromkeys(PARTITIONS, 0)
     disk.evicted.remove(several.partition(0).log.active_segment.path.stat().st_ino)
     with monkeypatch.context() as impatient:

@@ -17,7 +17,7 @@ from tests.sim.loop import SimulatedLoop
 class Silent:
     """A connection to a broker that hangs."""
 
-    async def ask(self, version: int, request: object, timeout_ms: int) -> Any:
+    async def send(self, version: int, request: object, timeout_ms: int) -> Any:
         await asyncio.get_running_loop().create_future()
 
     def close(self) -> None:
@@ -67,7 +67,7 @@ class Machine:
         self.is_lost = False
         self.is_closed = False
 
-    async def ask(self, version: int, request: object, timeout_ms: int) -> Any:
+    async def send(self, version: int, request: object, timeout_ms: int) -> Any:
         if self.is_lost:
             await asyncio.get_running_loop().create_future()
 

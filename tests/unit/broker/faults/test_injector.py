@@ -251,7 +251,7 @@ async def test_requests_of_brokers_are_not_affected_whatever_their_purpose(
     await world.service.cut("broker-1", "clients")
     connect = tcp_connector(world.one.config, "something-new")
     link = await connect("127.0.0.1", world.one.listeners.ports["PLAINTEXT"])
-    response = await link.ask(9, records(("t", 0)), DEADLINE_MS)
+    response = await link.send(9, records(("t", 0)), DEADLINE_MS)
     link.close()
     assert (rows(response), fault.matches) == ({("t", 0): "NONE"}, 0)
 

@@ -60,7 +60,7 @@ async def test_both_ends_are_freed(tmp_path: Path, protocol: str) -> None:
         others = protocols()
         port = broker.listeners.ports[protocol]
         link = await KafkaLink.connect("test", "127.0.0.1", port, DEADLINE_MS, security)
-        await link.ask(9, MetadataRequest(topics=[]), DEADLINE_MS)
+        await link.send(9, MetadataRequest(topics=[]), DEADLINE_MS)
         ends = protocols() - others
         assert len(ends) == (2 if protocol == "PLAINTEXT" else 4)
         link.close()

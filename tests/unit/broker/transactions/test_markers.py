@@ -30,7 +30,7 @@ class SlowLeader:
         self.is_asked = asyncio.Event()
         self.answers = asyncio.Event()
 
-    async def ask(self, version: int, request: object, timeout_ms: int) -> Any:
+    async def send(self, version: int, request: object, timeout_ms: int) -> Any:
         assert isinstance(request, WriteTxnMarkersRequest)
         assert version >= 2, "earlier ones lack the transaction version"
         self.is_asked.set()

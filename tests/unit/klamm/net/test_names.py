@@ -110,7 +110,7 @@ async def test_a_request_to_a_broker_ends(dns: NameServer, silent_port: int) -> 
     link = await KafkaLink.connect("test", dns.host, silent_port, DEADLINE_MS)
     dns.ip = NEW
     with pytest.raises(ConnectionAbortedError):
-        await link.ask(0, ApiVersionsRequest(), DEADLINE_MS)
+        await link.send(0, ApiVersionsRequest(), DEADLINE_MS)
 
 
 async def test_a_broker_replaces_its_channel_to_a_controller(dns: NameServer) -> None:

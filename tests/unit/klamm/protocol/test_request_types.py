@@ -21,8 +21,8 @@ def test_a_request_names_its_own_api_and_response(key: ApiKey) -> None:
 
 async def mistakes_that_mypy_rejects(link: KafkaLink) -> ProduceResponse:
     """This never runs. `make lint` fails if one of its `type: ignore` comments is not needed."""
-    response = await link.ask(12, FetchRequest(), 1_000)
+    response = await link.send(12, FetchRequest(), 1_000)
     assert_type(response, FetchResponse)
     assert response.eror_code == 0  # type: ignore[attr-defined]
-    await link.ask(ApiKey.PRODUCE, 12, FetchRequest(), 1_000)  # type: ignore[arg-type, call-arg]
+    await link.send(ApiKey.PRODUCE, 12, FetchRequest(), 1_000)  # type: ignore[arg-type, call-arg]
     return response  # type: ignore[return-value]

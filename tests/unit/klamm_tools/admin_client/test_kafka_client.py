@@ -60,7 +60,7 @@ class Brokers(KafkaClient):
         self._answers = list(answers)
         self.asked: list[tuple[str, ApiKey]] = []
 
-    async def ask(self, address: Any, request: Request[Any], *_: object, **__: object) -> Any:
+    async def send(self, address: Any, request: Request[Any], *_: object, **__: object) -> Any:
         self.asked.append((address[0], request.api_key))
         answer = self._answers.pop(0)
         if isinstance(answer, Exception):
@@ -201,7 +201,7 @@ async def test_a_broker_that_closes_a_plain_connection_may_require_tls() -> None
         address = "127.0.0.1", server.sockets[0].getsockname()[1]
         client = KafkaClient("one:9092", DEADLINE_S)
         with pytest.raises(UnreachableError, match="if it requires TLS, pass --command-config"):
-            await client.ask(address, ApiVersionsRequest())
+            await client.send(address, ApiVersionsRequest())
 
 
 class Link:
@@ -214,7 +214,7 @@ class Link:
     async def connect(self, *_: object) -> "Link":
         return self
 
-    async def ask(self, _version: int, request: Request[Any], _timeout_ms: int) -> object:
+    async def send(self, _version: int, request: Request[Any], _timeout_ms: int) -> object:
         key = request.api_key
         if key is ApiKey.DESCRIBE_QUORUM:
             return DescribeQuorumResponse()

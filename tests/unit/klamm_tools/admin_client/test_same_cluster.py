@@ -29,7 +29,7 @@ def link_to(cluster: DescribeClusterResponse | None) -> Mock:
         responses[ApiKey.DESCRIBE_CLUSTER] = cluster
     versions = [ApiVersion(api_key=key, max_version=key.max_version) for key in responses]
     responses[ApiKey.API_VERSIONS] = ApiVersionsResponse(api_keys=versions)
-    return Mock(ask=AsyncMock(side_effect=lambda _, request, __: responses[request.api_key]))
+    return Mock(send=AsyncMock(side_effect=lambda _, request, __: responses[request.api_key]))
 
 
 @pytest.mark.parametrize(
@@ -50,8 +50,8 @@ async def test_a_learned_broker_is_compared_with_the_given_one(
     with closing(KafkaClient("given:9092", DEADLINE_S, identity=ANY_CLUSTER)) as client:
         await client.metadata([])
         with nullcontext() if is_used else pytest.raises(WrongClusterError, match="learned:9092"):
-            await client.ask(("learned", 9092), MetadataRequest())
-    assert (learned.ask.call_args.args[1].api_key is ApiKey.METADATA) is is_used
+            await client.send(("learned", 9092), MetadataRequest())
+    assert (learned.send.call_args.args[1].api_key is ApiKey.METADATA) is is_used
 
 
 async def test_brokers_that_are_too_slow_for_the_check_are_not_used_unchecked() -> None:

@@ -15,7 +15,7 @@ from klamm_tools.container import membership, own_controller
 from klamm_tools.container.ensemble import Ensemble, Member
 from klamm_tools.container.membership import Request, Response
 from klamm_tools.container.plan import Connect, ZooKeeper
-from klamm_tools.container.zookeeper_client import ask, find_cluster, send, watch_cluster
+from klamm_tools.container.zookeeper_client import find_cluster, send, send_request, watch_cluster
 from klamm_tools.container.zookeeper_server import ZooKeeperServer
 from klamm_tools.local_cluster.processes.ports import PortLocks, choose_ports
 from tests.deadline import DEADLINE_MS, DEADLINE_S
@@ -157,7 +157,7 @@ async def test_a_container_gives_up_its_node_only_without_topics(
             await send(HOST, servers.ports[0], data)
         assert await send(HOST, servers.ports[0], b"ruok\n") == b"imok"
         assert not member.is_wanted.is_set()
-        response = await ask(HOST, servers.ports[0], NEW)
+        response = await send_request(HOST, servers.ports[0], NEW)
     assert response is not None
     assert bool(response.refusal) == has_topics != member.is_wanted.is_set()
 

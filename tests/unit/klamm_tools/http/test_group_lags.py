@@ -14,7 +14,7 @@ def brokers_listing(*names_by_broker: list[str]) -> AsyncMock:
     """Return a client whose brokers each claim to coordinate the given groups."""
     client = AsyncMock()
     client.metadata.return_value.topics = [SimpleNamespace(partitions=[])]
-    client.ask_all.return_value = {
+    client.send_to_all.return_value = {
         broker_id: ListGroupsResponse(groups=[ListedGroup(group_id=name) for name in names])
         for broker_id, names in enumerate(names_by_broker)
     }
