@@ -26,8 +26,8 @@ from typing import Generic, Literal, TypeVar
 
 from broker import records_thread
 from broker.coordination.record_writer import RecordWriter
-from broker.replica.cold_reads import Lane
 from broker.replica.partition import Partition
+from broker.replica.prefetch_pool import Lane
 from broker.replica.purgatory import Purgatory
 from klamm.common.clock import Clock
 from klamm.common.errors import ApiError, ErrorCode
@@ -267,7 +267,7 @@ class CoordinatedPartition(ABC, Generic[Change]):
             read = partial(log.read_verified, at, LOAD_BYTES, end)
             try:
                 with self.partition.storage_errors():
-                    data = await self.partition.old_data.read(read, Lane.WRITES)
+                    data = await self.partition.prefetcher.read(read, Lane.WRITES)
             except ApiError:
                 if not self.leads:
                     raise

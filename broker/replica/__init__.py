@@ -26,8 +26,8 @@
     throttles               replication quotas for out-of-sync followers (KIP-73)
     disk_reserve            reserves disk space, so that the broker can recover from a full disk
     disk_watch              stops the broker if its whole disk has failed
-    old_data                waits for log data that is not in the page cache
-    cold_reads              loads that data in threads, and detects a hanging disk
+    log_prefetcher          prefetches log data that is not in the page cache
+    prefetch_pool           loads that data in threads, and detects a hanging disk
     maintenance             schedules all periodic work on partitions
     expiry                  removes expired segments and producers
     recovery_points         flushes all logs, and records how far they are durable

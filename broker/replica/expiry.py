@@ -94,7 +94,7 @@ def _no_time(_: int) -> int:
 
 async def _expire_confirmed(partition: Partition, added_since: Callable[[int], int] | None) -> None:
     with upkeep.guarded(partition, "retention"):
-        await partition.old_data.preload(partition.rehearse_expiry)
+        await partition.prefetcher.prefetch(partition.trial_read_for_expiry)
         async with partition.log.between_flushes():
             removed = partition.expire(added_since) if partition.usable else ()
         if removed:

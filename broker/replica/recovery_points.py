@@ -49,7 +49,9 @@ async def _checkpoint_each(
         await turns.wait()
         is_changed = partition.usable and partition.log.saved_version != partition.log.version
         if is_changed and not partition.log.is_tail_short:
-            await partition.old_data.preload(partition.log.active_segment.indexes.rehearse_save)
+            await partition.prefetcher.prefetch(
+                partition.log.active_segment.indexes.trial_read_for_save
+            )
         point = log_directory.checkpoint_files.recovery_point(partition.name)
         stamp = partition.log.stamp
         if log_directory.is_noted(partition.name, partition.log):

@@ -68,7 +68,7 @@ class Originals:
                 `found` and `end` remain valid.
         """
         while not self._is_complete:
-            start, data = await partition.old_data.read(partial(self._next_batches, partition))
+            start, data = await partition.prefetcher.read(partial(self._next_batches, partition))
             self.end = start if data else self._offsets[-1] + 1
             steps = self._decode(data)
             while await records_thread.run(next, steps, False):

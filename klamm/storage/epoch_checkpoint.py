@@ -163,7 +163,7 @@ class EpochCheckpoint:
                     self.sync()
                 self._last = start
 
-    def rehearse_append(self) -> None:
+    def trial_read_for_append(self) -> None:
         """Read what the kernel needs in order to append a line."""
         read_last_byte(self._files, self._path)
 

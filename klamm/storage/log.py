@@ -345,16 +345,16 @@ class Log:
         """Whether appending a batch with this leader epoch might require a disk read."""
         return not self._segments.active.was_just_written or epoch != self.epochs.last_epoch
 
-    def rehearse_append(self) -> None:
+    def trial_read_for_append(self) -> None:
         """Perform the reads that `append` will need, without writing (see `page_cache`).
 
         Raises:
             OSError, StorageError: The data could not be read.
         """
         self._check()
-        self._segments.active.rehearse_append()
+        self._segments.active.trial_read_for_append()
         if self._checkpoint is not None:
-            self._checkpoint.rehearse_append()
+            self._checkpoint.trial_read_for_append()
 
     def append_lost(self, batch: Buffer) -> None:
         """Append a placeholder for a batch that no replica has (`damaged_batch.lost_batch`)."""

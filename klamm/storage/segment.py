@@ -165,7 +165,7 @@ class Segment:
         nothing to read."""
         return self.file.end_unsynced and self.indexes.is_loaded
 
-    def rehearse_append(self) -> None:
+    def trial_read_for_append(self) -> None:
         """Do the reads that the next append needs: the ends of the indexes, the first timestamp,
         and the last page, which the kernel needs in order to extend the file."""
         if self.size_bytes:

@@ -475,7 +475,7 @@ class SegmentIndexes:
             self.rebuild()
             self._save()
 
-    def rehearse_save(self) -> None:
+    def trial_read_for_save(self) -> None:
         """Do the reads that `save` needs, including the last pages of the files."""
         self.load()
         read_last_byte(self._files, self.time_index_path)

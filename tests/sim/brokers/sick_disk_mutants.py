@@ -5,11 +5,11 @@ from contextlib import nullcontext
 from typing import Any
 
 from broker.replica import loss_verdict
-from broker.replica.cold_reads import ColdReads, Lane
 from broker.replica.context import ReplicaContext
 from broker.replica.disk_watch import DiskWatch
 from broker.replica.loss_verdict import Evidence, Leader, LossVerdict, Standing
 from broker.replica.partition import Partition
+from broker.replica.prefetch_pool import Lane, PrefetchPool
 from controller.plan import partition_leaders
 from klamm.storage import page_cache
 from klamm.storage.log import Log
@@ -17,7 +17,7 @@ from tests.sim.planting import Mutant, Patch
 
 SICK = "sick disks"
 
-_load = ColdReads.load
+_load = PrefetchPool.load
 _is_due = loss_verdict._is_due
 _change_to = partition_leaders.change_to
 _report_loss = ReplicaContext.report_loss
@@ -27,8 +27,8 @@ def _patch(owner: object, name: str, value: object) -> Callable[[], list[Patch]]
     return lambda: [(owner, name, value)]
 
 
-async def _in_one_lane(self: ColdReads, rehearse: Any, _lane: Lane) -> bool:
-    return await _load(self, rehearse, Lane.REPLAYS)
+async def _in_one_lane(self: PrefetchPool, trial_read: Any, _lane: Lane) -> bool:
+    return await _load(self, trial_read, Lane.REPLAYS)
 
 
 async def _no_error(self: DiskWatch) -> None:
@@ -62,7 +62,7 @@ MUTANTS = (
     Mutant(
         "writes queue behind replays",
         "appends and in-sync followers share the threads of consumers",
-        _patch(ColdReads, "load", _in_one_lane),
+        _patch(PrefetchPool, "load", _in_one_lane),
         SICK,
     ),
     Mutant(
@@ -74,13 +74,13 @@ MUTANTS = (
     Mutant(
         "a hanging disk goes unnoticed",
         "a broker whose reads never end keeps its partitions",
-        _patch(ColdReads, "is_hanging", lambda self: False),
+        _patch(PrefetchPool, "is_hanging", lambda self: False),
         SICK,
     ),
     Mutant(
         "a busy disk counts as hanging",
         "a broker is fenced whenever loads are under way, although they make progress",
-        _patch(ColdReads, "is_hanging", lambda self: self._running > 0),
+        _patch(PrefetchPool, "is_hanging", lambda self: self._running > 0),
         SICK,
     ),
     Mutant(

@@ -15,7 +15,7 @@ from functools import partial
 from itertools import count
 from pathlib import Path
 
-from broker.replica import cold_reads
+from broker.replica import prefetch_pool
 from klamm.metadata.image import PartitionImage
 from klamm.storage.records import NewRecord
 from tests.sim import threads
@@ -33,7 +33,7 @@ FAILOVER_S = 3.0
 """The longest write while a disk is slow or hangs, and after a failure."""
 SLOW_S = 4.0
 """The time for each read of a slow disk."""
-FENCED_S = cold_reads.HANG_MS / 1_000 + 2
+FENCED_S = prefetch_pool.HANG_MS / 1_000 + 2
 
 
 class PatientWriter(Writer):

@@ -90,7 +90,7 @@ async def test_a_load_whose_read_does_not_advance_begins_again_after_a_pause(
     monkeypatch.setattr(coordinated_partition, "LOAD_AGAIN_S", 0.001)
     assert await commit(one) is ErrorCode.NONE
     partition = one.groups.partitions.of("g").partition
-    read = partition.old_data.read
+    read = partition.prefetcher.read
     events: list[str] = []
 
     async def fail_once(*arguments: Any) -> Any:
@@ -102,7 +102,7 @@ async def test_a_load_whose_read_does_not_advance_begins_again_after_a_pause(
             raise outcome
         return outcome
 
-    monkeypatch.setattr(partition.old_data, "read", fail_once)
+    monkeypatch.setattr(partition.prefetcher, "read", fail_once)
     await next_coordinator(one)
     assert (1, 5, "m") in await committed(one)
     assert events == ["read", "other work", "read"]

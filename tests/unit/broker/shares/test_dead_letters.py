@@ -53,7 +53,7 @@ async def test_the_log_is_read_on_the_event_loop() -> None:
     partition = Mock(log_start_offset=0)
     partition.name.partition = 0
     partition.log.read_verified = read
-    partition.old_data.read = AsyncMock(side_effect=lambda cached_read: cached_read())
+    partition.prefetcher.read = AsyncMock(side_effect=lambda cached_read: cached_read())
     replicas = Mock()
     replicas.image.topics.named.return_value.partitions = [Mock()]
     replicas.topic_config.return_value.max_message_bytes = 10_000

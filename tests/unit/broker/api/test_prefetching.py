@@ -17,7 +17,7 @@ import pytest
 
 from broker.api import fetch, list_offsets
 from broker.api.context import ConnectionState
-from broker.replica import cold_reads
+from broker.replica import prefetch_pool
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.protocol.api import ApiKey
 from klamm.protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic
@@ -120,7 +120,7 @@ async def is_loading(replicas: Replicas) -> None:
     """Wait until a load is under way, which shows as a hang once enough time has passed."""
 
     def hangs() -> bool:
-        replicas.clock.now_ms += cold_reads.HANG_MS
+        replicas.clock.now_ms += prefetch_pool.HANG_MS
         return replicas.manager.is_disk_hanging()
 
     await wait_until(hangs)
@@ -247,7 +247,7 @@ async def fetch_many(
 
 
 def loads(replicas: Replicas) -> int:
-    return len(replicas.manager._context.cold_reads._background)
+    return len(replicas.manager._context.prefetch_pool._background)
 
 
 async def test_fetches_begin_only_the_loads_that_fit_in_whichever_order_they_ask(
@@ -313,7 +313,7 @@ async def test_the_partitions_of_a_lookup_wait_for_the_disk_together(
     several: Replicas, disk: Disk, timestamp_ms: int
 ) -> None:
     looking = asyncio.ensure_future(look_up(several, timestamp_ms, len(PARTITIONS)))
-    await wait_until(lambda: all(several.partition(at).old_data._deadlines for at in PARTITIONS))
+    await wait_until(lambda: all(several.partition(at).prefetcher._deadlines for at in PARTITIONS))
     disk.is_working.set()
     found = [row.timestamp for row in (await looking).topics[0].partitions]
     assert found == [FIRST_MS - index for index in PARTITIONS]

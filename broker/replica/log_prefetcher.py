@@ -1,10 +1,10 @@
-"""Lets callers wait while a log's uncached data is loaded from disk.
+"""Prefetches a log's uncached data from disk, and lets callers wait for it.
 
     read            loads any missing data in a thread, and then performs the read
-    preload         loads the data, so that the caller can then read or append
-    begin_preload   starts loading without waiting, so that a fetch can serve other partitions
+    prefetch        loads the data, so that the caller can then read or append
+    begin_prefetch  starts loading without waiting, so that a fetch can serve other partitions
 
-The loading threads are shared by all logs, and live in `cold_reads`.
+The loading threads are shared by all logs, and live in `prefetch_pool`.
 """
 
 import asyncio
@@ -12,7 +12,7 @@ from collections.abc import Callable, Hashable
 from contextlib import suppress
 from typing import TypeVar
 
-from broker.replica.cold_reads import ColdReads, Lane, Rehearsal, miss_of
+from broker.replica.prefetch_pool import Lane, PrefetchPool, TrialRead, cache_miss_of
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import TopicPartition
 from klamm.storage.log import Log
@@ -24,13 +24,13 @@ DISK_WAIT_S_MAX = 30.0
 Result = TypeVar("Result")
 
 
-class OldData:
-    """The waits for one log's data. Requests have a `timeout_s`, and background work has none."""
+class LogPrefetcher:
+    """Prefetches one log's data. Requests have a `timeout_s`, and background work has none."""
 
-    def __init__(self, name: TopicPartition, log: Log, cold_reads: ColdReads) -> None:
+    def __init__(self, name: TopicPartition, log: Log, pool: PrefetchPool) -> None:
         self._name = name
         self._log = log
-        self._cold_reads = cold_reads
+        self._pool = pool
         self.deferred: Hashable | None = None
         """The key of the last read that missed the page cache, if no load has followed it."""
         self._wake: Callable[[], None] | None = None
@@ -52,7 +52,7 @@ class OldData:
 
         Raises:
             ApiError: NOT_LEADER_OR_FOLLOWER if the log is closed, or was truncated or went offline
-                during the wait. Also as `preload`.
+                during the wait. Also as `prefetch`.
             Also what `read` raises.
         """
         stamp = self._log.stamp
@@ -64,26 +64,26 @@ class OldData:
                 return read()
         raise self._changed()
 
-    async def preload(
-        self, rehearse: Rehearsal, lane: Lane = Lane.REPLAYS, timeout_s: float | None = None
+    async def prefetch(
+        self, trial_read: TrialRead, lane: Lane = Lane.REPLAYS, timeout_s: float | None = None
     ) -> None:
-        """Load what `rehearse` reads. The caller has to check its partition again afterwards.
+        """Load what `trial_read` reads. The caller has to check its partition again afterwards.
 
         Raises:
             ApiError: Only with `timeout_s`: KAFKA_STORAGE_ERROR if the disk hangs, and
                 NOT_LEADER_OR_FOLLOWER after `fail_requests`.
         """
-        if self.needs_disk(rehearse):
-            await self._load(rehearse, lane, timeout_s)
+        if self.needs_disk(trial_read):
+            await self._load(trial_read, lane, timeout_s)
 
-    def needs_disk(self, rehearse: Rehearsal) -> bool:
+    def needs_disk(self, trial_read: TrialRead) -> bool:
         """Whether a read would now wait for data that is not in the page cache."""
-        return self._is_readable and miss_of(rehearse) is not None
+        return self._is_readable and cache_miss_of(trial_read) is not None
 
-    def begin_preload(
-        self, key: Hashable, rehearse: Rehearsal, lane: Lane, wake: Callable[[], None]
+    def begin_prefetch(
+        self, key: Hashable, trial_read: TrialRead, lane: Lane, wake: Callable[[], None]
     ) -> bool:
-        """Load what `rehearse` reads in the background, unless that is already running for this
+        """Load what `trial_read` reads in the background, unless that is already running for this
         key, and then call `wake`, which wakes all the log's readers. Returns False if the caller
         has to block on the disk instead."""
         if key == self.deferred:
@@ -92,17 +92,17 @@ class OldData:
             self._has_load_failed = False
             return False
         self._wake = wake
-        self._cold_reads.begin((self, key), self._while_readable(rehearse), lane, self._on_loaded)
+        self._pool.begin((self, key), self._while_readable(trial_read), lane, self._on_loaded)
         return True
 
     def _on_loaded(self, is_cached: bool) -> None:
-        assert self._wake is not None, "`begin_preload` has set it"
+        assert self._wake is not None, "`begin_prefetch` has set it"
         self._has_load_failed |= not is_cached
         self._wake()
 
     def is_loading(self, key: Hashable) -> bool:
-        """Whether `begin_preload` is running a load for this key in the replay lane."""
-        return self._cold_reads.is_under_way((self, key), Lane.REPLAYS)
+        """Whether `begin_prefetch` is running a load for this key in the replay lane."""
+        return self._pool.is_loading((self, key), Lane.REPLAYS)
 
     def fail_requests(self) -> None:
         """Fail all waiting requests, because their clients should switch to another broker."""
@@ -115,13 +115,13 @@ class OldData:
         """Load nothing from now on, because the log's files and its state may disagree."""
         self._is_offline = True
 
-    async def _load(self, rehearse: Rehearsal, lane: Lane, timeout_s: float | None) -> None:
+    async def _load(self, trial_read: TrialRead, lane: Lane, timeout_s: float | None) -> None:
         deadline = asyncio.timeout(timeout_s)
         try:
             async with deadline:
                 if timeout_s is not None:
                     self._deadlines[deadline] = None
-                await self._cold_reads.load(self._while_readable(rehearse), lane)
+                await self._pool.load(self._while_readable(trial_read), lane)
         except TimeoutError:
             if deadline not in self._deadlines:
                 raise self._changed() from None
@@ -134,9 +134,9 @@ class OldData:
     def _is_readable(self) -> bool:
         return not (self._is_offline or self._log.has_failed or self._log.is_closed)
 
-    def _while_readable(self, rehearse: Rehearsal) -> Rehearsal:
-        """The log may be closed or fail between two rehearsals."""
-        return lambda: rehearse() if self._is_readable else None
+    def _while_readable(self, trial_read: TrialRead) -> TrialRead:
+        """The log may be closed or fail between two trial reads."""
+        return lambda: trial_read() if self._is_readable else None
 
     def _changed(self) -> ApiError:
         return ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, f"{self._name} changed during a read")

@@ -1,4 +1,4 @@
-"""The order and the limits of loads. tests/unit/broker/api/test_old_data.py has the requests."""
+"""The order and the limits of loads. tests/unit/broker/api/test_prefetching.py has the requests."""
 
 import asyncio
 import threading
@@ -6,15 +6,15 @@ from collections.abc import Iterator
 
 import pytest
 
-from broker.replica import cold_reads
-from broker.replica.cold_reads import THREADS, ColdReads, Lane, Rehearsal
+from broker.replica import prefetch_pool
+from broker.replica.prefetch_pool import THREADS, Lane, PrefetchPool, TrialRead
 from klamm.storage.page_cache import NotCachedError
 from tests.clock import FakeClock
 from tests.deadline import DEADLINE_S, wait_until
 
 
-def missing(times: int, rehearsed: list[int], number: int = 0) -> Rehearsal:
-    """A read that misses the cache so many times. Each rehearsal adds `number` to `rehearsed`."""
+def missing(times: int, rehearsed: list[int], number: int = 0) -> TrialRead:
+    """A read that misses the cache so many times. Each trial read adds `number` to `rehearsed`."""
 
     def rehearse() -> None:
         rehearsed.append(number)
@@ -26,7 +26,7 @@ def missing(times: int, rehearsed: list[int], number: int = 0) -> Rehearsal:
 
 async def test_a_read_keeps_its_thread_until_it_has_all_that_it_needs() -> None:
     """Otherwise none of a thousand reads would end before each had had nearly all its loads."""
-    loads = ColdReads(FakeClock())
+    loads = PrefetchPool(FakeClock())
     rehearsed: list[int] = []
     reads = [missing(3, rehearsed, number) for number in range(3 * THREADS)]
     assert all(await asyncio.gather(*(loads.load(read, Lane.REPLAYS) for read in reads)))
@@ -35,7 +35,7 @@ async def test_a_read_keeps_its_thread_until_it_has_all_that_it_needs() -> None:
 
 
 async def test_a_cancelled_read_frees_its_thread_when_the_disk_has_responded() -> None:
-    loads = ColdReads(FakeClock())
+    loads = PrefetchPool(FakeClock())
     is_working = threading.Event()
     began: list[None] = []
 
@@ -65,8 +65,8 @@ async def test_a_reader_that_is_turned_away_repeatedly_is_woken_once(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """A fetch that is woken asks again for all its partitions, so the wake-ups would multiply."""
-    monkeypatch.setattr(cold_reads, "BACKGROUND_MAX", 0)
-    loads = ColdReads(FakeClock())
+    monkeypatch.setattr(prefetch_pool, "BACKGROUND_MAX", 0)
+    loads = PrefetchPool(FakeClock())
     for _ in range(2):
         woken: list[bool] = []
         last: list[bool] = []

@@ -1,12 +1,12 @@
-"""Uses threads to load log data into the page cache, to keep disk reads off the event loop.
+"""Uses threads to prefetch log data into the page cache, to keep disk reads off the event loop.
 
-    a read misses the cache ──▶ wait for a thread ──▶ rehearse the read ──▶ done: the reader checks
+    a read misses the cache ──▶ wait for a thread ──▶ do a trial read ────▶ done: the reader checks
                                                         │ misses    ▲       everything again, and
                                                         └─▶ load ───┘       reads as usual
 
-A *rehearsal* performs the read and discards the result (`klamm/storage/page_cache.py`). Each
-rehearsal finds the next uncached range: first in the indexes, then the batch headers, then the
-records. Rehearsals run on the event loop, so they always see the log's current state.
+A *trial read* performs the read and discards the result (`klamm/storage/page_cache.py`). Each
+trial read finds the next uncached range: first in the indexes, then the batch headers, then the
+records. Trial reads run on the event loop, so they always see the log's current state.
 
 Separate threads serve offset lookups, and any reads that a write is waiting for, so neither queues
 behind consumers that replay old data. A hanging disk does not stop the broker's heartbeats, so the
@@ -41,15 +41,15 @@ MISSES_MAX = 200
 lookup in a 1 GB segment needs about forty."""
 
 BACKGROUND_MAX = 10_000
-"""How many reads `begin` queues. Any further readers are told to retry after AGAIN_S."""
-AGAIN_S = 0.1
+"""How many reads `begin` queues. Any further readers are told to retry after RETRY_S."""
+RETRY_S = 0.1
 
 HANG_MS = 9_000
 """The disk counts as hanging if loads are running, but none has made progress for this long. This
 matches the default `broker.session.timeout.ms`, after which a broker with a blocked event loop is
 fenced."""
 
-Rehearsal = Callable[[], object]
+TrialRead = Callable[[], object]
 
 
 class Lane(Enum):
@@ -66,25 +66,25 @@ class Lane(Enum):
 _POOLS = {lane: ThreadPoolExecutor(THREADS, thread_name_prefix=lane.value) for lane in Lane}
 
 
-def miss_of(rehearse: Rehearsal) -> NotCachedError | None:
+def cache_miss_of(trial_read: TrialRead) -> NotCachedError | None:
     """Return the cache miss that a read would hit now, or None if it would not wait for the disk. A
     failing read also returns None, because the real read will hit the same error and handle it."""
     try:
         with suppress(OSError, StorageError, ApiError, CorruptBatchError), cached_only():
-            rehearse()
+            trial_read()
     except NotCachedError as miss:
         return miss.with_traceback(None)
     return None
 
 
-class ColdReads:
+class PrefetchPool:
     """The loads of one broker. Belongs to the event loop."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self._free_threads = {lane: asyncio.Semaphore(THREADS) for lane in Lane}
         self._background: dict[Hashable, asyncio.Task[bool]] = {}
-        self._turned_away: dict[Callable[[bool], None], None] = {}
+        self._rejected_readers: dict[Callable[[bool], None], None] = {}
         """The readers that have been told to retry; see BACKGROUND_MAX."""
         self._running = 0
         self._progress_ms = 0
@@ -104,7 +104,7 @@ class ColdReads:
         self._was_hanging = is_hanging
         return is_hanging
 
-    async def load(self, rehearse: Rehearsal, lane: Lane) -> bool:
+    async def load(self, trial_read: TrialRead, lane: Lane) -> bool:
         """Load everything that a read needs. There is no deadline, because a disk read cannot be
         interrupted, but the caller may cancel the wait.
 
@@ -120,7 +120,7 @@ class ColdReads:
         loading = None
         try:
             for _ in range(MISSES_MAX):
-                miss = miss_of(rehearse)
+                miss = cache_miss_of(trial_read)
                 if miss is None:
                     return True
                 loading = self._start(miss.load, lane)
@@ -155,31 +155,31 @@ class ColdReads:
         return loading
 
     def begin(
-        self, key: Hashable, rehearse: Rehearsal, lane: Lane, on_ended: Callable[[bool], None]
+        self, key: Hashable, trial_read: TrialRead, lane: Lane, on_ended: Callable[[bool], None]
     ) -> None:
         """Run `load` in the background, unless it is already running for this key. `on_ended`
         receives its result."""
         if (key, lane) in self._background:
             return
         if lane is Lane.REPLAYS and len(self._background) >= BACKGROUND_MAX:
-            if not self._turned_away:
-                asyncio.get_running_loop().call_later(AGAIN_S, self._wake_turned_away)
-            self._turned_away[on_ended] = None
+            if not self._rejected_readers:
+                asyncio.get_running_loop().call_later(RETRY_S, self._wake_rejected_readers)
+            self._rejected_readers[on_ended] = None
             return
-        task = self._background[key, lane] = asyncio.create_task(self.load(rehearse, lane))
+        task = self._background[key, lane] = asyncio.create_task(self.load(trial_read, lane))
         task.add_done_callback(partial(self._on_ended, (key, lane), on_ended))
 
     @property
     def has_background_loads(self) -> bool:
         return bool(self._background)
 
-    def is_under_way(self, key: Hashable, lane: Lane) -> bool:
+    def is_loading(self, key: Hashable, lane: Lane) -> bool:
         """Whether `begin` has queued a load for this key that has not ended."""
         return bool(self._background) and (key, lane) in self._background
 
-    def _wake_turned_away(self) -> None:
-        readers = self._turned_away
-        self._turned_away = {}
+    def _wake_rejected_readers(self) -> None:
+        readers = self._rejected_readers
+        self._rejected_readers = {}
         for on_ended in readers:
             on_ended(True)
 
@@ -188,7 +188,7 @@ class ColdReads:
     ) -> None:
         del self._background[key]
         if not task.cancelled():
-            # If the rehearsal hit a bug, the real read hits it too, and reports it.
+            # If the trial read hit a bug, the real read hits it too, and reports it.
             on_ended(task.exception() is None and task.result())
 
     async def close(self) -> None:
