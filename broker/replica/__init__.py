@@ -34,7 +34,7 @@
     verification            verifies checksums in the background
     resignation             gives up leadership if no follower reaches this broker
     follower_silence        measures how long no follower has reached this broker
-    upkeep                  keeps a bug in compaction or retention from crashing the broker
+    task_failures           keeps a bug in compaction or retention from crashing the broker
     topic_configs           the effective configs of topics
     fenced                  recently fenced brokers, which Metadata responses still list
     counters, gauges        per-partition counters, and the metrics built from them

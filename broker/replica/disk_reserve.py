@@ -35,7 +35,7 @@ class Priority(Enum):
     """The kind of writer. The value is the share of the reserve that must stay free."""
 
     CLIENTS = 1.0
-    UPKEEP = 0.5
+    MAINTENANCE = 0.5
 
 
 class DiskReserve:

@@ -6,7 +6,7 @@
 import asyncio
 from collections.abc import Callable, Iterable
 
-from broker.replica import upkeep
+from broker.replica import task_failures
 from broker.replica.compaction import Compaction, save_producers_up_to
 from broker.replica.context import ReplicaContext
 from broker.replica.partition import Partition
@@ -81,7 +81,7 @@ async def _expire(partition: Partition, added_since: Callable[[int], int] | None
     turns = Turns()
     while partition.usable:
         await _expire_confirmed(partition, added_since)
-        if "retention" in partition.failed_upkeep or not partition.retention.is_confirming:
+        if "retention" in partition.failed_tasks or not partition.retention.is_confirming:
             return
         if added_since is not None:
             added_since = _no_time  # The records have already been aged.
@@ -93,7 +93,7 @@ def _no_time(_: int) -> int:
 
 
 async def _expire_confirmed(partition: Partition, added_since: Callable[[int], int] | None) -> None:
-    with upkeep.guarded(partition, "retention"):
+    with task_failures.guarded(partition, "retention"):
         await partition.prefetcher.prefetch(partition.trial_read_for_expiry)
         async with partition.log.between_flushes():
             removed = partition.expire(added_since) if partition.usable else ()
@@ -102,7 +102,7 @@ async def _expire_confirmed(partition: Partition, added_since: Callable[[int], i
         # If that snapshot could not be written, the next startup needs these segments.
         if removed and partition.offline is None:
             try:
-                with upkeep.changing_log():
+                with task_failures.changing_log():
                     await asyncio.to_thread(_remove, partition, removed)
             except (OSError, StorageError) as error:
                 # Without a descriptor, only the sync is missing. The next removal includes it.

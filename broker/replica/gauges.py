@@ -106,7 +106,7 @@ class Gauges:
         sums = [0] * len(_COUNTERS)
         for partition in partitions:
             held += 1
-            failing += bool(partition.failed_upkeep)
+            failing += bool(partition.failed_tasks)
             damaged += partition.log.damaged_from is not None
             sums[0] += partition.counters.bytes_produced
             sums[1] += partition.counters.records_produced

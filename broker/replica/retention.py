@@ -15,7 +15,7 @@ import asyncio
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
-from broker.replica import upkeep
+from broker.replica import task_failures
 from klamm.common.errors import CorruptLogError, NoSpaceError
 from klamm.common.ids import NodeId, Offset
 from klamm.config.topic import TopicConfig
@@ -192,7 +192,7 @@ class Retention:
         if "delete" in config.cleanup_policy:
             start = self.expired_before(config, high_watermark, now_ms, by_time=by_time)
             self.raise_to(start if start is not None else self.start)
-        with upkeep.changing_log():
+        with task_failures.changing_log():
             if self.start == self._log.end_offset > self._log.log_start_offset:
                 try:
                     self._log.roll()

@@ -13,8 +13,8 @@ from controller.plan import features
 from controller.plan.decision import Decision
 from controller.plan.features import FeatureChange, FeatureUpdate, Support
 from controller.plan.view import View
-from controller.quorum.ports import Peer
 from controller.quorum.quorum import Quorum
+from controller.quorum.state_machine import Peer
 from klamm.common.clock import Clock
 from klamm.common.errors import ApiError, NotControllerError
 from klamm.common.ids import NodeId, Offset

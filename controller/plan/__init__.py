@@ -8,14 +8,14 @@
     election         the rules that choose a partition's leader
     offline_reasons  explains to the operator why a partition has no leader
     partition_leaders  turns a new ISR and an election into a partition change
-    leaders          elections on request; balances leaders over brokers
+    elect_leaders    elections on request; balances leaders over brokers
     isr              AlterPartition
     losses           replicas that have lost committed records
     unclean_recovery  finds the longest log after all complete replicas have lost power
     reassignment     moves partitions to other brokers
     assignment       the replicas of a partition that is being moved
     topics           creates and deletes topics
-    more_partitions  adds partitions to topics
+    create_partitions  adds partitions to topics
     placement        chooses brokers for new replicas
     name_collisions  names that differ only in '.' and '_'
     configs          incremental config changes

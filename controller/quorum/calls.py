@@ -13,7 +13,7 @@ from itertools import count
 from typing import TypeVar
 
 from controller.quorum.applier import Applier
-from controller.quorum.driver_ports import Store
+from controller.quorum.driver_interfaces import Store
 from controller.quorum.errors import change_refused, disk_full, fail, proposal_refused, resolve
 from controller.quorum.proposals import Group, Proposals
 from controller.raft.effects import (

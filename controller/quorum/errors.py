@@ -3,7 +3,7 @@
 import asyncio
 from typing import TypeVar, assert_never
 
-from controller.quorum.ports import LogMovedError, VotersUnchangedError
+from controller.quorum.state_machine import LogMovedError, VotersUnchangedError
 from controller.raft.effects import (
     ChangeRefusal,
     ProposalRefusal,

@@ -5,7 +5,7 @@ The user-facing text for each reason is in `klamm/quorum_status/wording.py`.
 
 from collections.abc import Sequence
 
-from controller.quorum.ports import Peer
+from controller.quorum.state_machine import Peer
 from controller.raft.state import RaftState
 from klamm.common.ids import LOG_START, NO_NODE, Epoch, NodeId
 from klamm.quorum_status.reasons import NoLeader, NoLeaderReason, NoVote, NoVoteReason

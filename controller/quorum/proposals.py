@@ -24,7 +24,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from controller.quorum.errors import fail, resolve
-from controller.quorum.ports import PROPOSAL_BYTES_MAX, PROPOSAL_RECORDS_MAX
+from controller.quorum.state_machine import PROPOSAL_BYTES_MAX, PROPOSAL_RECORDS_MAX
 from controller.raft.events import ProposalMade
 from klamm.common.errors import ApiError, ErrorCode, OverloadedError
 from klamm.common.ids import Epoch, Offset

@@ -19,14 +19,14 @@ from controller.quorum.disk.store import LogStore
 from controller.quorum.driver import QuorumDriver
 from controller.quorum.endpoint_directory import EndpointDirectory
 from controller.quorum.explanations import why_no_leader, why_no_vote
-from controller.quorum.ports import (
+from controller.quorum.quorum_config import QuorumConfig
+from controller.quorum.shared_reads import SharedReads
+from controller.quorum.state_machine import (
     Peer,
     SnapshotPoint,
     StateMachine,
     Transferred,
 )
-from controller.quorum.quorum_config import QuorumConfig
-from controller.quorum.shared_reads import SharedReads
 from controller.quorum.wire import probe
 from controller.quorum.wire.observers import Observers
 from controller.quorum.wire.peers import GrpcPeers

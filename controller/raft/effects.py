@@ -44,7 +44,7 @@ class AppendControl:
     voters: VoterSet | None
     cause: ElectionCause | None = None
     """Why the leader ran for election. The caller of `step` fills this in from
-    `narration.cause`."""
+    `diagnostics.cause`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -81,7 +81,7 @@ class EndQuorumEpochRequest:
     """The other voters, in the order in which they should start elections: most complete log
     first."""
     reason: LossReason = field(default=LossReason.RESIGNED, compare=False)
-    """Why the leader resigned. Used only for diagnostics, by `narration`."""
+    """Why the leader resigned. Used only for diagnostics, by `diagnostics`."""
 
 
 @dataclass(frozen=True, kw_only=True)

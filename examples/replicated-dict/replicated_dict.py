@@ -43,7 +43,8 @@ TIMEOUT_MS = 5_000
 
 
 class ReplicatedDict:
-    """The state machine (`StateMachine` in controller/quorum/ports.py) and its two operations."""
+    """The state machine (`StateMachine` in controller/quorum/state_machine.py) and its two
+    operations."""
 
     def __init__(self, quorum: Quorum) -> None:
         self._quorum = quorum

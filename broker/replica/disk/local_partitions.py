@@ -27,8 +27,8 @@ from broker.replica.directory_state import (
     Verdict,
 )
 from broker.replica.disk.checkpoints import Checkpoints, offsets_of
-from broker.replica.disk.log_checks import LogChecks
 from broker.replica.disk.log_directory import LogDirectory, Stored, UnknownTopicIdError, Unopened
+from broker.replica.disk.loss_detection import LossDetector
 from broker.replica.disk_reserve import PARTITION_BYTES, Priority
 from broker.replica.loss_verdict import Evidence, Standing
 from broker.replica.partition import Partition
@@ -82,7 +82,9 @@ class LocalPartitions:
         """An index of `_in_use`."""
         self._unused: dict[TopicPartition, _Unused] = {}
         """A name that is neither here nor in `_in_use` is ABSENT."""
-        self.checks = LogChecks(checkpoints, log_directory.last_use, context, self.directory)
+        self.loss_detector = LossDetector(
+            checkpoints, log_directory.last_use, context, self.directory
+        )
         self._to_remove: asyncio.Queue[Path] = asyncio.Queue()
 
     # Lookups.
@@ -353,7 +355,7 @@ class LocalPartitions:
     ) -> Partition | None:
         try:
             descriptors.check_not_few()
-            self._context.reserve.take(PARTITION_BYTES, Priority.UPKEEP)
+            self._context.reserve.take(PARTITION_BYTES, Priority.MAINTENANCE)
             self._checkpoints.forget(name)
             stored = self._log_directory.create(name, topic_id, config)
         except (OSError, StorageError) as error:
@@ -374,7 +376,7 @@ class LocalPartitions:
             config,
             self._context,
             self._checkpoints.start_of(name),
-            was_damaged=self.checks.take_damage(name, stored.topic_id),
+            was_damaged=self.loss_detector.take_damage(name, stored.topic_id),
         )
         self._checkpoints.forget(name)
         self._unused.pop(name, None)

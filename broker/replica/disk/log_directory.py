@@ -41,9 +41,9 @@ from broker.replica.disk import flushed_logs
 from broker.replica.disk.checkpoint_files import CheckpointFiles, report_damaged_checkpoint
 from broker.replica.disk.directory_files import DirectoryFiles
 from broker.replica.disk.flushed_logs import FlushedPartition
+from broker.replica.disk.in_parallel import in_parallel
 from broker.replica.disk.last_use import LastUse
 from broker.replica.disk.marks import Mark, Marks, younger_topic_ids
-from broker.replica.disk.side_by_side import side_by_side
 from broker.replica.disk.strays import FollowedHistory, Strays
 from broker.replica.partition_log import log_config
 from broker.replica.producer_state_manager import ProducerStateManager
@@ -464,7 +464,7 @@ class LogDirectory:
             new = self._unsynced
             self._unsynced = []
             try:
-                side_by_side(self._sync_new, new)
+                in_parallel(self._sync_new, new)
                 if new:
                     self._files.sync_directory(self._directory)
             except OSError:
@@ -585,7 +585,7 @@ class LogDirectory:
         is not marked as clean if a log could not be closed, or if `in_order` is False, because the
         next start then has to check the logs. Disk errors are logged."""
         partitions = tuple(partitions)
-        closed = side_by_side(lambda partition: self._close(*partition), partitions)
+        closed = in_parallel(lambda partition: self._close(*partition), partitions)
         try:
             self.sync_new()
             for (name, partition), is_closed in zip(partitions, closed, strict=True):

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import NamedTuple
 from uuid import UUID
 
-from broker.replica.disk.side_by_side import side_by_side
+from broker.replica.disk.in_parallel import in_parallel
 from klamm.common.ids import TopicId, TopicPartition
 from klamm.storage import checkpoint
 from klamm.storage.files import Files
@@ -121,7 +121,7 @@ def remove_files(marks: Iterable[DirectoryMarks]) -> None:
     Raises:
         OSError.
     """
-    side_by_side(_remove_from_directory, marks)
+    in_parallel(_remove_from_directory, marks)
 
 
 def _remove_from_directory(marks: DirectoryMarks) -> None:

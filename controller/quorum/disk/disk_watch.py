@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
-from controller.quorum.driver_ports import Store
+from controller.quorum.driver_interfaces import Store
 from controller.quorum.step_logging import StepLogger
 from klamm.common.errors import CorruptLogError, StorageError
 from klamm.common.ids import Offset

@@ -11,7 +11,7 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from functools import partial
 
-from controller.quorum.driver_ports import Store
+from controller.quorum.driver_interfaces import Store
 from controller.raft.events import LogFlushed
 from klamm.common.errors import NoRoomError, StorageError
 from klamm.common.ids import Offset

@@ -33,7 +33,7 @@ from controller.quorum.disk.startup_recovery import (
     open_disk,
     refuse_incomplete_restore,
 )
-from controller.quorum.driver_ports import Flushed
+from controller.quorum.driver_interfaces import Flushed
 from controller.raft.effects import (
     AppendChunk,
     AppendControl,
@@ -71,7 +71,8 @@ class Loaded:
 
 
 class LogStore:
-    """The file-based `driver_ports.Store`. Create it with `open`, and use it on one event loop."""
+    """The file-based `driver_interfaces.Store`. Create it with `open`, and use it on one event
+    loop."""
 
     def __init__(self, files: Files, opened: RecoveredDisk, clock: Clock) -> None:
         self._files = files

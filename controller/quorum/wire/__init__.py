@@ -7,6 +7,6 @@ peers      the client side: a fetch stream to the leader, and unary calls to vot
 addresses  each peer's possible addresses, from the log, the configuration and other peers
 messages   converts between protobuf messages and the messages of `controller/raft`
 describe   builds the response to DescribeQuorum
-hearing    decides which controllers this one can hear, for that response
+reachability  decides which controllers are in contact with this one, for that response
 probe      checks which node responds at an endpoint before the endpoint is written to the log
 """

@@ -5,8 +5,12 @@ from functools import partial
 
 from controller.quorum.control_records import endpoint_to_wire, voter_to_wire
 from controller.quorum.endpoint_directory import EndpointDirectory
-from controller.quorum.wire.hearing import Links, hears, leader_hears
 from controller.quorum.wire.observers import Observer
+from controller.quorum.wire.reachability import (
+    Links,
+    is_reachable_from_leader,
+    reachable_controllers,
+)
 from controller.raft import membership
 from controller.raft.events import Moment
 from controller.raft.state import Leader, Learner, Progress, RaftState
@@ -46,7 +50,7 @@ def describe(
     learners = membership.learners(state, Moment(now_ms=now_ms, draw=0.0))
     if isinstance(role, Leader):
         progress = {progress.node_id: progress for progress in role.progress}
-    is_heard = partial(leader_hears, state, links=links, now_ms=now_ms)
+    is_heard = partial(is_reachable_from_leader, state, links=links, now_ms=now_ms)
     response = pb.DescribeQuorumResponse(
         cluster_id=cluster_id,
         leader_id=state.leader,
@@ -89,7 +93,9 @@ def describe(
         responder_log_end_offset=state.log.end_offset,
         responder_recovering="" if state.recovering is None else state.recovering.reason,
         responder_no_vote=None if no_vote is None else no_vote.to_wire(),
-        responder_hears={int(peer): heard for peer, heard in hears(state, links, now_ms).items()},
+        responder_hears={
+            int(peer): heard for peer, heard in reachable_controllers(state, links, now_ms).items()
+        },
         responder_features=features_to_proto(supported()),
         responder_resigned_broker_ids=resigned_brokers,
         responder_failing_tasks=failing_tasks,

@@ -25,13 +25,13 @@ import grpc.aio
 
 from controller.quorum.control_records import endpoint_from_wire, endpoint_to_wire
 from controller.quorum.wire.addresses import FIRST_BOOTSTRAP, Addresses
-from controller.quorum.wire.hearing import Links
 from controller.quorum.wire.messages import (
     WireRequest,
     WireResponse,
     request_to_wire,
     response_from_wire,
 )
+from controller.quorum.wire.reachability import Links
 from controller.raft.effects import SendRequest
 from controller.raft.events import Event, RequestFailed, ResponseReceived, StreamLost
 from controller.raft.messages import (
@@ -96,7 +96,7 @@ SnapshotCall = grpc.aio.StreamStreamCall[pb.FetchSnapshotRequest, pb.FetchSnapsh
 
 
 class GrpcPeers:
-    """The gRPC implementation of `driver_ports.Peers`. Use it from one event loop."""
+    """The gRPC implementation of `driver_interfaces.Peers`. Use it from one event loop."""
 
     def __init__(
         self,

@@ -6,7 +6,7 @@ voter, and cause an election if it is the leader.
 
 import grpc.aio
 
-from controller.quorum.ports import Peer
+from controller.quorum.state_machine import Peer
 from controller.quorum.wire.peers import Connect
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import NodeId

@@ -9,18 +9,18 @@ from broker.replica.isr import IsrAnswer, IsrChange
 from controller.active.id_allocator import ProducerIdAllocator
 from controller.plan import (
     brokers,
+    create_partitions,
+    elect_leaders,
     failover,
     isr,
-    leaders,
     losses,
-    more_partitions,
     partition_leaders,
     reassignment,
     topics,
 )
 from controller.plan.brokers import Registration
+from controller.plan.create_partitions import MorePartitions
 from controller.plan.losses import LostReplica, ReportedEnd
-from controller.plan.more_partitions import MorePartitions
 from controller.plan.reassignment import Reassignment
 from controller.plan.view import View
 from klamm.common.data_format import FORMAT, FORMAT_KEY
@@ -112,7 +112,7 @@ class SimulatedControllers:
         asked = MorePartitions(
             name=topic, num_partitions=len(found.partitions) + 1, assignments=(replicas,)
         )
-        self._write(*more_partitions.grow(self._view, (asked,), lambda _: 0).records)
+        self._write(*create_partitions.create(self._view, (asked,), lambda _: 0).records)
 
     def configure(
         self, resource: ResourceType, name: str, configs: Mapping[str, str | None]
@@ -201,7 +201,9 @@ class SimulatedControllers:
     def elect_unclean(self, topic_id: TopicId, partition: int) -> None:
         """Ask for an unclean election, as a person does. The decision may refuse it."""
         asked = ((self.image.topics.by_id[topic_id].name, partition),)
-        self._write(*leaders.elect(self._view, leaders.ElectionType.UNCLEAN, asked).records)
+        self._write(
+            *elect_leaders.elect(self._view, elect_leaders.ElectionType.UNCLEAN, asked).records
+        )
 
     def move(self, topic: str, partition: int, to: tuple[NodeId, ...] | None) -> None:
         """Reassign a partition to other brokers; None cancels that. The decision may refuse it."""

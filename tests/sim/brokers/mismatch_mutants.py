@@ -13,7 +13,7 @@ from broker.replica.disk.directory_files import DirectoryFiles
 from broker.replica.disk.last_use import BROKER_EPOCH, LastUse
 from broker.replica.disk.log_directory import LogDirectory
 from broker.replica.disk.strays import FollowedHistory
-from controller.plan import brokers, more_partitions, producer_ids
+from controller.plan import brokers, create_partitions, producer_ids
 from controller.plan.brokers import NO_BROKER_EPOCH, Registration
 from controller.plan.partition_leaders import Changes, Update
 from controller.recovery import epoch_bump
@@ -154,7 +154,7 @@ MUTANTS = (
     Mutant(
         "added partition begins with epoch 0",
         "a partition that is added again after a restore continues the log of the former one",
-        _patch(more_partitions, "_after_restores", lambda new, _topic: new),
+        _patch(create_partitions, "_after_restores", lambda new, _topic: new),
         "regrown topics",
     ),
     Mutant(

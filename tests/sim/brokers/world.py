@@ -12,7 +12,7 @@ from unittest import mock
 from broker.coordination.coordinated_partition import CoordinatedPartition
 from broker.fetch import incremental
 from broker.listener import dispatch
-from broker.replica import fetcher, upkeep
+from broker.replica import fetcher, task_failures
 from klamm.common.errors import KlammError
 from klamm.common.ids import NodeId
 from klamm.config.broker import BrokerConfig
@@ -147,7 +147,7 @@ class BrokersWorld:
             mock.patch.object(fetcher, "PORTION_ROWS", portion_rows),
             # The indexes of these small segments are searched in their files, as large ones are.
             mock.patch.object(segment_indexes, "INDEX_ENTRIES_KEPT", 1),
-            mock.patch.object(upkeep, "PASSED_ON", (Exception,)),
+            mock.patch.object(task_failures, "RERAISED_ERRORS", (Exception,)),
             mock.patch.object(dispatch, "_log_bug", lambda _, error: self.found(error)),
             mock.patch.object(
                 CoordinatedPartition, "isolate", lambda _, error, *__: self.found(error)

@@ -12,11 +12,11 @@ from controller.quorum.applier import Applier, Delivery
 from controller.quorum.disk.quorum_state import format_state
 from controller.quorum.disk.startup_recovery import RecoveredDisk, _StartupRecovery
 from controller.quorum.disk.store import LogStore
-from controller.quorum.driver_ports import Flushed
+from controller.quorum.driver_interfaces import Flushed
 from controller.quorum.errors import resolve
-from controller.quorum.ports import StateMachine
 from controller.quorum.proposals import Group, Proposals
 from controller.quorum.quorum import Quorum
+from controller.quorum.state_machine import StateMachine
 from controller.quorum.wire.peers import _FetchStream
 from controller.raft.effects import Renounce, SaveQuorumState
 from controller.raft.state import SavedState

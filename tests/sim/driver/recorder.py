@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator
 from hashlib import blake2b
 from zlib import crc32
 
-from controller.quorum.ports import StateMachine
+from controller.quorum.state_machine import StateMachine
 from klamm.common.ids import Epoch, Offset, OffsetAndEpoch
 from klamm.storage.record_batch import iter_batches, read_records
 

@@ -1,7 +1,7 @@
 """Planted bugs of snapshots in the quorum's I/O code."""
 
 from controller.quorum.applier import Applier
-from controller.quorum.ports import StateMachine
+from controller.quorum.state_machine import StateMachine
 from klamm.common.ids import OffsetAndEpoch
 from klamm.storage.snapshot import PartFile
 from tests.sim.planting import Mutant, Patch

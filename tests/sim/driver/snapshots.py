@@ -12,8 +12,8 @@ from contextlib import contextmanager
 from aiofiles.os import wrap
 
 from controller.quorum.control_records import build_snapshot_footer, build_snapshot_header
-from controller.quorum.ports import SnapshotPoint
 from controller.quorum.quorum import Quorum
+from controller.quorum.state_machine import SnapshotPoint
 from controller.quorum.wire import downloads
 from controller.raft import download
 from klamm.common.errors import KlammError, StorageError

@@ -10,7 +10,7 @@ from functools import wraps
 from typing import Concatenate, Literal, ParamSpec
 from unittest import mock
 
-from broker.replica import admission, upkeep
+from broker.replica import admission, task_failures
 from broker.replica.context import Appended
 from broker.replica.producer_state import Marker, last_end
 from klamm.common.errors import ApiError, ErrorCode
@@ -63,7 +63,7 @@ class World:
         self.clock = FakeClock()
         self._exits = ExitStack()
         self._exits.enter_context(mock.patch.object(disk, "_TIMES", file_times(self.clock)))
-        self._exits.enter_context(mock.patch.object(upkeep, "PASSED_ON", (Exception,)))
+        self._exits.enter_context(mock.patch.object(task_failures, "RERAISED_ERRORS", (Exception,)))
         self._exits.callback(random.setstate, random.getstate())
         random.seed(0)  # For segment.jitter.ms.
         self.cluster = Cluster(Settings(settings), keys_max, self.clock)

@@ -1,7 +1,7 @@
 """One broker with at most one replica: the real rules, around a modelled disk.
 
-This is a model of the shell in `broker/replica`: of `ReplicaManager`, `Partition`, `LogChecks` and
-`Checkpoints`. If these change when they ask the rules, or what they save, change this, too.
+This is a model of the shell in `broker/replica`: of `ReplicaManager`, `Partition`, `LossDetector`
+and `Checkpoints`. If these change when they ask the rules, or what they save, change this, too.
 """
 
 from dataclasses import dataclass

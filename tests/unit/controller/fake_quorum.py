@@ -4,7 +4,8 @@ import asyncio
 from collections.abc import Callable, Sequence
 from uuid import UUID
 
-from controller.quorum.ports import (
+from controller.quorum.quorum import Quorum
+from controller.quorum.state_machine import (
     PROPOSAL_BYTES_MAX,
     PROPOSAL_RECORDS_MAX,
     LogMovedError,
@@ -12,7 +13,6 @@ from controller.quorum.ports import (
     StateMachine,
     Transferred,
 )
-from controller.quorum.quorum import Quorum
 from controller.raft.state import HeldSnapshot
 from controller.raft.voters import Voter, VoterSet
 from klamm.common.errors import (

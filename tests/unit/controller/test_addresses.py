@@ -14,8 +14,8 @@ import pytest
 
 from controller.app import liveness_server
 from controller.quorum.explanations import why_no_leader
-from controller.quorum.ports import Peer
 from controller.quorum.quorum_config import QuorumConfig
+from controller.quorum.state_machine import Peer
 from controller.server.grpc_server import GrpcServer
 from controller.server.liveness_service import NAME, LivenessService
 from klamm.common.errors import StartError

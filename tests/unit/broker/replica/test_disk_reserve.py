@@ -65,7 +65,7 @@ def test_clients_leave_the_reserve_and_upkeep_half_of_it(
     reserve = disk.reserve(partitions)
     disk.fill([reserve], 50_000, Priority.CLIENTS)
     assert 0 <= disk.free_bytes - reserve_bytes < 50_000
-    disk.fill([reserve], 50_000, Priority.UPKEEP)
+    disk.fill([reserve], 50_000, Priority.MAINTENANCE)
     assert 0 <= disk.free_bytes - reserve_bytes // 2 < 50_000
 
 

@@ -8,7 +8,7 @@ import pytest
 from controller.plan.brokers import Registration
 from controller.plan.isr import IsrChange, IsrMember
 from controller.plan.topics import NewTopic
-from controller.quorum.ports import LogMovedError
+from controller.quorum.state_machine import LogMovedError
 from klamm.common.data_format import FORMAT, FORMAT_KEY
 from klamm.common.errors import (
     CommitUnknownError,

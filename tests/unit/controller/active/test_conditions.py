@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 
 from controller.plan.configs import Alteration, AlterResource, Operation
+from controller.plan.create_partitions import MorePartitions
+from controller.plan.elect_leaders import ElectionType
 from controller.plan.isr import IsrChange, IsrMember
-from controller.plan.leaders import ElectionType
-from controller.plan.more_partitions import MorePartitions
 from controller.plan.reassignment import Reassignment
 from controller.plan.topics import NewTopic
 from klamm.common.errors import CommitUnknownError, ErrorCode, UnreachableError

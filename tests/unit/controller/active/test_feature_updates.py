@@ -6,7 +6,7 @@ import pytest
 
 from controller.active.feature_updates import FeatureUpdates
 from controller.plan.features import FeatureChange, FeatureUpdate
-from controller.quorum.ports import Peer
+from controller.quorum.state_machine import Peer
 from controller.raft.voters import Voter, VoterSet
 from klamm.common.errors import ApiError, ErrorCode, NotControllerError
 from klamm.common.ids import NodeId

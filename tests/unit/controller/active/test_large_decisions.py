@@ -6,10 +6,10 @@ from uuid import UUID
 
 import pytest
 
-from controller.plan import configs, failover, leaders, more_partitions, topics
+from controller.plan import configs, create_partitions, elect_leaders, failover, topics
+from controller.plan.create_partitions import CreatePartitionsResult, MorePartitions
 from controller.plan.decision import Decision
-from controller.plan.leaders import ElectionType
-from controller.plan.more_partitions import GrowResult, MorePartitions
+from controller.plan.elect_leaders import ElectionType
 from controller.plan.topics import CreateResult, Defaults, NewTopic
 from controller.quorum.control_records import snapshot_pieces
 from klamm.common.errors import ApiError, ErrorCode
@@ -28,8 +28,8 @@ def test_a_request_that_would_change_too_many_partitions_names_the_limit() -> No
     view = with_topic(cluster(), *[((1, 2), (), -1)] * (PARTITIONS_MAX + 1))
     setting = (configs.Alteration("min.insync.replicas", configs.Operation.SET, "2"),)
     for decide in (
-        lambda: leaders.elect(view, ElectionType.PREFERRED, None),
-        lambda: leaders.elect(view, ElectionType.UNCLEAN, None),
+        lambda: elect_leaders.elect(view, ElectionType.PREFERRED, None),
+        lambda: elect_leaders.elect(view, ElectionType.UNCLEAN, None),
         lambda: configs.alter(view, (configs.AlterResource(ResourceType.BROKER, "", setting),)),
         lambda: configs.alter(
             view, (configs.AlterResource(ResourceType.TOPIC, "orders", setting),)
@@ -60,9 +60,9 @@ def test_the_limits_of_a_request_count_also_what_a_quota_refuses(
         NewTopic(name=it, num_partitions=partitions, replication_factor=factor) for it in "cd"
     )
     more = tuple(MorePartitions(name=it, num_partitions=partitions + 1) for it in "ab")
-    both: tuple[tuple[CreateResult | GrowResult, ...], ...] = (
+    both: tuple[tuple[CreateResult | CreatePartitionsResult, ...], ...] = (
         topics.create(view, new, Defaults(), lambda _: 0, lambda: TOPIC, refuse).results,
-        more_partitions.grow(view, more, lambda _: 0, refuse).results,
+        create_partitions.create(view, more, lambda _: 0, refuse).results,
     )
     for first, second in both:
         assert first.error is ErrorCode.THROTTLING_QUOTA_EXCEEDED

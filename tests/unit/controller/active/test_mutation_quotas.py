@@ -1,9 +1,9 @@
 """Quotas for the creation and deletion of partitions (KIP-599)."""
 
 from controller.active.mutation_quotas import MutationQuota, MutationQuotas
-from controller.plan import more_partitions, topics
+from controller.plan import create_partitions, topics
+from controller.plan.create_partitions import CreatePartitionsResult, MorePartitions
 from controller.plan.decision import Charge
-from controller.plan.more_partitions import GrowResult, MorePartitions
 from controller.plan.topics import CreateResult, Defaults, DeleteResult, NewTopic
 from controller.plan.view import View
 from klamm.common.errors import ApiError, ErrorCode
@@ -74,9 +74,9 @@ def decided(view: View, charge: Charge) -> list[ErrorCode]:
     is deleted."""
     new = (NewTopic(name="new", num_partitions=2),)
     more = (MorePartitions(name="orders", num_partitions=7),)
-    results: tuple[CreateResult | GrowResult | DeleteResult, ...] = (
+    results: tuple[CreateResult | CreatePartitionsResult | DeleteResult, ...] = (
         *topics.create(view, new, Defaults(), lambda _: 0, lambda: TOPIC, charge).results,
-        *more_partitions.grow(view, more, lambda _: 0, charge).results,
+        *create_partitions.create(view, more, lambda _: 0, charge).results,
         *topics.delete(view, ("orders",), charge, delete_topic_enable=True).results,
     )
     return [result.error for result in results]

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from controller.active.periodic_tasks import PLANNING_RETRY_MS, PlanningError
-from controller.plan import leaders, partition_leaders
+from controller.plan import elect_leaders, partition_leaders
 from controller.plan.view import View
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.metadata.records import ResourceType
@@ -103,7 +103,7 @@ def test_a_failing_rebalance_does_not_delay_fencing(monkeypatch: pytest.MonkeyPa
         attempts.append(asyncio.get_running_loop().time())
         raise ZeroDivisionError
 
-    monkeypatch.setattr(leaders, "balance", balance)
+    monkeypatch.setattr(elect_leaders, "balance", balance)
 
     async def use(controller: WholeController) -> None:
         await keep_alive(controller, BALANCE_S + 1)

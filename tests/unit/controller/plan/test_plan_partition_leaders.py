@@ -3,10 +3,10 @@ if this is allowed."""
 
 import pytest
 
-from controller.plan import brokers, configs, isr, leaders, losses, partition_leaders
+from controller.plan import brokers, configs, elect_leaders, isr, losses, partition_leaders
 from controller.plan.configs import Alteration, AlterResource, Operation
+from controller.plan.elect_leaders import ElectionType
 from controller.plan.isr import IsrChange, IsrMember
-from controller.plan.leaders import ElectionType
 from controller.plan.losses import LostReplica
 from controller.plan.view import View
 from klamm.common.errors import ErrorCode
@@ -150,7 +150,7 @@ class TestLosses:
         view = back(reported(reported(view, 1), 3), 1, 2, 3)
         assert state(view) == (NO_NODE, (), ())
         assert partition(view).lost == (1, 3)
-        decision = leaders.elect(view, ElectionType.UNCLEAN, (("orders", 0),))
+        decision = elect_leaders.elect(view, ElectionType.UNCLEAN, (("orders", 0),))
         assert state(replayed(view, decision.records)) == (2, (2,), ())
 
     def test_the_last_known_leader_leads_after_a_power_cut(self) -> None:
@@ -165,7 +165,7 @@ class TestLosses:
         assert partition(view).unclean_epoch == NO_EPOCH, "the others must not delete records"
         view = reported(view, 2, leads=partition(view).leader_epoch)
         assert state(view) == (NO_NODE, (), ())
-        decision = leaders.elect(view, ElectionType.UNCLEAN, (("orders", 0),))
+        decision = elect_leaders.elect(view, ElectionType.UNCLEAN, (("orders", 0),))
         assert state(replayed(view, decision.records)) == (2, (2,), ())
 
     def test_a_loss_is_forgotten_when_the_replica_is_in_sync_again(self) -> None:
@@ -224,7 +224,7 @@ class TestUnclean:
 
     def test_an_election_by_request_prefers_replicas_with_records(self) -> None:
         view = back(nobody_complete(), 1, 2, 3)
-        decision = leaders.elect(view, ElectionType.UNCLEAN, (("orders", 0),))
+        decision = elect_leaders.elect(view, ElectionType.UNCLEAN, (("orders", 0),))
         assert [(result.error, result.leader) for result in decision.results] == [
             (ErrorCode.NONE, 3)
         ]
@@ -318,7 +318,7 @@ def test_one_request_can_lower_the_default_and_make_a_topic_use_it(order: int) -
 def test_which_elections_are_refused(
     kind: ElectionType, view: View, partition_number: int, error: ErrorCode
 ) -> None:
-    decision = leaders.elect(view, kind, (("orders", partition_number),))
+    decision = elect_leaders.elect(view, kind, (("orders", partition_number),))
     assert [result.error for result in decision.results] == [error]
     assert not decision.records
 
@@ -341,12 +341,12 @@ def test_preferred_leaders_are_elected_if_the_imbalance_is_too_large(
         ((3, 1, 2), (1, 2), 1),
         ((4, 1, 2), (1, 2), 1),
     )
-    decision = leaders.balance(view, percentage)
+    decision = elect_leaders.balance(view, percentage)
     assert decision.results == moved
     after = replayed(view, decision.records).image.topics.by_id[TOPIC].partitions
     own = sum(partition.leader == partition.replicas[0] for partition in after)
     assert own == 1 + moved
-    assert leaders.balance(replayed(view, decision.records), percentage).results == 0
+    assert elect_leaders.balance(replayed(view, decision.records), percentage).results == 0
 
 
 def test_the_preferred_leader_leads_again() -> None:
@@ -365,7 +365,7 @@ def test_the_preferred_leader_leads_again() -> None:
     epoch = joined.image.brokers[NodeId(1)].broker_epoch
     joined = replayed(joined, isr.alter(joined, NodeId(1), epoch, (asked,)).records)
     for rows in ((("orders", 0),), None):
-        decision = leaders.elect(joined, ElectionType.PREFERRED, rows)
+        decision = elect_leaders.elect(joined, ElectionType.PREFERRED, rows)
         assert [result.leader for result in decision.results] == [2]
         assert state(replayed(joined, decision.records)) == (2, (1, 3, 2), ())
-    assert leaders.elect(view, ElectionType.PREFERRED, None).results == ()
+    assert elect_leaders.elect(view, ElectionType.PREFERRED, None).results == ()

@@ -7,10 +7,10 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from controller.plan import brokers, failover, isr, more_partitions, reassignment
+from controller.plan import brokers, create_partitions, failover, isr, reassignment
 from controller.plan.assignment import Assignment
+from controller.plan.create_partitions import MorePartitions
 from controller.plan.isr import IsrChange, IsrMember
-from controller.plan.more_partitions import MorePartitions
 from controller.plan.reassignment import Reassignment
 from controller.plan.view import View
 from klamm.common.errors import ErrorCode
@@ -226,7 +226,7 @@ def test_changes_of_the_replication_factor_can_be_excluded() -> None:
 def test_new_partitions_get_the_target_replication_factor() -> None:
     more = (MorePartitions(name="orders", num_partitions=2),)
     view = moved(START, 3, 4, 5)
-    records = more_partitions.grow(view, more, random.Random(1).randrange).records
+    records = create_partitions.create(view, more, random.Random(1).randrange).records
     assert len(partition(replayed(view, records), 1).replicas) == 3
 
 

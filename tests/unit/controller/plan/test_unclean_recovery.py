@@ -4,9 +4,9 @@ from uuid import UUID
 
 import pytest
 
-from controller.plan import brokers, failover, leaders, losses, reassignment, unclean_recovery
+from controller.plan import brokers, elect_leaders, failover, losses, reassignment, unclean_recovery
 from controller.plan.brokers import Registration
-from controller.plan.leaders import ElectionType
+from controller.plan.elect_leaders import ElectionType
 from controller.plan.losses import LostReplica, ReportedEnd
 from controller.plan.offline_reasons import offline_reason
 from controller.plan.reassignment import Reassignment
@@ -114,7 +114,7 @@ class Cluster:
         self.report(witness, LostReplica(TOPIC, 0, leader_epoch, last_epoch=Epoch(last_epoch)))
 
     def elect(self) -> None:
-        self.write(leaders.elect(self.view, ElectionType.UNCLEAN, (("orders", 0),)).records)
+        self.write(elect_leaders.elect(self.view, ElectionType.UNCLEAN, (("orders", 0),)).records)
 
 
 def _through_codec(records: tuple[MetadataRecord, ...]) -> tuple[MetadataRecord, ...]:

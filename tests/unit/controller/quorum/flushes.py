@@ -2,7 +2,7 @@
 
 import asyncio
 
-from controller.quorum.driver_ports import Store
+from controller.quorum.driver_interfaces import Store
 from controller.quorum.errors import fail, resolve
 from klamm.common.ids import Offset
 

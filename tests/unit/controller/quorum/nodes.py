@@ -12,9 +12,9 @@ from uuid import UUID
 from controller.active.decisions import DecisionLog
 from controller.active.voter_changes import VoterChanges as Changes
 from controller.quorum.control_records import build_snapshot_footer, build_snapshot_header
-from controller.quorum.ports import SnapshotPoint
 from controller.quorum.quorum import SERVICE, Quorum
 from controller.quorum.quorum_config import QuorumConfig
+from controller.quorum.state_machine import SnapshotPoint
 from controller.raft.state import RaftConfig
 from controller.raft.voters import Voter, VoterSet
 from controller.server.grpc_server import GrpcServer

@@ -8,7 +8,7 @@ from controller.quorum.disk.known_voters import HasPeers, peers_of
 from controller.quorum.disk.quorum_state import QUORUM_STATE, format_state
 from controller.quorum.disk.startup_recovery import METADATA_LOG
 from controller.quorum.disk.store import LogStore
-from controller.quorum.ports import SnapshotPoint
+from controller.quorum.state_machine import SnapshotPoint
 from controller.raft.state import SavedState
 from controller.raft.voters import ReplicaKey, Voter, VoterSet
 from klamm.common.clock import SystemClock

@@ -12,7 +12,7 @@ import pytest
 
 from controller.quorum import driver
 from controller.quorum.driver import INBOX_MAX, STEPS_PER_TURN, QuorumDriver
-from controller.quorum.driver_ports import Flushed
+from controller.quorum.driver_interfaces import Flushed
 from controller.raft.effects import (
     AppendChunk,
     AppendControl,

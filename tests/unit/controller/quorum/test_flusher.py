@@ -7,7 +7,7 @@ from typing import cast
 import pytest
 
 from controller.quorum.disk.flusher import Flusher
-from controller.quorum.driver_ports import Flushed, Store
+from controller.quorum.driver_interfaces import Flushed, Store
 from controller.raft.events import LogFlushed
 from klamm.common.errors import StorageError, UnflushedError
 from klamm.common.ids import Offset

@@ -5,7 +5,6 @@ from itertools import count
 
 import pytest
 
-from controller.quorum.ports import LogMovedError
 from controller.quorum.proposals import (
     GROUP_BYTES_MAX,
     IMPOSSIBLE_OFFSET,
@@ -13,6 +12,7 @@ from controller.quorum.proposals import (
     Group,
     Proposals,
 )
+from controller.quorum.state_machine import LogMovedError
 from klamm.common.errors import OverloadedError
 from klamm.common.ids import Epoch, Offset
 from klamm.storage.records import NewRecord

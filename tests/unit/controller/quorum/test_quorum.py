@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from controller.quorum.disk.startup_recovery import mark_new_disk
-from controller.quorum.ports import LogMovedError
+from controller.quorum.state_machine import LogMovedError
 from klamm.common.errors import (
     ApiError,
     CommitUnknownError,

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from controller.active.voter_changes import ReplaceVoter
-from controller.quorum.ports import VotersUnchangedError
+from controller.quorum.state_machine import VotersUnchangedError
 from controller.raft.effects import ChangeRefusal
 from controller.raft.voters import (
     AddVoter,

@@ -9,7 +9,7 @@ import grpc.aio
 import pytest
 from tenacity import AsyncRetrying, stop_after_delay
 
-from controller.quorum.ports import Peer
+from controller.quorum.state_machine import Peer
 from controller.server import watch
 from controller.server.metadata_service import NAME, MetadataService
 from klamm.common.clock import SystemClock

@@ -17,9 +17,9 @@ from klamm.telemetry.logs import logger
 
 _log = logger(__name__)
 
-Work = Literal["compaction", "retention"]
+Task = Literal["compaction", "retention"]
 
-PASSED_ON: tuple[type[Exception], ...] = (AssertionError, MemoryError, OSError, StorageError)
+RERAISED_ERRORS: tuple[type[Exception], ...] = (AssertionError, MemoryError, OSError, StorageError)
 """A failed assertion stops the node (decision 18), and so does running out of memory. Disk errors
 are expected, and callers handle them."""
 
@@ -28,7 +28,7 @@ class MaintainedPartition(Protocol):
     """A partition, as this module sees it."""
 
     name: TopicPartition
-    failed_upkeep: frozenset[Work]
+    failed_tasks: frozenset[Task]
 
     def take_offline(self, reason: str) -> None: ...
 
@@ -38,24 +38,24 @@ class _InterruptedChangeError(Exception):
 
 
 @contextmanager
-def guarded(partition: MaintainedPartition, work: Work) -> Iterator[None]:
-    """Handle unexpected errors in this work. Only the first of several in a row is logged."""
+def guarded(partition: MaintainedPartition, task: Task) -> Iterator[None]:
+    """Handle unexpected errors in this task. Only the first of several in a row is logged."""
     try:
         yield
-    except PASSED_ON:
+    except RERAISED_ERRORS:
         raise
     except _InterruptedChangeError as error:
-        _log.exception(f"partition offline after an error in {work}", partition=partition.name)
-        partition.failed_upkeep |= {work}
-        partition.take_offline(f"{work} failed while modifying the log: {error}")
+        _log.exception(f"partition offline after an error in {task}", partition=partition.name)
+        partition.failed_tasks |= {task}
+        partition.take_offline(f"{task} failed while modifying the log: {error}")
     except Exception:
-        if work not in partition.failed_upkeep:
-            _log.exception(f"{work} failed, will retry", partition=partition.name)
-        partition.failed_upkeep |= {work}
+        if task not in partition.failed_tasks:
+            _log.exception(f"{task} failed, will retry", partition=partition.name)
+        partition.failed_tasks |= {task}
     else:
-        if work in partition.failed_upkeep:
-            _log.info(f"{work} is working again", partition=partition.name)
-            partition.failed_upkeep -= {work}
+        if task in partition.failed_tasks:
+            _log.info(f"{task} is working again", partition=partition.name)
+            partition.failed_tasks -= {task}
 
 
 @contextmanager
@@ -64,7 +64,7 @@ def changing_log() -> Iterator[None]:
     inconsistent."""
     try:
         yield
-    except PASSED_ON:
+    except RERAISED_ERRORS:
         raise
     except Exception as error:
         raise _InterruptedChangeError(repr(error)) from error

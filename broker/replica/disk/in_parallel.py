@@ -12,7 +12,7 @@ THREADS_MAX = 16
 ones."""
 
 
-def side_by_side(work: Callable[[Item], Result], items: Iterable[Item]) -> list[Result]:
+def in_parallel(work: Callable[[Item], Result], items: Iterable[Item]) -> list[Result]:
     """Call `work` for each item, in threads. The first error is raised once all have finished."""
     with ThreadPoolExecutor(THREADS_MAX, thread_name_prefix="partitions") as threads:
         return list(threads.map(work, items))

@@ -37,13 +37,13 @@ class MorePartitions:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class GrowResult:
+class CreatePartitionsResult:
     name: str
     error: ErrorCode = ErrorCode.NONE
     message: str = ""
 
 
-def grow(
+def create(
     view: View,
     asked: tuple[MorePartitions, ...],
     draw: Draw,
@@ -51,14 +51,14 @@ def grow(
     *,
     validate_only: bool = False,
     if_unchanged_since: Offset | None = None,
-) -> Decision[tuple[GrowResult, ...]]:
+) -> Decision[tuple[CreatePartitionsResult, ...]]:
     """Add partitions to topics, each of which succeeds or fails independently.
 
     For `if_unchanged_since`, see `conditions`.
     """
     times = Counter(request.name for request in asked)
     records: list[MetadataRecord] = []
-    results: list[GrowResult] = []
+    results: list[CreatePartitionsResult] = []
     size = RequestSize()
     usable = usable_brokers(view)
     active = active_brokers(view)
@@ -79,7 +79,9 @@ def grow(
             size.add(replicas)
             charge(len(replicas))
         except ApiError as error:
-            results.append(GrowResult(name=request.name, error=error.code, message=error.message))
+            results.append(
+                CreatePartitionsResult(name=request.name, error=error.code, message=error.message)
+            )
             continue
         there = len(topic.partitions)
         new = (
@@ -87,7 +89,7 @@ def grow(
             for number, row in enumerate(replicas, there)
         )
         records.append(PartitionRecord(topic_id=topic.topic_id, partitions=tuple(new)))
-        results.append(GrowResult(name=request.name))
+        results.append(CreatePartitionsResult(name=request.name))
         altered_topics.add(request.name, has_new_values=True)
     records += altered_topics.records()
     return Decision(() if validate_only else tuple(records), tuple(results))

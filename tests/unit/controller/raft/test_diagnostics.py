@@ -5,9 +5,10 @@ from dataclasses import replace
 
 import pytest
 
+from controller.raft import diagnostics
 from controller.raft import effects as fx
 from controller.raft import events as ev
-from controller.raft import narration
+from controller.raft.diagnostics import LastLeader
 from controller.raft.messages import (
     EndQuorumEpochRequest,
     FetchResponse,
@@ -15,7 +16,6 @@ from controller.raft.messages import (
     VoteRequest,
     VoteResponse,
 )
-from controller.raft.narration import LastLeader
 from controller.raft.state import Follower, Leader, RaftState, Recovering
 from controller.raft.step import step
 from klamm.common.ids import NO_NODE, Epoch, NodeId
@@ -40,7 +40,7 @@ class Narrator:
     ) -> tuple[RaftState, fx.Effects]:
         after, effects = step(before, event, moment)
         me = before.config.me
-        self.last[me], events = narration.narrate(
+        self.last[me], events = diagnostics.derive_events(
             self.last[me], before, event, after, effects, moment.now_ms
         )
         self.events[me] += events
@@ -48,7 +48,7 @@ class Narrator:
         appends = [effect for effect in effects if isinstance(effect, fx.AppendControl)]
         assert elected == [append.granting_voters for append in appends]
         if appends:
-            self.causes.append(narration.cause(self.last[me], moment.now_ms))
+            self.causes.append(diagnostics.cause(self.last[me], moment.now_ms))
         return after, effects
 
     def story(self, node: NodeId) -> list[str]:
@@ -221,7 +221,7 @@ def test_the_reason_of_a_resignation_replaces_a_refused_fetch() -> None:
         state, _ = narrator.step(state, ev.RequestReceived(7, key(2), ending), NOW)
     losses = [event.loss for event in narrator.events[ME]]
     assert losses == [LossReason.NOT_LEADER, LossReason.SHUTDOWN]
-    assert narration.cause(narrator.last[ME], NOW.now_ms + 30) == ElectionCause(
+    assert diagnostics.cause(narrator.last[ME], NOW.now_ms + 30) == ElectionCause(
         reason=LossReason.SHUTDOWN, previous_leader=TWO, last_heard_ms_ago=30
     )
 
@@ -234,7 +234,7 @@ def test_a_pause_around_the_last_message_makes_its_age_unknown(
 ) -> None:
     """The clock has stood still, and a message that waited in a socket only seems to be new."""
     last = LastLeader(TWO, EPOCH, heard_ms=10_000, loss=LossReason.FETCH_TIMEOUT)
-    assert narration.cause(last, 10_400, resumed_ms).last_heard_ms_ago == ago_ms
+    assert diagnostics.cause(last, 10_400, resumed_ms).last_heard_ms_ago == ago_ms
 
 
 def test_a_pre_vote_from_another_disk_is_not_listed_as_granted() -> None:

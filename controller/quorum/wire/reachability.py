@@ -29,7 +29,9 @@ class Links:
     """The controllers to which this controller has no outgoing connection."""
 
 
-def leader_hears(state: RaftState, replica: Progress, links: Links, now_ms: int) -> bool:
+def is_reachable_from_leader(
+    state: RaftState, replica: Progress, links: Links, now_ms: int
+) -> bool:
     """Whether a replica has fetched from this leader recently, and is still connected.
 
     `now_ms` is the current monotonic time.
@@ -39,14 +41,16 @@ def leader_hears(state: RaftState, replica: Progress, links: Links, now_ms: int)
     return replica.has_fetched and is_recent and not has_failed
 
 
-def hears(state: RaftState, links: Links, now_ms: int) -> dict[NodeId, bool]:
+def reachable_controllers(state: RaftState, links: Links, now_ms: int) -> dict[NodeId, bool]:
     """Map each controller's id to whether this controller is in contact with it.
 
     A controller is left out if there is no evidence either way.
     """
     if isinstance(state.role, Leader):
         replicas = (*state.role.progress, *(learner.progress for learner in state.role.learners))
-        heard = [row.node_id for row in replicas if leader_hears(state, row, links, now_ms)]
+        heard = [
+            row.node_id for row in replicas if is_reachable_from_leader(state, row, links, now_ms)
+        ]
         return {row.node_id: False for row in state.role.progress} | dict.fromkeys(heard, True)
     known = dict.fromkeys(links.pinged, True)
     if state.leader != NO_NODE:

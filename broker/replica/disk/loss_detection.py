@@ -22,8 +22,8 @@ from klamm.telemetry.logs import logger
 _log = logger(__name__)
 
 
-class LogChecks:
-    """The checks of one broker's logs."""
+class LossDetector:
+    """Checks one broker's logs for lost records."""
 
     def __init__(
         self,

@@ -5,7 +5,7 @@ from uuid import UUID
 
 import pytest
 
-from controller.plan.more_partitions import GrowResult, MorePartitions, grow
+from controller.plan.create_partitions import CreatePartitionsResult, MorePartitions, create
 from controller.plan.view import View
 from controller.recovery.epoch_bump import bump_epochs, epoch_jump
 from klamm.common.errors import ErrorCode
@@ -22,9 +22,9 @@ def test_new_partitions_are_added_after_the_existing_ones() -> None:
     before = view.image.topics.by_id[TOPIC]
     more = len(before.partitions) + 3
     asked = MorePartitions(name=before.name, num_partitions=more)
-    assert grow(view, (asked,), DRAW, validate_only=True).records == ()
-    decision = grow(view, (asked,), DRAW)
-    assert decision.results == (GrowResult(name=before.name),)
+    assert create(view, (asked,), DRAW, validate_only=True).records == ()
+    decision = create(view, (asked,), DRAW)
+    assert decision.results == (CreatePartitionsResult(name=before.name),)
     after = replayed(view, decision.records).image.topics.by_id[TOPIC]
     assert after.partitions[: len(before.partitions)] == before.partitions
     assert [partition.partition for partition in after.partitions] == list(range(more))
@@ -43,7 +43,7 @@ def test_after_a_restore_a_new_partition_skips_the_epochs_that_it_may_have_had(
     if is_restored:
         image = bump_epochs(view.image, now_ms, UUID(int=5))
         view = View().replay(tuple(snapshot.records(image)), image.provenance)
-    decision = grow(view, (MorePartitions(name="orders", num_partitions=3),), DRAW)
+    decision = create(view, (MorePartitions(name="orders", num_partitions=3),), DRAW)
     added = replayed(view, decision.records).image.topics.by_id[TOPIC].partitions[2]
     assert (added.leader_epoch, added.unclean_epoch) == ((jump, jump) if is_restored else (0, -1))
 
@@ -69,7 +69,7 @@ def test_invalid_requests_are_refused(
         num_partitions=len(topic.partitions) + more,
         assignments=assignments,
     )
-    decision = grow(view, (asked,), DRAW)
+    decision = create(view, (asked,), DRAW)
     assert ([result.error for result in decision.results], decision.records) == ([code], ())
     assert decision.results[0].message
 
@@ -78,12 +78,12 @@ def test_repeated_topics_are_refused() -> None:
     view = with_topic(cluster(), *PARTITIONS)
     topic = view.image.topics.by_id[TOPIC]
     twice = MorePartitions(name=topic.name, num_partitions=99)
-    codes = [result.error for result in grow(view, (twice, twice), DRAW).results]
+    codes = [result.error for result in create(view, (twice, twice), DRAW).results]
     assert codes == [ErrorCode.INVALID_REQUEST] * 2
 
 
 @pytest.mark.parametrize("name", ["__consumer_offsets", "__transaction_state"])
 def test_the_topics_of_coordinators_are_refused(name: str) -> None:
     view = with_topic(cluster(), *PARTITIONS, name=name)
-    (result,) = grow(view, (MorePartitions(name=name, num_partitions=99),), DRAW).results
+    (result,) = create(view, (MorePartitions(name=name, num_partitions=99),), DRAW).results
     assert result.error is ErrorCode.INVALID_PARTITIONS

@@ -1,6 +1,6 @@
 """Derives diagnostic events and the cause of an election from Raft steps.
 
-    narrate(last leader, step) ──▶ (last leader, events)
+    derive_events(last leader, step) ──▶ (last leader, events)
     cause(last leader)         ──▶ for the LeaderChange record
 
 This module only observes. Its memory (`LastLeader`) is kept outside the Raft state, so that no
@@ -52,7 +52,7 @@ class LastLeader(NamedTuple):
     """Why the leader was lost, or UNSPECIFIED if it is still the leader."""
 
 
-def narrate(
+def derive_events(
     last: LastLeader,
     before: RaftState,
     event: Event,
@@ -98,7 +98,7 @@ def cause(last: LastLeader, now_ms: int, resumed_ms: int | None = None) -> Elect
     """Return why this node ran in the election that it just won.
 
     Args:
-        last: The result of `narrate` for the winning step.
+        last: The result of `derive_events` for the winning step.
         now_ms: The time of that step, on a clock that stops while this process is paused.
         resumed_ms: When the process last resumed from a long pause, if ever. The age of a message
             that arrived before or during the pause is unknown.
