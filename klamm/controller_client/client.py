@@ -420,13 +420,13 @@ class ControllerClient:
             DefiniteError: The request was rejected or not delivered, and nothing was changed.
         """
         _check_type(request, admin.TransferLeadershipRequest)
-        answer = await self._change(
+        response = await self._change(
             lambda node, timeout: node.admin.TransferLeadership(request, timeout=timeout),
             timeout_ms,
             _Effect.GUARDED,
         )
-        self.controllers.learn_leader(NodeId(answer.leader_id), Epoch(answer.leader_epoch))
-        return answer
+        self.controllers.learn_leader(NodeId(response.leader_id), Epoch(response.leader_epoch))
+        return response
 
     # ── Calls of brokers ──────────────────────────────────────────────────────────────────────
 
@@ -1020,18 +1020,18 @@ class ControllerClient:
         A paused leader keeps its connections open, so the call would otherwise hang until its
         deadline.
         """
-        answer = asyncio.ensure_future(call)
+        response = asyncio.ensure_future(call)
         replaced = asyncio.ensure_future(self.controllers.wait_other_leader(leader.address))
         successor = asyncio.ensure_future(self.controllers.wait_successor(leader, SLOW_CALL_MS))
         try:
-            await asyncio.wait((answer, replaced), return_when=asyncio.FIRST_COMPLETED)
-            if not answer.done():
-                await asyncio.wait((answer,), timeout=REPLACED_GRACE_MS / 1_000)
-            if not answer.done():
+            await asyncio.wait((response, replaced), return_when=asyncio.FIRST_COMPLETED)
+            if not response.done():
+                await asyncio.wait((response,), timeout=REPLACED_GRACE_MS / 1_000)
+            if not response.done():
                 raise ConnectionLostError(f"{leader.address} was replaced before it responded")
-            return answer.result()
+            return response.result()
         finally:
-            for task in (answer, replaced, successor):
+            for task in (response, replaced, successor):
                 task.cancel()
 
     async def _query(

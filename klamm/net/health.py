@@ -51,7 +51,7 @@ class Pages:
 
 
 @dataclass(frozen=True, slots=True)
-class _Answer:
+class _Response:
     status: str
     body: bytes
     content_type: str = "text/plain; charset=utf-8"
@@ -113,8 +113,8 @@ class HealthServer:
         writer.transport.set_write_buffer_limits(high=1, low=0)
         try:
             async with asyncio.timeout(REQUEST_TIMEOUT_S):
-                head_only, answer = await self._answer(reader)
-                writer.write(_encode(answer, head_only=head_only))
+                head_only, response = await self._respond(reader)
+                writer.write(_encode(response, head_only=head_only))
                 await writer.drain()
         except (OSError, TimeoutError, asyncio.IncompleteReadError):
             writer.transport.abort()
@@ -125,22 +125,22 @@ class HealthServer:
         finally:
             writer.close()
 
-    async def _answer(self, reader: asyncio.StreamReader) -> tuple[bool, _Answer]:
+    async def _respond(self, reader: asyncio.StreamReader) -> tuple[bool, _Response]:
         try:
             request = await reader.readuntil(b"\r\n\r\n")
         except asyncio.LimitOverrunError:
             too_large = f"a request must be at most {REQUEST_BYTES_MAX} bytes\n".encode()
-            return False, _Answer("431 Request Header Fields Too Large", too_large)
+            return False, _Response("431 Request Header Fields Too Large", too_large)
         line, _, headers = request.decode("latin-1").partition("\r\n")
         words = line.split(" ")
         if len(words) != 3 or not words[2].startswith("HTTP/"):
-            return False, _Answer("400 Bad Request", b"not an HTTP request\n")
+            return False, _Response("400 Bad Request", b"not an HTTP request\n")
         method, target, _version = words
         if method not in {"GET", "HEAD"}:
-            return False, _Answer("405 Method Not Allowed", b"GET or HEAD\n")
+            return False, _Response("405 Method Not Allowed", b"GET or HEAD\n")
         return method == "HEAD", await self._page(target, headers.lower())
 
-    async def _page(self, target: str, headers: str) -> _Answer:
+    async def _page(self, target: str, headers: str) -> _Response:
         path, _, query = target.partition("?")
         as_json = "format=json" in query or "accept: application/json" in headers
         match path:
@@ -150,32 +150,32 @@ class HealthServer:
                 return _health(self._pages.not_alive(), as_json=as_json)
             case "/readyz":
                 return _health(self._pages.not_ready(), as_json=as_json)
-        return _Answer("404 Not Found", b"/metrics, /livez or /readyz\n")
+        return _Response("404 Not Found", b"/metrics, /livez or /readyz\n")
 
-    async def _metrics(self) -> _Answer:
+    async def _metrics(self) -> _Response:
         if self._scrapes.locked():
-            return _Answer("503 Service Unavailable", b"too many requests for metrics\n")
+            return _Response("503 Service Unavailable", b"too many requests for metrics\n")
         # Use one thread at a time, because the others flush the log.
         async with self._scrapes, self._formatting:
             text = await asyncio.to_thread(self._pages.metrics())
-        return _Answer("200 OK", text, self._pages.metrics_content_type)
+        return _Response("200 OK", text, self._pages.metrics_content_type)
 
 
-def _health(reasons: Sequence[NotReady], *, as_json: bool) -> _Answer:
+def _health(reasons: Sequence[NotReady], *, as_json: bool) -> _Response:
     status = "503 Service Unavailable" if reasons else "200 OK"
     texts = [reason.text for reason in reasons]
     if as_json:
         waits_for = [reason.waits_for for reason in reasons]
         body = json.dumps({"ok": not reasons, "reasons": texts, "waits_for": waits_for}) + "\n"
-        return _Answer(status, body.encode(), "application/json")
-    return _Answer(status, "".join(f"{text}\n" for text in texts or ("ok",)).encode())
+        return _Response(status, body.encode(), "application/json")
+    return _Response(status, "".join(f"{text}\n" for text in texts or ("ok",)).encode())
 
 
-def _encode(answer: _Answer, *, head_only: bool) -> bytes:
+def _encode(response: _Response, *, head_only: bool) -> bytes:
     head = (
-        f"HTTP/1.1 {answer.status}\r\n"
-        f"Content-Type: {answer.content_type}\r\n"
-        f"Content-Length: {len(answer.body)}\r\n"
+        f"HTTP/1.1 {response.status}\r\n"
+        f"Content-Type: {response.content_type}\r\n"
+        f"Content-Length: {len(response.body)}\r\n"
         "Connection: close\r\n\r\n"
     )
-    return head.encode("latin-1") + (b"" if head_only else answer.body)
+    return head.encode("latin-1") + (b"" if head_only else response.body)

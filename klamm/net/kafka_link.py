@@ -36,7 +36,7 @@ class KafkaLink(asyncio.BufferedProtocol):
         self._client_id = client_id
         self._correlation_id = 0
         self._transport: asyncio.Transport | None = None
-        self._answer: asyncio.Future[memoryview] | None = None
+        self._pending_response: asyncio.Future[memoryview] | None = None
         self._size = bytearray(_SIZE_BYTES)
         self._frame: memoryview | None = None
         """None while the size is being read."""
@@ -103,21 +103,21 @@ class KafkaLink(asyncio.BufferedProtocol):
             OSError: The connection broke, or there was no response in time. The broker may have
                 handled the request.
         """
-        assert self._answer is None, "only one request at a time"
+        assert self._pending_response is None, "only one request at a time"
         if self._transport is None or self._transport.is_closing():
             raise ConnectionResetError("the connection is closed")
         key = request.api_key
         self._correlation_id = (self._correlation_id + 1) & 0x7FFFFFFF
-        self._answer = asyncio.get_running_loop().create_future()
+        self._pending_response = asyncio.get_running_loop().create_future()
         try:
             self._transport.writelines(self._request_frame(key, version, request))
             async with asyncio.timeout(timeout_ms / 1_000):
-                frame = await self._answer
+                frame = await self._pending_response
         except TimeoutError as error:
             self.close()
             raise ConnectionError(f"no response to {key.name} within {timeout_ms} ms") from error
         finally:
-            self._answer = None
+            self._pending_response = None
         response: Response = self._response(key, version, frame)
         return response
 
@@ -153,15 +153,15 @@ class KafkaLink(asyncio.BufferedProtocol):
 
         async def exchange(message: bytes) -> bytes:
             request = SaslAuthenticateRequest(auth_bytes=message)
-            answer = await self.send(1, request, timeout_ms)
-            if answer.error_code:
-                raise PermissionError(f"{login.user} could not log in: {answer.error_message}")
-            return answer.auth_bytes
+            response = await self.send(1, request, timeout_ms)
+            if response.error_code:
+                raise PermissionError(f"{login.user} could not log in: {response.error_message}")
+            return response.auth_bytes
 
         chosen = SaslHandshakeRequest(mechanism=login.mechanism)
-        answer = await self.send(1, chosen, timeout_ms)
-        if answer.error_code:
-            offered = ", ".join(answer.mechanisms) or "the listener does not accept passwords"
+        response = await self.send(1, chosen, timeout_ms)
+        if response.error_code:
+            offered = ", ".join(response.mechanisms) or "the listener does not accept passwords"
             raise PermissionError(
                 f"the broker supports {offered or 'no password'}, not {login.mechanism}"
             )
@@ -198,8 +198,8 @@ class KafkaLink(asyncio.BufferedProtocol):
             frame = self._frame
             self._frame = None
             self._filled = 0
-            if self._answer is not None and not self._answer.done():
-                self._answer.set_result(frame)
+            if self._pending_response is not None and not self._pending_response.done():
+                self._pending_response.set_result(frame)
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._fail(ConnectionResetError("the broker closed the connection"))
@@ -211,14 +211,14 @@ class KafkaLink(asyncio.BufferedProtocol):
 
     def _begin_frame(self, size: int) -> None:
         self._filled = 0
-        if not 0 < size <= FRAME_BYTES_MAX or self._answer is None:
+        if not 0 < size <= FRAME_BYTES_MAX or self._pending_response is None:
             self.close()
             return
         self._frame = memoryview(bytearray(size))
 
     def _fail(self, error: OSError) -> None:
-        if self._answer is not None and not self._answer.done():
-            self._answer.set_exception(error)
+        if self._pending_response is not None and not self._pending_response.done():
+            self._pending_response.set_exception(error)
 
 
 def _context(config: TlsConfig) -> ssl.SSLContext:

@@ -143,13 +143,13 @@ class ClientSession:
         self._expected = b"v=" + b64encode(_hmac(self._mechanism, server_key, signed))
         return f"{without_proof},p={b64encode(proof).decode()}".encode()
 
-    def check(self, answer: bytes) -> None:
+    def check(self, server_final: bytes) -> None:
         """Check that the server knows the credential, too.
 
         Raises:
             ScramError.
         """
-        if not hmac.compare_digest(answer.split(b",")[0], self._expected):
+        if not hmac.compare_digest(server_final.split(b",")[0], self._expected):
             raise ScramError("the server does not know the user's credentials")
 
 

@@ -144,8 +144,8 @@ def _fetch(url: str) -> "dict[str | None, jwt.PyJWK]":
     import jwt
 
     # The URL is from the broker's own configuration, which allows only http and https.
-    with urllib.request.urlopen(url, timeout=FETCH_TIMEOUT_S) as answer:  # noqa: S310
-        found = json.loads(answer.read(KEYS_BYTES_MAX))
+    with urllib.request.urlopen(url, timeout=FETCH_TIMEOUT_S) as response:  # noqa: S310
+        found = json.loads(response.read(KEYS_BYTES_MAX))
     try:
         return {key.key_id: key for key in jwt.PyJWKSet.from_dict(found).keys}
     except jwt.PyJWTError as error:

@@ -23,9 +23,9 @@ from klamm_tools.admin_client.kafka_client import KafkaClient, check
 
 async def describe(client: KafkaClient, which: AclFilter) -> list[AccessControlEntry]:
     """The ACLs that match the filter."""
-    answer = await client.any(DescribeAclsRequest(**_filter(which)))
-    check(answer)
-    return sorted(_entry(resource, acl) for resource in answer.resources for acl in resource.acls)
+    response = await client.any(DescribeAclsRequest(**_filter(which)))
+    check(response)
+    return sorted(_entry(resource, acl) for resource in response.resources for acl in resource.acls)
 
 
 async def create(client: KafkaClient, entries: Iterable[AccessControlEntry]) -> None:
@@ -42,8 +42,8 @@ async def create(client: KafkaClient, entries: Iterable[AccessControlEntry]) -> 
         )
         for entry in entries
     ]
-    answer = await client.any(CreateAclsRequest(creations=creations))
-    for result in answer.results:
+    response = await client.any(CreateAclsRequest(creations=creations))
+    for result in response.results:
         check(result)
 
 

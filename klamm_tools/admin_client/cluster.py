@@ -20,9 +20,9 @@ from klamm_tools.admin_client.quorum import Client
 async def describe(client: Client, *, with_fenced: bool = False) -> DescribeClusterResponse:
     """Return the cluster's id and its brokers, including fenced ones only if `with_fenced`."""
     request = DescribeClusterRequest(include_fenced_brokers=with_fenced)
-    answer = await client.any(request)
-    check(answer)
-    return answer
+    response = await client.any(request)
+    check(response)
+    return response
 
 
 async def unregister_broker(client: KafkaClient, broker_id: int) -> None:

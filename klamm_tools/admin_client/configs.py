@@ -87,10 +87,12 @@ def changes_to(values: Mapping[str, str | None]) -> list[Change]:
 async def names(client: KafkaClient, kind: ResourceType) -> list[str]:
     """The names of the resources of a type that have configs, in alphabetical order."""
     request = ListConfigResourcesRequest(resource_types=[kind])
-    answer = await client.any(request)
-    check(answer)
+    response = await client.any(request)
+    check(response)
     # Before version 4.1, Apache Kafka lists only client metrics, whatever it is asked for.
-    return sorted(row.resource_name for row in answer.config_resources if row.resource_type == kind)
+    return sorted(
+        row.resource_name for row in response.config_resources if row.resource_type == kind
+    )
 
 
 async def describe(
@@ -101,9 +103,9 @@ async def describe(
         resource_type=resource.type, resource_name=resource.name, configuration_keys=None
     )
     request = DescribeConfigsRequest(resources=[wanted], include_synonyms=with_synonyms)
-    answer = await _send(client, resource, request)
-    check(answer.results[0])
-    return answer.results[0].configs
+    response = await _send(client, resource, request)
+    check(response.results[0])
+    return response.results[0].configs
 
 
 async def describe_brokers(
@@ -163,8 +165,8 @@ async def describe_topics(
 async def alter(client: KafkaClient, resource: Resource, changes: Iterable[Change]) -> None:
     """Change configs of a resource. All of the changes are made, or none."""
     request = _alter_request({resource: changes})
-    answer = await _send(client, resource, request)
-    check(answer.responses[0])
+    response = await _send(client, resource, request)
+    check(response.responses[0])
 
 
 async def set_on_topics(

@@ -38,12 +38,12 @@ async def elect(
         topic_partitions=None if partitions is None else rows,
         timeout_ms=TIMEOUT_MS,
     )
-    answer = await client.any(request)
-    check(answer)
+    response = await client.any(request)
+    check(response)
     return {
         TopicPartition(topic.topic, row.partition_id): (
             error_of(row.error_code, row.error_message) if row.error_code else None
         )
-        for topic in answer.replica_election_results
+        for topic in response.replica_election_results
         for row in topic.partition_result
     }

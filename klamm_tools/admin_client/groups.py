@@ -145,9 +145,9 @@ async def list_groups(
     while True:
         found = []
         try:
-            for answer in (await client.send_to_all(lambda _: request)).values():
-                check(answer)
-                found += answer.groups
+            for response in (await client.send_to_all(lambda _: request)).values():
+                check(response)
+                found += response.groups
         except ApiError as error:
             if error.code not in (
                 ErrorCode.COORDINATOR_LOAD_IN_PROGRESS,
@@ -388,10 +388,10 @@ async def delete_offsets(
         for topic, indexes in by_topic(places).items()
     ]
     request = OffsetDeleteRequest(group_id=name, topics=topics)
-    answer = await _send(client, name, request, lambda response: response)
+    result = await _send(client, name, request, lambda response: response)
     return {
         place: error_of(row.error_code) if row.error_code else None
-        for place, row in by_place(answer.topics).items()
+        for place, row in by_place(result.topics).items()
     }
 
 

@@ -83,7 +83,7 @@ Place = tuple[str, int]
 Topics = dict[str, list[int]]
 """Topics with some of their partitions."""
 
-Answer = TypeVar("Answer")
+T = TypeVar("T")
 
 
 class Result(Protocol):
@@ -171,11 +171,11 @@ class KafkaClient:
         servers: str,
         timeout_s: float,
         security: LinkSecurity,
-        work: Callable[[Self], Awaitable[Answer]],
+        work: Callable[[Self], Awaitable[T]],
         *,
         on_refusal: Callable[[str], None] | None = None,
         identity: Identity | None = None,
-    ) -> Answer:
+    ) -> T:
         """As `call`, without a running event loop."""
         return lookups.run(
             cls.call(servers, timeout_s, security, work, on_refusal=on_refusal, identity=identity)
@@ -187,12 +187,12 @@ class KafkaClient:
         servers: str,
         timeout_s: float,
         security: LinkSecurity,
-        work: Callable[[Self], Awaitable[Answer]],
+        work: Callable[[Self], Awaitable[T]],
         *,
         client_id: str = CLIENT_ID,
         on_refusal: Callable[[str], None] | None = None,
         identity: Identity | None = None,
-    ) -> Answer:
+    ) -> T:
         """Call `work` with a client of these brokers.
 
         Args:
@@ -366,9 +366,9 @@ class KafkaClient:
 
     async def brokers(self) -> dict[int, Address]:
         """The addresses of all brokers, by id. Raises the errors of `any`."""
-        answer = await self.any(DescribeClusterRequest())
-        check(answer)
-        return {broker.broker_id: (broker.host, broker.port) for broker in answer.brokers}
+        response = await self.any(DescribeClusterRequest())
+        check(response)
+        return {broker.broker_id: (broker.host, broker.port) for broker in response.brokers}
 
     async def metadata(self, topics: Iterable[str] | None = None) -> MetadataResponse:
         """Return the brokers, and either these topics or all of them. Raises the errors of
@@ -380,10 +380,10 @@ class KafkaClient:
     async def partitions(self, *topics: str) -> list[Place]:
         """Return all partitions of these topics. Raises the errors of `any`, and ApiError if a
         topic does not exist."""
-        answer = await self.metadata(topics)
-        for topic in answer.topics:
+        response = await self.metadata(topics)
+        for topic in response.topics:
             check(topic)
-        return sorted(by_place(answer.topics))
+        return sorted(by_place(response.topics))
 
     async def send_to_leaders(
         self,
@@ -413,7 +413,7 @@ class KafkaClient:
             is_slow = False
             for address, topics in (await self._by_leader(left)).items():
                 try:
-                    answer = await self.send(
+                    response = await self.send(
                         address, request(topics), version_max=version_max, replaceable=True
                     )
                 except UnreachableError as error:  # There will be another leader.
@@ -422,7 +422,7 @@ class KafkaClient:
                     continue
                 found |= {
                     place: row
-                    for place, row in rows_of(answer).items()
+                    for place, row in rows_of(response).items()
                     if row.error_code not in _LEADER_CHANGES
                 }
             left -= found.keys()
@@ -436,11 +436,11 @@ class KafkaClient:
 
     async def _by_leader(self, partitions: Collection[Place]) -> dict[Address, Topics]:
         """The partitions of each leader. Those without a leader are omitted."""
-        answer = await self.metadata(sorted({topic for topic, _ in partitions}))
-        addresses = {broker.node_id: (broker.host, broker.port) for broker in answer.brokers}
-        for topic in answer.topics:
+        response = await self.metadata(sorted({topic for topic, _ in partitions}))
+        addresses = {broker.node_id: (broker.host, broker.port) for broker in response.brokers}
+        for topic in response.topics:
             check(topic)
-        rows = by_place(answer.topics)
+        rows = by_place(response.topics)
         if missing := ",".join(f"{name}-{index}" for name, index in set(partitions) - rows.keys()):
             why = f'The partitions "{missing}" do not exist'
             raise ApiError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, why)
@@ -463,8 +463,8 @@ class KafkaClient:
         find = FindCoordinatorRequest(key=name, key_type=kind, coordinator_keys=[name])
         began_s = time.monotonic()
         while True:
-            answer = await self.any(find)
-            row = answer.coordinators[0] if answer.coordinators else answer
+            response = await self.any(find)
+            row = response.coordinators[0] if response.coordinators else response
             if row.error_code not in _RETRIABLE:
                 check(row)
                 found = Coordinator(row.node_id, row.host, row.port)
@@ -498,13 +498,13 @@ class KafkaClient:
         while True:
             _, host, port = await self.coordinator(kind, name)
             try:
-                answer = await self.send(
+                response = await self.send(
                     (host, port), request, version_max=version_max, replaceable=True
                 )
             except UnreachableError as error:  # There will be another coordinator.
                 self.obstacle = str(error)
             else:
-                row = result(answer)
+                row = result(response)
                 if row.error_code not in _RETRIABLE:
                     check(row)
                     return row
@@ -579,8 +579,8 @@ class KafkaClient:
                 )
                 try:
                     # Version 0 is the only one that every broker understands.
-                    answer = await link.send(0, ApiVersionsRequest(), self._timeout_ms)
-                    versions = {row.api_key: row.max_version for row in answer.api_keys}
+                    response = await link.send(0, ApiVersionsRequest(), self._timeout_ms)
+                    versions = {row.api_key: row.max_version for row in response.api_keys}
                     if self._checks_brokers and ApiKey.DESCRIBE_CLUSTER in versions:
                         await self._check_identity(address, link)
                 except BaseException:

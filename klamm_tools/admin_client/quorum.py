@@ -43,9 +43,9 @@ async def describe(client: Client) -> Quorum:
     no leader or the user may not see it."""
     cluster = await client.any(DescribeClusterRequest())
     check(cluster)
-    answer = await client.any(DESCRIBE_QUORUM)
-    check(answer)
-    state = answer.topics[0].partitions[0]
+    response = await client.any(DESCRIBE_QUORUM)
+    check(response)
+    state = response.topics[0].partitions[0]
     check(state)
     if all(voter.replica_id != state.leader_id for voter in state.current_voters):
         raise ApiError(ErrorCode.LEADER_NOT_AVAILABLE, "The quorum has no leader. Try again.")
@@ -53,7 +53,7 @@ async def describe(client: Client) -> Quorum:
         node.node_id: [
             Listener(name=row.name, host=row.host, port=row.port) for row in node.listeners
         ]
-        for node in answer.nodes
+        for node in response.nodes
     }
     return Quorum(cluster.cluster_id, state, listeners)
 

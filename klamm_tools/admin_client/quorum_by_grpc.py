@@ -41,7 +41,7 @@ from klamm.v1.admin_pb2 import ChangeVotersRequest
 from klamm_tools.admin_client.quorum import TIMEOUT_MS
 from klamm_tools.admin_client.reachable import check_controllers
 
-Answer = TypeVar("Answer")
+T = TypeVar("T")
 
 
 class GrpcQuorumClient:
@@ -53,8 +53,8 @@ class GrpcQuorumClient:
         servers: str,
         timeout_s: float,
         security: LinkSecurity,
-        work: Callable[[Self], Awaitable[Answer]],
-    ) -> Answer:
+        work: Callable[[Self], Awaitable[T]],
+    ) -> T:
         """Call `work` with a client of these controllers.
 
         Args:
@@ -71,7 +71,7 @@ class GrpcQuorumClient:
         """
         addresses = [format_address(*address) for address in bootstrap_addresses(servers)]
 
-        async def connected() -> Answer:
+        async def connected() -> T:
             if security.tls is None:
                 await check_controllers(addresses)
             controllers = ControllerClient(addresses, transport=Transport(security.tls))

@@ -52,9 +52,9 @@ async def describe(
     ]
     components += [ComponentData(entity_type=kind, match_type=Match.ANY) for kind in any_name]
     request = DescribeClientQuotasRequest(components=components, strict=strict)
-    answer = await client.any(request)
-    check(answer)
-    return list(answer.entries or ())
+    response = await client.any(request)
+    check(response)
+    return list(response.entries or ())
 
 
 async def alter(client: KafkaClient, entity: Entity, values: Mapping[str, float | None]) -> None:
@@ -64,5 +64,5 @@ async def alter(client: KafkaClient, entity: Entity, values: Mapping[str, float 
         OpData(key=key, value=value or 0.0, remove=value is None) for key, value in values.items()
     ]
     request = AlterClientQuotasRequest(entries=[RequestEntryData(entity=names, ops=changes)])
-    answer = await client.any(request)
-    check(answer.entries[0])
+    response = await client.any(request)
+    check(response.entries[0])

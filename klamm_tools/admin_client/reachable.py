@@ -82,20 +82,20 @@ def controllers_of(
     """
 
     async def work(client: KafkaClient) -> tuple[DescribeQuorumResponse, Identity]:
-        answer = await client.any(DESCRIBE_QUORUM)
-        _check_has_leader(answer)
-        check(answer)
-        return answer, client.identity
+        response = await client.any(DESCRIBE_QUORUM)
+        _check_has_leader(response)
+        check(response)
+        return response, client.identity
 
     try:
-        answer, identity = KafkaClient.run(
+        response, identity = KafkaClient.run(
             bootstrap_servers, timeout_s, security, work, identity=ANY_CLUSTER
         )
     except UnreachableError:
         first = format_address(*bootstrap_addresses(bootstrap_servers)[0])
         lookups.run(_check_not_controller(security, first))
         raise
-    listeners = [node.listeners[0] for node in answer.nodes if node.listeners]
+    listeners = [node.listeners[0] for node in response.nodes if node.listeners]
     addresses = tuple(format_address(listener.host, listener.port) for listener in listeners)
     errors = list(takewhile(bool, map(connection_error, addresses)))
     if len(errors) == len(addresses):

@@ -62,11 +62,11 @@ class LogDirs(NamedTuple):
 async def ongoing(client: KafkaClient) -> dict[TopicPartition, OngoingPartitionReassignment]:
     """The partitions that are moving to other brokers."""
     request = ListPartitionReassignmentsRequest()
-    answer = await client.any(request)
-    check(answer)
+    response = await client.any(request)
+    check(response)
     return {
         TopicPartition(topic.name, partition.partition_index): partition
-        for topic in answer.topics
+        for topic in response.topics
         for partition in topic.partitions
     }
 
@@ -88,11 +88,11 @@ async def alter(
         allow_replication_factor_change=allow_replication_factor_change,
         topics=[ReassignableTopic(name=name, partitions=rows) for name, rows in topics.items()],
     )
-    answer = await client.any(request)
-    check(answer)
+    response = await client.any(request)
+    check(response)
     return {
         TopicPartition(topic.name, row.partition_index): error_of(row.error_code, row.error_message)
-        for topic in answer.responses
+        for topic in response.responses
         for row in topic.partitions
         if row.error_code
     }
@@ -153,9 +153,9 @@ async def log_dirs(client: KafkaClient, replicas: Iterable[Replica]) -> dict[Rep
                 for name, partitions in topics.items()
             ]
         )
-        answer = await client.send(addresses[broker], request)
-        check(answer)
-        for result in answer.results:
+        response = await client.send(addresses[broker], request)
+        check(response)
+        for result in response.results:
             for topic in result.topics:
                 for row in topic.partitions:
                     replica = Replica(topic.name, row.partition_index, broker)
@@ -181,8 +181,8 @@ async def move_log_dirs(
         if replica.broker not in addresses:
             refused[replica] = error_of(ErrorCode.BROKER_NOT_AVAILABLE)
             continue
-        answer = await client.send(addresses[replica.broker], request)
-        code = answer.results[0].partitions[0].error_code
+        response = await client.send(addresses[replica.broker], request)
+        code = response.results[0].partitions[0].error_code
         if code:
             refused[replica] = error_of(code)
     return refused

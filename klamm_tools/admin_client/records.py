@@ -107,9 +107,9 @@ async def read(
 
 
 async def _partitions(client: KafkaClient, topic: str) -> list[int]:
-    answer = await client.metadata([topic])
-    check(answer.topics[0])
-    return sorted(row.partition_index for row in answer.topics[0].partitions)
+    response = await client.metadata([topic])
+    check(response.topics[0])
+    return sorted(row.partition_index for row in response.topics[0].partitions)
 
 
 async def _fetch_rows(

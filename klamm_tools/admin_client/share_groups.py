@@ -126,10 +126,10 @@ async def reset(client: KafkaClient, name: str, to: Mapping[Place, int]) -> None
     ]
     if topics:
         request = AlterShareGroupOffsetsRequest(group_id=name, topics=topics)
-        answer = await client.send_to_coordinator(
+        result = await client.send_to_coordinator(
             CoordinatorType.GROUP, name, request, lambda response: response
         )
-        for topic in answer.responses:
+        for topic in result.responses:
             for partition in topic.partitions:
                 check(partition)
 
@@ -143,10 +143,10 @@ async def delete_offsets(
         group_id=name,
         topics=[DeleteShareGroupOffsetsRequestTopic(topic_name=topic) for topic in topics],
     )
-    answer = await client.send_to_coordinator(
+    result = await client.send_to_coordinator(
         CoordinatorType.GROUP, name, request, lambda response: response
     )
     return {
         row.topic_name: error_of(row.error_code, row.error_message) if row.error_code else None
-        for row in answer.responses
+        for row in result.responses
     }

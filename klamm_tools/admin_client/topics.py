@@ -48,8 +48,8 @@ PARTITIONS_A_RESPONSE = 2_000
 
 async def names(client: KafkaClient) -> list[str]:
     """The names of all topics, in alphabetical order."""
-    answer = await client.metadata()
-    return sorted(topic.name for topic in answer.topics if topic.name is not None)
+    response = await client.metadata()
+    return sorted(topic.name for topic in response.topics if topic.name is not None)
 
 
 async def partitions_for_producer(client: KafkaClient, topic: str) -> list[int]:
@@ -89,25 +89,25 @@ async def describe(
     found: dict[str, Topic] = {}
     while True:
         try:
-            answer = await client.any(request)
+            response = await client.any(request)
         except ApiError as error:
             if error.code is not ErrorCode.UNSUPPORTED_VERSION:
                 raise
             return await _describe_by_metadata(client, topics)
-        for topic in answer.topics:
+        for topic in response.topics:
             check(topic)
             # A topic that continues from the previous page appears again.
             first = found.setdefault(topic.name or "", topic)
             if first is not topic:
                 first.partitions += topic.partitions
-        if answer.next_cursor is None:
+        if response.next_cursor is None:
             return list(found.values())
-        request.cursor = answer.next_cursor
+        request.cursor = response.next_cursor
 
 
 async def _describe_by_metadata(client: KafkaClient, topics: Sequence[str]) -> list[Topic]:
-    answer = await client.metadata(sorted(topics))
-    for topic in answer.topics:
+    response = await client.metadata(sorted(topics))
+    for topic in response.topics:
         check(topic)
     return [
         Topic(
@@ -126,7 +126,7 @@ async def _describe_by_metadata(client: KafkaClient, topics: Sequence[str]) -> l
                 for partition in topic.partitions
             ],
         )
-        for topic in answer.topics
+        for topic in response.topics
     ]
 
 
@@ -166,8 +166,8 @@ async def create(
     request = CreateTopicsRequest(
         topics=[topic], timeout_ms=TIMEOUT_MS, validate_only=validate_only
     )
-    answer = await client.any(request)
-    result: CreatableTopicResult = answer.topics[0]
+    response = await client.any(request)
+    result: CreatableTopicResult = response.topics[0]
     check(result)
     return result
 

@@ -76,17 +76,17 @@ async def list_transactions(
         transactional_id_pattern=pattern,
     )
     found = []
-    answers = await client.send_to_all(lambda _: request)
-    for broker_id, answer in answers.items():
-        if answer.error_code:
+    responses = await client.send_to_all(lambda _: request)
+    for broker_id, response in responses.items():
+        if response.error_code:
             raise error_of(
-                answer.error_code,
+                response.error_code,
                 f"ListTransactions request sent to broker {broker_id} failed with an unexpected "
                 "exception",
             )
         found += [
             Listed(row.transactional_id, broker_id, row.producer_id, row.transaction_state)
-            for row in answer.transaction_states
+            for row in response.transaction_states
         ]
     return sorted(found)
 
@@ -149,8 +149,8 @@ async def producers(
         )
     else:
         topics = by_topic(partitions)
-        answer = await client.send(broker, request(topics))
-        rows = by_place(answer.topics)
+        result = await client.send(broker, request(topics))
+        rows = by_place(result.topics)
     for row in rows.values():
         check(row)
     return {place: row.active_producers for place, row in rows.items()}

@@ -44,10 +44,10 @@ async def credentials(client: KafkaClient, users: Iterable[str] = ()) -> list[Cr
     missing."""
     named = [UserName(name=user) for user in users]
     request = DescribeUserScramCredentialsRequest(users=named or None)
-    answer = await client.any(request)
-    check(answer)
+    response = await client.any(request)
+    check(response)
     found = []
-    for result in answer.results:
+    for result in response.results:
         if result.error_code == ErrorCode.RESOURCE_NOT_FOUND:
             continue
         check(result)
@@ -80,6 +80,6 @@ async def alter(
         )
     deletions = [ScramCredentialDeletion(name=user, mechanism=mechanism) for mechanism in removed]
     request = AlterUserScramCredentialsRequest(deletions=deletions, upsertions=upsertions)
-    answer = await client.any(request)
-    for result in answer.results:
+    response = await client.any(request)
+    for result in response.results:
         check(result)

@@ -82,18 +82,18 @@ async def receive(
 
     size_bytes = 0
     async with aiofiles.open(part, "wb") as file:
-        async for answer in controllers.backup(timeout_ms=timeout_ms):
-            if answer.position == 0:  # Another controller starts the backup again.
+        async for chunk in controllers.backup(timeout_ms=timeout_ms):
+            if chunk.position == 0:  # Another controller starts the backup again.
                 await file.seek(0)
                 await file.truncate()
                 size_bytes = 0
-            if answer.position != size_bytes:
+            if chunk.position != size_bytes:
                 raise CommandError(
-                    f"A controller sent data at byte {answer.position}, expected byte {size_bytes}."
+                    f"A controller sent data at byte {chunk.position}, expected byte {size_bytes}."
                 )
-            await file.write(answer.chunk)
-            size_bytes += len(answer.chunk)
-            progress(answer.record_count, size_bytes)
+            await file.write(chunk.chunk)
+            size_bytes += len(chunk.chunk)
+            progress(chunk.record_count, size_bytes)
 
 
 def keep(files: Files, part: Path, path: Path) -> "Backup":

@@ -28,7 +28,7 @@ from klamm_tools.cli.target import FOREVER_S, WithoutMajority
 if TYPE_CHECKING:
     from klamm_tools.admin_client.kafka_client import KafkaClient
 
-Answer = TypeVar("Answer")
+T = TypeVar("T")
 
 DISPLAY_TIMEOUT_S = 4.0
 """Longer than an election. Someone who asks for the state wants to be told if there is no
@@ -77,11 +77,11 @@ class Connection:
 
     def call_controllers(
         self,
-        work: Callable[[ControllerApi], Awaitable[Answer]],
+        work: Callable[[ControllerApi], Awaitable[T]],
         *,
         at_most_s: float | None = None,
         needs_majority: bool = True,
-    ) -> Answer:
+    ) -> T:
         """Send requests to the controllers, as `target.call_controllers` does."""
         return target.call_controllers(
             self.network,
@@ -121,7 +121,7 @@ class Connection:
         `target.check_majority`."""
         target.check_majority(self.network, self.target, self.without_majority, self.timeout_s)
 
-    def request(self, work: "Callable[[KafkaClient], Awaitable[Answer]]") -> Answer:
+    def request(self, work: "Callable[[KafkaClient], Awaitable[T]]") -> T:
         """Send requests of Kafka's protocol. Raises the errors of `target.brokers` and
         `KafkaClient.run`."""
         brokers = target.brokers(self.network, self.target, self.timeout_s)

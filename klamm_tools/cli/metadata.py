@@ -91,13 +91,13 @@ def dump(
 
     async def work(controllers: ControllerApi) -> None:
         end = await _end_offset(controllers, connection.timeout_ms)
-        async for answer in controllers.watch(
+        async for response in controllers.watch(
             Offset(from_offset),
             progress_interval_ms=PROGRESS_INTERVAL_MS,
             timeout_ms=connection.timeout_ms,
         ):
-            _write_events((output.message_json(event) for event in answer.events), format_)
-            if not follow and answer.header.offset >= end:
+            _write_events((output.message_json(event) for event in response.events), format_)
+            if not follow and response.header.offset >= end:
                 return
 
     connection.call_controllers(work, at_most_s=target.FOREVER_S if follow else None)
@@ -115,14 +115,14 @@ def _image(at: int | None, timeout_ms: int) -> Callable[[ControllerApi], Awaitab
         of_brokers = metadata.ListBrokersRequest(consistency=consistency)
         cluster = await all_pages(controllers.list_brokers, of_brokers, timeout_ms)
         request = metadata.DescribeTopicsRequest(consistency=consistency)
-        answer = await all_pages(controllers.describe_topics, request, timeout_ms)
+        response = await all_pages(controllers.describe_topics, request, timeout_ms)
         return {
-            "offset": answer.header.offset,
-            "epoch": answer.header.epoch,
-            "leader_id": answer.header.leader_id,
-            "cluster_id": answer.header.cluster_id,
+            "offset": response.header.offset,
+            "epoch": response.header.epoch,
+            "leader_id": response.header.leader_id,
+            "cluster_id": response.header.cluster_id,
             "brokers": [broker_json(broker) for broker in cluster.brokers],
-            "topics": [output.message_json(topic) for topic in answer.topics],
+            "topics": [output.message_json(topic) for topic in response.topics],
         }
 
     return work

@@ -254,10 +254,10 @@ def _with_processes(cluster: dict[str, Any], directory: Path) -> dict[str, Any]:
 
 
 def _write_verdict(verdict: dict[str, dict[str, Any]]) -> None:
-    width = max(len(answer["question"]) for answer in verdict.values())
-    for answer in verdict.values():
-        headline = typer.style(f"{answer['headline']}.", COLOURS[answer["severity"]], bold=True)
-        typer.echo(f"{answer['question']:{width}}  {headline} {answer['detail']}".rstrip())
+    width = max(len(row["question"]) for row in verdict.values())
+    for row in verdict.values():
+        headline = typer.style(f"{row['headline']}.", COLOURS[row["severity"]], bold=True)
+        typer.echo(f"{row['question']:{width}}  {headline} {row['detail']}".rstrip())
 
 
 def _write_nodes(cluster: dict[str, Any]) -> None:

@@ -40,7 +40,7 @@ from klamm_tools.local_cluster.processes import cluster_file, credentials, state
 if TYPE_CHECKING:  # Kafka's messages take a moment to import.
     from klamm_tools.admin_client.same_cluster import Brokers
 
-Answer = TypeVar("Answer")
+T = TypeVar("T")
 
 NODE_ID = re.compile(r"[0-9]{1,10}")
 
@@ -211,12 +211,12 @@ def in_directory(directory: Path) -> Target:
 def call_controllers(
     network: Network,
     target: Target,
-    work: Callable[[ControllerApi], Awaitable[Answer]],
+    work: Callable[[ControllerApi], Awaitable[T]],
     timeout_s: float,
     *,
     at_most_s: float | None = None,
     without_majority: WithoutMajority = WithoutMajority.WAIT,
-) -> Answer:
+) -> T:
     """Send requests to the cluster's controllers.
 
     Args:
@@ -239,7 +239,7 @@ def call_controllers(
     # The client compares its addresses before its own changes, but most go through a broker.
     may_disagree = target.directory is None and len(target.controllers) > 1
 
-    async def conversation() -> Answer:
+    async def conversation() -> T:
         await _check_controllers(network, target, addresses, without_majority, timeout_s)
         controllers = network.connect(addresses)
         try:

@@ -74,8 +74,10 @@ async def _kafka_ready(servers: str, file: Path | None, expected: int, timeout_s
 
 def status(port: int) -> int:
     """`zkServer.sh status`, for the server with this client port."""
-    answer = asyncio.run(zookeeper_client.send("localhost", port, b"srvr")).decode(errors="replace")
-    if "Mode: " not in answer:
+    response = asyncio.run(zookeeper_client.send("localhost", port, b"srvr")).decode(
+        errors="replace"
+    )
+    if "Mode: " not in response:
         raise UnreachableError("Error contacting service. It is probably not running.")
-    print(answer[answer.index("Mode: ") :], end="")  # noqa: T201 - the program's output
+    print(response[response.index("Mode: ") :], end="")  # noqa: T201 - the program's output
     return 0

@@ -27,10 +27,10 @@ def of_topics(topics: Iterable[pb.Topic], brokers: Iterable[pb.Broker]) -> list[
     ranked = [(_severity(topic), topic.name.startswith(INTERNAL), topic) for topic in topics]
     ranked.sort(key=lambda row: (WORST_FIRST.index(row[0]), row[1]))
     found = []
-    room = PARTITIONS_MAX
+    capacity = PARTITIONS_MAX
     for severity, is_internal, topic in ranked:
-        shown = topic.partitions[:room]
-        room -= len(shown)
+        shown = topic.partitions[:capacity]
+        capacity -= len(shown)
         found.append(
             {
                 "name": topic.name,

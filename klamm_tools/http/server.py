@@ -83,12 +83,12 @@ def application(view: View, routes: APIRouter, listener: HttpListener) -> FastAP
         )
 
     for kind in (KlammError, TimeoutError, ValueError):
-        app.add_exception_handler(kind, _answer_error)
-    app.add_exception_handler(RequestValidationError, _answer_invalid)
+        app.add_exception_handler(kind, _on_error)
+    app.add_exception_handler(RequestValidationError, _on_invalid_request)
     return app
 
 
-async def _answer_invalid(request: Request, error: Exception) -> Response:
+async def _on_invalid_request(request: Request, error: Exception) -> Response:
     """FastAPI does not parse other content types as JSON."""
     assert isinstance(error, RequestValidationError)
     if request.headers.get("content-type", "").partition(";")[0] != "application/json" and any(
@@ -98,7 +98,7 @@ async def _answer_invalid(request: Request, error: Exception) -> Response:
     return _error(422, jsonable_encoder(error.errors()))
 
 
-async def _answer_error(_: Request, error: Exception) -> Response:
+async def _on_error(_: Request, error: Exception) -> Response:
     """Status 504 means that the change may have happened, and 409 and 422 that it did not."""
     if isinstance(error, (TimeoutError, IndefiniteError)):
         status = 504
@@ -149,10 +149,10 @@ def _limited_protocol(strangers: Strangers) -> type[asyncio.Protocol]:
                 deadline.cancel()
                 strangers.remove(transport)
 
-            async def app_that_tells(scope: Scope, receive: Receive, send: Send) -> None:
+            async def app_with_callback(scope: Scope, receive: Receive, send: Send) -> None:
                 await app({**scope, ON_ALLOWED: on_allowed}, receive, send)
 
-            self.app = app_that_tells
+            self.app = app_with_callback
 
         def connection_lost(self, exc: Exception | None) -> None:
             self._deadline.cancel()

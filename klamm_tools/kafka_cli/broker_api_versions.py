@@ -45,15 +45,15 @@ async def print_versions(client: "KafkaClient") -> None:
         request = ApiVersionsRequest(client_software_name="klamm", client_software_version="1")
         try:
             async with asyncio.timeout(BROKER_TIMEOUT_S):
-                answer = await client.send((broker.host, broker.port), request)
-            check(answer)
+                response = await client.send((broker.host, broker.port), request)
+            check(response)
         except TimeoutError:
             print(f"{node} -> ERROR: no response within {BROKER_TIMEOUT_S:g} s")
             continue
         except KlammError as error:
             print(f"{node} -> ERROR: {command.text_of(error)}")
             continue
-        supported = [(row.api_key, row.min_version, row.max_version) for row in answer.api_keys]
+        supported = [(row.api_key, row.min_version, row.max_version) for row in response.api_keys]
         rows = ",\n\t".join(describe(supported))
         print(f"{node} -> (\n\t{rows}\n)")
 

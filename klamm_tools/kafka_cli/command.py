@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from klamm_tools.admin_client.kafka_client import KafkaClient
     from klamm_tools.admin_client.quorum import Client
 
-Answer = TypeVar("Answer")
+T = TypeVar("T")
 
 FAILED = 1
 INTERRUPTED = 130
@@ -70,9 +70,9 @@ def status(run: Callable[[Sequence[str]], int], arguments: Sequence[str]) -> int
 
 def request(
     options: argparse.Namespace,
-    work: "Callable[[KafkaClient], Awaitable[Answer]]",
+    work: "Callable[[KafkaClient], Awaitable[T]]",
     limit_s: float | None = None,
-) -> Answer:
+) -> T:
     """Call `work` with a client of the cluster that the options of `add_connection` select.
 
     Args:
@@ -110,9 +110,7 @@ def request(
         sys.exit(FAILED)
 
 
-def request_quorum(
-    options: argparse.Namespace, work: "Callable[[Client], Awaitable[Answer]]"
-) -> Answer:
+def request_quorum(options: argparse.Namespace, work: "Callable[[Client], Awaitable[T]]") -> T:
     """As `request`, but with a client of Klamm's controllers if --bootstrap-controller is set."""
     if options.bootstrap_controller is None:
         return request(options, work)

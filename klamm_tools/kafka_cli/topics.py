@@ -288,10 +288,10 @@ async def _reassignments(
 async def _names_by_id(client: "KafkaClient", options: Namespace) -> list[str]:
     from klamm.common.ids import format_uuid
 
-    answer = await client.metadata()
+    response = await client.metadata()
     names = [
         str(topic.name)
-        for topic in answer.topics
+        for topic in response.topics
         if format_uuid(topic.topic_id) == options.topic_id
     ]
     if not names and not options.if_exists:

@@ -78,9 +78,9 @@ async def reset(harness: Harness) -> None:
 async def _image(client: ControllerClient) -> MetadataImage:
     """The latest metadata. A backup returns all of it in one response."""
     data = bytearray()
-    async for answer in client.backup():
-        del data[answer.position :]  # Another controller starts the backup again.
-        data += answer.chunk
+    async for response in client.backup():
+        del data[response.position :]  # Another controller starts the backup again.
+        data += response.chunk
     return read_data(bytes(data)).image
 
 
@@ -154,7 +154,7 @@ async def _wait_for(links: KafkaClient, broker: NodeLayout, end: Offset) -> None
     address = parse_address(broker.address)
     request = ApiVersionsRequest(client_software_name="klamm", client_software_version="1")
     while True:
-        answer = await links.send(address, request)
-        if answer.finalized_features_epoch >= end:
+        response = await links.send(address, request)
+        if response.finalized_features_epoch >= end:
             return
         await asyncio.sleep(POLL_S)

@@ -136,15 +136,15 @@ class Supervisor:
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:
             async with asyncio.timeout(REQUEST_TIMEOUT_S):
-                answer = await self._answer(await reader.readline(), partial(_write, writer))
-                _write(writer, answer)
+                response = await self._respond(await reader.readline(), partial(_write, writer))
+                _write(writer, response)
                 await writer.drain()
         except (OSError, TimeoutError, ValueError):
             pass  # The client has disconnected, is too slow, or sent too much.
         finally:
             writer.close()
 
-    async def _answer(
+    async def _respond(
         self, line: bytes, write: Callable[[dict[str, object]], None]
     ) -> dict[str, object]:
         def say(line: str) -> None:
@@ -212,8 +212,8 @@ def slow_start_notice(directory: Path) -> Iterator[None]:
         timer.cancel()
 
 
-def _write(writer: asyncio.StreamWriter, answer: dict[str, object]) -> None:
-    writer.write(json.dumps(answer).encode() + b"\n")
+def _write(writer: asyncio.StreamWriter, response: dict[str, object]) -> None:
+    writer.write(json.dumps(response).encode() + b"\n")
 
 
 def _id_of_new_controller(name: str) -> int:
@@ -242,16 +242,16 @@ def send_command(
             connection.connect(supervisor["socket"])
             request = {"command": command, "node": node, "waits": True, **arguments}
             connection.sendall(json.dumps(request).encode() + b"\n")
-            answers = connection.makefile("rb")
-            while "ok" not in (answer := json.loads(answers.readline())):
-                say(str(answer["waits_for"]))
+            responses = connection.makefile("rb")
+            while "ok" not in (response := json.loads(responses.readline())):
+                say(str(response["waits_for"]))
     except (OSError, ValueError, KeyError, TypeError) as error:
         raise NoSupervisorError(
             f"No cluster is running in {directory}: start it with `klamm up --dir {directory}`."
         ) from error
-    if not answer["ok"]:
-        raise CommandError(str(answer["error"]))
-    return answer.get("result")
+    if not response["ok"]:
+        raise CommandError(str(response["error"]))
+    return response.get("result")
 
 
 class NoSupervisorError(CommandError):

@@ -54,7 +54,7 @@ _TRANSACTION_VALUE = struct.Struct(">hqhib")
 _TRANSACTIONAL_ID_AT = 4
 """In its keys, after the version and the length."""
 
-_UNANSWERED = {
+_WITHOUT_RESPONSE = {
     RESPONSE_LOST: "the response to the first Produce was lost",
     RESPONSE_LATE: "the response to the first Produce was late",
     RESPONSE_HELD: "the response to the first Produce was held",
@@ -330,7 +330,7 @@ def _of_produce(topic: _Topic, affected: AffectedPartition) -> Iterator[Fact]:
         sent = read_records(b64decode(affected.batch))
     except CorruptBatchError:  # It was refused for that.
         return
-    if affected.then in _UNANSWERED:
+    if affected.then in _WITHOUT_RESPONSE:
         yield from _repeated(topic, place, affected, sent)
     elif (why := _refusal(affected.then)) is not None:
         yield from _refused(topic, place, affected, sent, why)
@@ -347,7 +347,7 @@ def _repeated(
     topic: _Topic, place: TopicPartition, affected: AffectedPartition, sent: Sequence[Record]
 ) -> Iterator[Fact]:
     """Records that were stored, but that the client sent again because it did not know."""
-    why = _UNANSWERED[affected.then]
+    why = _WITHOUT_RESPONSE[affected.then]
     twice: list[str] = []
     sent_anew: list[str] = []
     for (content, created_ms), number in Counter(

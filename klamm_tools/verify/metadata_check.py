@@ -43,7 +43,7 @@ READ_INTERVAL_S = 0.05
 READ_TIMEOUT_S = 2.0
 """Long enough for a read to wait for an election. It also limits the reads in flight to 40."""
 
-_NO_ANSWER = "The quorum is not answering"
+_NO_RESPONSE = "The quorum is not answering"
 
 
 class MetadataCheck:
@@ -80,7 +80,7 @@ class MetadataCheck:
             async with asyncio.timeout(recovery_timeout_s):
                 await self._finish()
         except TimeoutError:
-            self.obstacle = self.obstacle or _NO_ANSWER
+            self.obstacle = self.obstacle or _NO_RESPONSE
         else:
             self.obstacle = None
             self._has_final_read = True
@@ -193,4 +193,4 @@ def _reason(error: KlammError) -> str:
             return f"The controllers rejected a change ({error.errors[0].code.name})"
         case WrongClusterError():
             return "The controllers belong to another cluster"
-    return _NO_ANSWER
+    return _NO_RESPONSE

@@ -70,13 +70,13 @@ def describe(
     """
     connection = connection.for_display()
     quorum_status = connection.quorum_status()
-    answer = _best_description(connection, quorum_status)
-    replicas = replicas_json(answer)
+    response = _best_description(connection, quorum_status)
+    replicas = replicas_json(response)
     directory = connection.target.directory
     if directory is not None:
         replicas = _with_names(replicas, directory)
     controllers = [row.to_json() for row in quorum_status.controllers]
-    described = {**status_json(answer), "replicas": replicas, "controllers": controllers}
+    described = {**status_json(response), "replicas": replicas, "controllers": controllers}
     has_leader = quorum_status.state is QuorumState.LEADER
     if format_ is Output.JSON:
         output.write_json(described if has_leader else described | {"current_observers": None})
@@ -165,48 +165,48 @@ def transfer(
         return await controllers.transfer_leadership(request, timeout_ms=timeout_ms)
 
     voter_id = connection.target.controller_id("--to", to)
-    answer = connection.call_controllers(work)
-    leader = cluster_file.controller_label(answer.leader_id, connection.target.directory)
-    former = cluster_file.controller_label(answer.former_leader_id, connection.target.directory)
+    response = connection.call_controllers(work)
+    leader = cluster_file.controller_label(response.leader_id, connection.target.directory)
+    former = cluster_file.controller_label(response.former_leader_id, connection.target.directory)
     if format_ is Output.JSON:
-        output.write_json(output.message_json(answer))
-    elif answer.former_leader_id == answer.leader_id:
-        typer.echo(f"{leader} is already the leader, in epoch {answer.leader_epoch}.")
+        output.write_json(output.message_json(response))
+    elif response.former_leader_id == response.leader_id:
+        typer.echo(f"{leader} is already the leader, in epoch {response.leader_epoch}.")
     else:
         typer.echo(
-            f"Leadership moved from {former} to {leader} in epoch {answer.leader_epoch}, after "
-            f"{answer.took_ms} ms."
+            f"Leadership moved from {former} to {leader} in epoch {response.leader_epoch}, after "
+            f"{response.took_ms} ms."
         )
 
 
-def status_json(answer: "quorum.DescribeQuorumResponse") -> dict[str, Any]:
+def status_json(response: "quorum.DescribeQuorumResponse") -> dict[str, Any]:
     """The fields of Kafka's `describe --status`, in snake_case."""
-    lag, lag_time_ms = _max_follower_lag(answer)
+    lag, lag_time_ms = _max_follower_lag(response)
     return {
-        "cluster_id": answer.cluster_id,
-        "leader_id": answer.leader_id,
-        "leader_epoch": answer.leader_epoch,
-        "high_watermark": answer.high_watermark,
+        "cluster_id": response.cluster_id,
+        "leader_id": response.leader_id,
+        "leader_epoch": response.leader_epoch,
+        "high_watermark": response.high_watermark,
         "max_follower_lag": lag,
         "max_follower_lag_time_ms": lag_time_ms,
-        "current_voters": _voters_json(answer),
+        "current_voters": _voters_json(response),
         "current_observers": [
             {"id": observer.node_id, "directory_id": output.uuid_text(observer.directory_id)}
-            for observer in answer.observers
+            for observer in response.observers
         ],
     }
 
 
-def replicas_json(answer: "quorum.DescribeQuorumResponse") -> list[dict[str, Any]]:
+def replicas_json(response: "quorum.DescribeQuorumResponse") -> list[dict[str, Any]]:
     """The rows of Kafka's `describe --replication`: the leader, then followers, then observers."""
-    leader = _leading_replica(answer)
-    leader_end = leader.log_end_offset if leader is not None else answer.high_watermark
-    followers = [voter for voter in answer.current_voters if voter.node_id != answer.leader_id]
+    leader = _leading_replica(response)
+    leader_end = leader.log_end_offset if leader is not None else response.high_watermark
+    followers = [voter for voter in response.current_voters if voter.node_id != response.leader_id]
     rows = [("Leader", leader)] if leader is not None else []
     rows += [
-        ("Follower" if answer.leader_id >= 0 else "Unknown", follower) for follower in followers
+        ("Follower" if response.leader_id >= 0 else "Unknown", follower) for follower in followers
     ]
-    rows += [("Observer", observer) for observer in answer.observers]
+    rows += [("Observer", observer) for observer in response.observers]
     return [
         {
             "node_id": replica.node_id,
@@ -222,10 +222,10 @@ def replicas_json(answer: "quorum.DescribeQuorumResponse") -> list[dict[str, Any
     ]
 
 
-def _leading_replica(answer: "quorum.DescribeQuorumResponse") -> "quorum.ReplicaState | None":
+def _leading_replica(response: "quorum.DescribeQuorumResponse") -> "quorum.ReplicaState | None":
     """The leader among the voters; None if there is none."""
-    voters = answer.current_voters
-    return next((voter for voter in voters if voter.node_id == answer.leader_id), None)
+    voters = response.current_voters
+    return next((voter for voter in voters if voter.node_id == response.leader_id), None)
 
 
 def _with_names(replicas: list[dict[str, Any]], directory: Path) -> list[dict[str, Any]]:
@@ -279,10 +279,10 @@ def replication_text(replicas: list[dict[str, Any]], *, human_readable: bool) ->
     )
 
 
-def _voters_json(answer: "quorum.DescribeQuorumResponse") -> list[dict[str, Any]]:
-    voters = {voter.voter_id: voter for voter in answer.voters}
+def _voters_json(response: "quorum.DescribeQuorumResponse") -> list[dict[str, Any]]:
+    voters = {voter.voter_id: voter for voter in response.voters}
     shown: list[dict[str, Any]] = []
-    for voter in answer.current_voters:
+    for voter in response.current_voters:
         row: dict[str, Any] = {
             "id": voter.node_id,
             "directory_id": output.uuid_text(voter.directory_id),
@@ -301,12 +301,12 @@ def _kafka_spelling(node: dict[str, Any]) -> dict[str, Any]:
     return {("directoryId" if key == "directory_id" else key): v for key, v in node.items()}
 
 
-def _max_follower_lag(answer: "quorum.DescribeQuorumResponse") -> tuple[int, int]:
+def _max_follower_lag(response: "quorum.DescribeQuorumResponse") -> tuple[int, int]:
     """The largest lag of a voter in records and in ms; -1 if it is unknown."""
-    leader = _leading_replica(answer)
+    leader = _leading_replica(response)
     if leader is None:
         return -1, -1
-    last = min(answer.current_voters, key=lambda voter: voter.log_end_offset)
+    last = min(response.current_voters, key=lambda voter: voter.log_end_offset)
     lag = leader.log_end_offset - last.log_end_offset
     if last is leader or lag == 0:
         return lag, 0

@@ -48,14 +48,14 @@ def add(network: Network, directory: Path, timeout_s: float, write: Write) -> No
     lifecycle.change_controllers(directory, "add", name)
     request = admin.ChangeVotersRequest(add=records.Voter(voter_id=node_id))
     try:
-        answer = change_voters(network, target.in_directory(directory), request, timeout_s)
+        response = change_voters(network, target.in_directory(directory), request, timeout_s)
     except ApiError as error:
         raise ApiError(
             error.code,
             f"{error.message} {name} is running but is not a voter. Try again with `klamm quorum "
             f"add --id {name}`, or stop it with `klamm quorum remove --id {name}`.",
         ) from error
-    write(answer)
+    write(response)
     typer.echo(f"{name} is now a voter and part of the local cluster.", err=True)
 
 

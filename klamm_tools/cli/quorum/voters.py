@@ -208,8 +208,8 @@ def endpoint_of(address: str) -> Any:
 
 def _run(connection: Connection, format_: Output, request: "admin.ChangeVotersRequest") -> None:
     connection.check_majority()
-    answer = change_voters(connection.network, connection.target, request, connection.timeout_s)
-    _writer(format_, connection.target.directory, dry_run=request.dry_run)(answer)
+    response = change_voters(connection.network, connection.target, request, connection.timeout_s)
+    _writer(format_, connection.target.directory, dry_run=request.dry_run)(response)
 
 
 def _writer(
@@ -217,34 +217,34 @@ def _writer(
 ) -> "Callable[[admin.ChangeVotersResponse], None]":
     """Returns the function that prints a response."""
 
-    def write(answer: "admin.ChangeVotersResponse") -> None:
+    def write(response: "admin.ChangeVotersResponse") -> None:
         if format_ is Output.JSON:
-            output.write_json(output.message_json(answer))
+            output.write_json(output.message_json(response))
         else:
-            typer.echo(change_text(answer, directory, dry_run=dry_run))
+            typer.echo(change_text(response, directory, dry_run=dry_run))
 
     return write
 
 
 def change_text(
-    answer: "admin.ChangeVotersResponse", directory: Path | None = None, *, dry_run: bool
+    response: "admin.ChangeVotersResponse", directory: Path | None = None, *, dry_run: bool
 ) -> str:
     """Describe a change of the voters, and how many failures the quorum tolerates.
 
     `directory`: of a local cluster; else None.
     """
-    ids = [voter.voter_id for voter in answer.voters]
+    ids = [voter.voter_id for voter in response.voters]
     voters = ", ".join(cluster_file.controller_label(node_id, directory) for node_id in ids)
     lines = [
-        f"before: {_tolerance(answer.before)}",
-        f"after:  {_tolerance(answer.after)}",
+        f"before: {_tolerance(response.before)}",
+        f"after:  {_tolerance(response.after)}",
     ]
-    if answer.refusal:
-        lines.append(f"The change would be rejected: {answer.refusal}.")
+    if response.refusal:
+        lines.append(f"The change would be rejected: {response.refusal}.")
     elif dry_run:
         lines.append(f"The voters would be {voters}. Nothing was changed.")
     else:
-        lines.append(f"The voters are {voters}, as of offset {answer.committed_offset - 1}.")
+        lines.append(f"The voters are {voters}, as of offset {response.committed_offset - 1}.")
     return "\n".join(lines)
 
 

@@ -92,7 +92,7 @@ class RestRoute(APIRoute):
     def get_route_handler(self) -> Callable[[Request], Coroutine[Any, Any, Response]]:
         handle = super().get_route_handler()
 
-        async def answer(request: Request) -> Response:
+        async def handle_with_errors(request: Request) -> Response:
             try:
                 return await handle(request)
             except (
@@ -104,7 +104,7 @@ class RestRoute(APIRoute):
                 status, code, message = status_of(error)
                 return JSONResponse({"error_code": code, "message": message}, status)
 
-        return answer
+        return handle_with_errors
 
 
 @dataclass(frozen=True, slots=True)
@@ -163,12 +163,12 @@ async def _connect(request: Request, cluster_id: str = THIS) -> AsyncIterator[Cl
         brokers.servers, TIMEOUT_S, brokers.security, client_id=OBSERVER, identity=brokers.identity
     )
     try:
-        answer = await client.any(DescribeClusterRequest())
-        if cluster_id not in (THIS, answer.cluster_id):
-            raise HTTPException(404, f"unknown cluster; this cluster's id is {answer.cluster_id}")
-        root = f"{str(request.base_url).rstrip('/')}{PREFIX}/{answer.cluster_id}"
+        response = await client.any(DescribeClusterRequest())
+        if cluster_id not in (THIS, response.cluster_id):
+            raise HTTPException(404, f"unknown cluster; this cluster's id is {response.cluster_id}")
+        root = f"{str(request.base_url).rstrip('/')}{PREFIX}/{response.cluster_id}"
         request.state.client = client
-        yield Cluster(client, answer, root)
+        yield Cluster(client, response, root)
     finally:
         client.close()
 

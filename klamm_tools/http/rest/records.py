@@ -144,7 +144,7 @@ async def produce_records(cluster: Here, topic: str, request: Request) -> Respon
     await topics.describe(cluster.client, [topic])  # librdkafka would look for it for a while.
     body = await read_body(request)
 
-    def answers() -> str:
+    def results_text() -> str:
         results = send(brokers_of(request), topic, _objects(body))
         rows = (
             _receipt(cluster, topic, *result) if isinstance(result, tuple) else _refusal(result)
@@ -152,7 +152,7 @@ async def produce_records(cluster: Here, topic: str, request: Request) -> Respon
         )
         return "\n".join(map(json.dumps, rows))
 
-    return Response(await asyncio.to_thread(answers), media_type="application/json")
+    return Response(await asyncio.to_thread(results_text), media_type="application/json")
 
 
 async def read_body(request: Request) -> str:

@@ -91,8 +91,8 @@ async def _produce(
     if any(row.partition_id not in (None, *known) for row in rows):
         return _not_found(NO_PARTITION, "Partition not found.")
     results = await asyncio.to_thread(records.send, brokers_of(request), topic, rows)
-    answer = {"offsets": [*map(_offset, results)], "key_schema_id": None, "value_schema_id": None}
-    return JSONResponse(answer, media_type=CONTENT_TYPE)
+    response = {"offsets": [*map(_offset, results)], "key_schema_id": None, "value_schema_id": None}
+    return JSONResponse(response, media_type=CONTENT_TYPE)
 
 
 async def _read(request: Request, partition: int | None) -> list[NewRecord]:

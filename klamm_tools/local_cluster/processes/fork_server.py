@@ -38,10 +38,10 @@ COMMON = (
 )
 """Most of what controllers and brokers both import."""
 
-ANSWER_S = 300.0
+RESPONSE_TIMEOUT_S = 300.0
 """The imports take half a second, and much longer on a busy machine. Giving up would restart them,
 so this is no shorter than the cluster's startup deadline."""
-ANSWER_BYTES_MAX = 32
+RESPONSE_BYTES_MAX = 32
 REQUEST_BYTES_MAX = 1024 * 1024
 """The kernel has a lower limit for such a message."""
 STDIN = 0
@@ -145,12 +145,12 @@ class ForkServer:
         self._start()
         requests = self._requests[kind]
         try:
-            requests.settimeout(ANSWER_S)
+            requests.settimeout(RESPONSE_TIMEOUT_S)
             socket.send_fds(requests, [request], files)
-            answer, received, _, _ = socket.recv_fds(requests, ANSWER_BYTES_MAX, 1)
+            response, received, _, _ = socket.recv_fds(requests, RESPONSE_BYTES_MAX, 1)
             if not received:
                 raise ConnectionResetError("the fork server has exited")
-            return int(answer), received[0]
+            return int(response), received[0]
         except OSError:
             self.end()
             raise

@@ -6,7 +6,7 @@ import ssl
 
 from klamm.common.not_ready import Awaited, NotReady
 
-ANSWER_BYTES_MAX = 65_536
+RESPONSE_BYTES_MAX = 65_536
 TIMEOUT_S = 1.0
 NO_RESPONSE = (NotReady("it is not responding"),)
 
@@ -30,23 +30,23 @@ async def _get(host: str, port: int, target: str, tls: ssl.SSLContext | None) ->
     try:
         writer.write(f"GET {target} HTTP/1.1\r\nHost: {host}:{port}\r\n\r\n".encode())
         await writer.drain()
-        answer = await reader.read(ANSWER_BYTES_MAX)
-        while chunk := await reader.read(ANSWER_BYTES_MAX):
-            answer += chunk
-            if len(answer) > ANSWER_BYTES_MAX:
+        response = await reader.read(RESPONSE_BYTES_MAX)
+        while chunk := await reader.read(RESPONSE_BYTES_MAX):
+            response += chunk
+            if len(response) > RESPONSE_BYTES_MAX:
                 raise ValueError("the response is too long")
     finally:
         writer.close()
-    return answer.partition(b"\r\n\r\n")[2]
+    return response.partition(b"\r\n\r\n")[2]
 
 
 def _reasons(body: bytes) -> tuple[NotReady, ...]:
-    answer = json.loads(body)
-    if not isinstance(answer, dict) or not isinstance(answer.get("reasons"), list):
+    response = json.loads(body)
+    if not isinstance(response, dict) or not isinstance(response.get("reasons"), list):
         raise ValueError("not a valid /readyz response")
     # The tests of upgrades start nodes that send no codes.
-    codes = answer.get("waits_for") or [Awaited.OTHER] * len(answer["reasons"])
+    codes = response.get("waits_for") or [Awaited.OTHER] * len(response["reasons"])
     return tuple(
         NotReady(str(text), Awaited(code))
-        for text, code in zip(answer["reasons"], codes, strict=True)
+        for text, code in zip(response["reasons"], codes, strict=True)
     )

@@ -275,7 +275,7 @@ async def test_no_other_timeout_expires_before_the_startup_deadline(
         properties = cluster.layout.properties(cluster.layout.brokers[0])
     config = BrokerConfig.from_sources(from_file("server.properties", properties))
     assert config.initial_broker_registration_timeout_ms >= START_TIMEOUT_S * 1_000
-    assert fork_server.ANSWER_S >= START_TIMEOUT_S
+    assert fork_server.RESPONSE_TIMEOUT_S >= START_TIMEOUT_S
 
 
 def test_a_missing_program_is_reported(directory: Path) -> None:
