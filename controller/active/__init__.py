@@ -4,7 +4,7 @@ controller       handles the requests that change metadata
 failure_detector decides which brokers are lost, and which may hold a lease
 heartbeats       decides what a heartbeat does to its broker's state
 metadata_progress  finds brokers whose metadata is stuck
-periodic_tasks   fences brokers, elects preferred leaders, writes no-op records
+background_tasks fences brokers, elects preferred leaders, writes no-op records
 port_probes      finds out whether a broker's port still accepts connections
 caller_rights    checks a caller's rights against the metadata that its call uses
 id_allocator     chooses the first producer id after each controller election

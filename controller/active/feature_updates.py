@@ -8,7 +8,7 @@ Brokers report the levels that they support when they register, so those are in 
 import asyncio
 from collections.abc import Sequence
 
-from controller.active.decisions import DecisionLog
+from controller.active.decisions import MetadataStateMachine
 from controller.plan import features
 from controller.plan.decision import Decision
 from controller.plan.features import FeatureChange, FeatureUpdate, Support
@@ -28,9 +28,9 @@ _log = logger(__name__)
 class FeatureUpdates:
     """Handles UpdateFeatures requests on the active controller."""
 
-    def __init__(self, quorum: Quorum, log: DecisionLog, clock: Clock) -> None:
+    def __init__(self, quorum: Quorum, metadata: MetadataStateMachine, clock: Clock) -> None:
         self._quorum = quorum
-        self._log = log
+        self._metadata = metadata
         self._clock = clock
 
     async def update(
@@ -57,7 +57,7 @@ class FeatureUpdates:
             raise NotControllerError(self._quorum.leader, self._quorum.epoch)
         supported_by = await self._ask_voters(timeout_ms)
 
-        def decide(view: View, _: Offset) -> Decision[tuple[FeatureChange, ...]]:
+        def make_decision(view: View, _: Offset) -> Decision[tuple[FeatureChange, ...]]:
             # A voter that was added after we asked is treated as not having responded.
             voters = {
                 node_id: supported_by.get(node_id)
@@ -68,7 +68,7 @@ class FeatureUpdates:
             return features.update(view, asked, support, validate_only=validate_only)
 
         left_ms = max(1, timeout_ms - (self._clock.monotonic_ms() - began_ms))
-        changes, end = await self._log.decide(decide, cause, left_ms)
+        changes, end = await self._metadata.decide(make_decision, cause, left_ms)
         for change in changes:
             if change.level != change.level_before and not validate_only:
                 _log.info("feature level changed", feature=change.feature, level=change.level)

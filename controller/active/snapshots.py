@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import ParamSpec, TypeVar
 
-from controller.active.decisions import DecisionLog
+from controller.active.decisions import MetadataStateMachine
 from controller.plan.retention import (
     Kept,
     Trigger,
@@ -78,7 +78,7 @@ class Snapshots:
     def __init__(
         self,
         quorum: Quorum,
-        log: DecisionLog,
+        metadata: MetadataStateMachine,
         config: ControllerConfig,
         clock: Clock,
         rng: random.Random,
@@ -86,7 +86,7 @@ class Snapshots:
         now_ns: Callable[[], int] = time.perf_counter_ns,
     ) -> None:
         self._quorum = quorum
-        self._log = log
+        self._metadata = metadata
         self._config = config
         self._clock = clock
         self._rng = rng
@@ -110,7 +110,7 @@ class Snapshots:
     @property
     def loaded(self) -> int:
         """How many snapshots this controller has loaded, at startup or from a leader."""
-        return self._log.loader.snapshots_loaded
+        return self._metadata.loader.snapshots_loaded
 
     async def run(self) -> None:
         """Write and delete snapshots until cancelled."""
@@ -154,8 +154,8 @@ class Snapshots:
         Raises:
             OSError: The disk failed or is full; the incomplete file was deleted.
         """
-        image = self._log.image
-        loader = self._log.loader
+        image = self._metadata.image
+        loader = self._metadata.loader
         since_bytes = loader.loaded_bytes
         timestamp_ms = loader.last_timestamp_ms
         point = self._quorum.snapshot_point(image.provenance.offset)
@@ -229,7 +229,7 @@ class Snapshots:
             _log.info("keeping a snapshot that is being downloaded")
 
     def _due(self, now_ms: int) -> bool:
-        loader = self._log.loader
+        loader = self._metadata.loader
         if loader.snapshots_loaded != self._last_loaded:
             self._last_loaded = loader.snapshots_loaded
             self._reset_trigger(loader.loaded_bytes_at_snapshot)
@@ -267,7 +267,7 @@ class Snapshots:
             if self._now_ns() - began_ns < slice_us * 1_000 and len(waiting) < SYNC_BYTES:
                 continue
             paused_ms = self._clock.monotonic_ms()
-            loaded_bytes = self._log.loader.loaded_bytes
+            loaded_bytes = self._metadata.loader.loaded_bytes
             if len(waiting) >= SYNC_BYTES:
                 await _in_thread(part.append, bytes(waiting))
                 await _in_thread(part.sync)
@@ -285,7 +285,7 @@ class Snapshots:
         `loaded_bytes` is the loader's byte count before the last pause. Returns the total time that
         this snapshot has waited, including the earlier `waited_ms`.
         """
-        loader = self._log.loader
+        loader = self._metadata.loader
         while gives_way(loader.loaded_bytes - loaded_bytes, waited_ms, self._latest_bytes):
             loaded_bytes = loader.loaded_bytes
             await asyncio.sleep(GIVE_WAY_MS / 1_000)

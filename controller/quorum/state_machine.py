@@ -77,7 +77,8 @@ class SnapshotPoint:
 
 
 class StateMachine(Protocol):
-    """Raft's state machine, which receives the committed records. `DecisionLog` implements it.
+    """Raft's state machine, which receives the committed records. `MetadataStateMachine` implements
+    it.
 
     Its methods are called one at a time, in log order, and must not block.
     """

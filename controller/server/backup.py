@@ -13,7 +13,7 @@ from collections.abc import AsyncGenerator, Callable, Iterator
 from contextlib import aclosing
 from dataclasses import dataclass
 
-from controller.active.decisions import DecisionLog
+from controller.active.decisions import MetadataStateMachine
 from controller.quorum.control_records import snapshot_pieces
 from controller.quorum.quorum import Quorum
 from controller.server.freshness import Freshness
@@ -60,7 +60,7 @@ class Backups:
     def __init__(
         self,
         quorum: Quorum,
-        metadata: DecisionLog,
+        metadata: MetadataStateMachine,
         freshness: Freshness,
         clock: Clock,
         *,

@@ -24,7 +24,7 @@ here.
 
 from typing import Any
 
-from controller.active.decisions import DecisionLog
+from controller.active.decisions import MetadataStateMachine
 from controller.quorum.quorum import CONFIRM_MS, Quorum
 from controller.server.freshness import Freshness, check_consistency, no_metadata
 from klamm.common.ids import Offset
@@ -58,7 +58,11 @@ class CurrentAcls:
     """Waits until one controller's ACLs are new enough for a call."""
 
     def __init__(
-        self, config: AuthorizerConfig, quorum: Quorum, metadata: DecisionLog, freshness: Freshness
+        self,
+        config: AuthorizerConfig,
+        quorum: Quorum,
+        metadata: MetadataStateMachine,
+        freshness: Freshness,
     ) -> None:
         self._quorum = quorum
         self._metadata = metadata

@@ -31,7 +31,7 @@ class Gauges:
     def __init__(self, quorum: Quorum, active: ActiveController, snapshots: Snapshots) -> None:
         self._quorum = quorum
         self._active = active
-        self._metadata = active.log
+        self._metadata = active.metadata
         self._snapshots = snapshots
 
     def page(self) -> Callable[[], bytes]:

@@ -41,9 +41,9 @@ class LivenessService(LivenessServiceServicer):
 
         The stream ends without a response if the broker is not registered with this epoch.
         """
-        log = self._controller.log
-        await log.wait_applied(Offset(request.broker_epoch + 1), REGISTRATION_WAIT_MS)
-        broker = log.image.brokers.get(NodeId(request.broker_id))
+        metadata = self._controller.metadata
+        await metadata.wait_applied(Offset(request.broker_epoch + 1), REGISTRATION_WAIT_MS)
+        broker = metadata.image.brokers.get(NodeId(request.broker_id))
         if broker is not None and broker.broker_epoch == request.broker_epoch:
             with self._controller.responding_to_pings(broker):
                 yield pb.HoldResponse()

@@ -9,7 +9,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
-from controller.active.decisions import DecisionLog
+from controller.active.decisions import MetadataStateMachine
 from controller.quorum.quorum import Quorum
 from klamm.common.errors import KlammError, UnreachableError
 from klamm.common.identity import HEADER, Identity, IdentityMismatchError
@@ -36,7 +36,7 @@ _WITHOUT_METADATA = ("/FindController", "/DescribeQuorum")
 
 
 class OwnIdentity:
-    def __init__(self, quorum: Quorum, metadata: DecisionLog) -> None:
+    def __init__(self, quorum: Quorum, metadata: MetadataStateMachine) -> None:
         self._quorum = quorum
         self._metadata = metadata
         self._stored_uid: UUID | None = None

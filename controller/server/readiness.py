@@ -12,7 +12,7 @@
 import asyncio
 from typing import Protocol
 
-from controller.active.decisions import DecisionLog
+from controller.active.decisions import MetadataStateMachine
 from controller.quorum.quorum import Quorum
 from controller.server.grpc_server import GrpcServer
 from klamm.common.ids import NO_NODE
@@ -40,7 +40,9 @@ class Health(Protocol):
 class Readiness:
     """Computes readiness, and keeps the gRPC health service up to date."""
 
-    def __init__(self, quorum: Quorum, metadata: DecisionLog, health: GrpcServer | Health) -> None:
+    def __init__(
+        self, quorum: Quorum, metadata: MetadataStateMachine, health: GrpcServer | Health
+    ) -> None:
         self._quorum = quorum
         self._metadata = metadata
         self._health = health

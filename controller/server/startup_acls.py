@@ -12,7 +12,7 @@ import asyncio
 from collections.abc import Iterator
 from contextlib import suppress
 
-from controller.active.decisions import DecisionLog
+from controller.active.decisions import MetadataStateMachine
 from controller.quorum.quorum import Quorum
 from klamm.common.errors import UnreachableError
 from klamm.common.ids import NO_EPOCH, Epoch, Offset, OffsetAndEpoch
@@ -37,7 +37,9 @@ ATTEMPT_MS = 2_000
 class StartupAcls:
     """Supplies ACLs during startup, until `run` detects that the controller has caught up."""
 
-    def __init__(self, config: AuthorizerConfig, quorum: Quorum, metadata: DecisionLog) -> None:
+    def __init__(
+        self, config: AuthorizerConfig, quorum: Quorum, metadata: MetadataStateMachine
+    ) -> None:
         self._quorum = quorum
         self._metadata = metadata
         self._caught_up = asyncio.Event()

@@ -18,7 +18,7 @@ from types import FrameType
 from typing import Any, NamedTuple, NoReturn
 from unittest.mock import patch
 
-from controller.active.decisions import DecisionLog
+from controller.active.decisions import MetadataStateMachine
 from tests.fuzz import whole_controller
 from tests.fuzz.controller_requests import cluster
 from tests.fuzz.largest_calls import USERS, LargeCall, State
@@ -75,7 +75,10 @@ async def _in_fork(controller: WholeController, call: LargeCall, user: str) -> M
     try:
         asyncio.events._set_running_loop(loop)  # asyncio forgets it in a child process.
         signal.signal(signal.SIGVTALRM, give_up)
-        with _timed_steps() as steps_s, patch.object(DecisionLog, "_proposed_view", _no_view):
+        with (
+            _timed_steps() as steps_s,
+            patch.object(MetadataStateMachine, "_proposed_view", _no_view),
+        ):
             await asyncio.sleep(0)  # The current step began before the timer was in place.
             made = await controller.call(call.method, call.request, host=USERS[user])
             await asyncio.sleep(AFTERMATH_S)

@@ -137,7 +137,7 @@ class WholeController:
 
     @property
     def image(self) -> MetadataImage:
-        return self._app._active.log.image
+        return self._app._active.metadata.image
 
     @property
     def is_ready(self) -> bool:
@@ -149,7 +149,7 @@ class WholeController:
 
     async def start(self) -> None:
         await self._app.start()
-        while not self.is_ready or not self._app._active.log.active:
+        while not self.is_ready or not self._app._active.metadata.active:
             self._check_tasks()
             await asyncio.sleep(0.01)
 

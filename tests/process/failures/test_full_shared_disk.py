@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from controller.active.periodic_tasks import RETRY_MS
+from controller.active.background_tasks import RETRY_MS
 from klamm_tools.testing import Cluster
 from tests.deadline import PROCESSES_S
 from tests.process.full_disk_client import Client

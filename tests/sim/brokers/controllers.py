@@ -66,7 +66,7 @@ class SimulatedControllers:
         self.history: list[tuple[Offset, tuple[MetadataRecord, ...]]] = []
         """The metadata log: each decision's records, with the offset of the first."""
         self.end_leases: Callable[[list[BrokerImage]], int] = lambda _: 0
-        """As that of `DecisionLog`."""
+        """As that of `MetadataStateMachine`."""
         self.silent_brokers: Callable[[], set[NodeId]] = set
         """As `FailureDetector.silent` on the active controller."""
         self.on_written: Callable[[], None] = lambda: None

@@ -10,7 +10,7 @@ import random
 from collections.abc import Awaitable, Callable
 from typing import cast
 
-from controller.active.decisions import DecisionLog
+from controller.active.decisions import MetadataStateMachine
 from controller.active.voter_changes import ReplaceVoter, VoterChanges, VoterRequest
 from controller.active.voter_updater import VoterUpdater
 from controller.quorum.quorum import Quorum
@@ -29,7 +29,7 @@ LOOKS_EVERY_S = (0.05, 0.2, 1.0)
 
 
 class Between:
-    """Replaces `DecisionLog` where the simulated controllers make no decisions."""
+    """Replaces `MetadataStateMachine` where the simulated controllers make no decisions."""
 
     async def append_other(
         self, append: Callable[[], Awaitable[Offset]], timeout_ms: int
@@ -38,15 +38,15 @@ class Between:
         return await append()
 
 
-def undecided(node: Node) -> DecisionLog:
+def undecided(node: Node) -> MetadataStateMachine:
     """The decision log of a node that makes no decisions."""
     del node
-    return cast("DecisionLog", Between())
+    return cast("MetadataStateMachine", Between())
 
 
 class Administrator:
     def __init__(
-        self, world: DriverWorld, log_of: Callable[[Node], DecisionLog] = undecided
+        self, world: DriverWorld, log_of: Callable[[Node], MetadataStateMachine] = undecided
     ) -> None:
         self._world = world
         self._log_of = log_of

@@ -65,7 +65,7 @@ class Brokers:
         world = self._world
         await world.until(lambda: any(node.claims for node in world.nodes), PEACE_S, "leader")
         node = next(node for node in world.nodes if node.claims)
-        log = self._states.replica(node).active.log
+        log = self._states.replica(node).active.metadata
 
         async def fence() -> None:
             def decide(view: View, _: Offset) -> Decision[None]:
@@ -80,7 +80,7 @@ class Brokers:
 
     async def _act(self, active: ActiveController) -> None:
         rng = self._rng
-        image = active.log.image
+        image = active.metadata.image
         broker_id = rng.choice(BROKERS)
         chance = rng.random()
         broker = image.brokers.get(broker_id)
@@ -166,7 +166,7 @@ def _only_by_its_author() -> list[Patch]:
 
     def on_leading(self: ActiveController, leading: bool) -> None:
         honest(self, leading)
-        self._periodic_tasks.failover = failover.Progress(self.log.image.brokers)
+        self._background_tasks.failover = failover.Progress(self.metadata.image.brokers)
 
     return [(ActiveController, "_on_leading", on_leading)]
 

@@ -339,7 +339,7 @@ def _only_committed_changes_count() -> list[Patch]:
 
     def note_view(self: ActiveController, since: Offset | None) -> None:
         nonlocal committed
-        committed = View(self.log.image)
+        committed = View(self.metadata.image)
         check_in_log(self, since)
 
     return [

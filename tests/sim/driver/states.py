@@ -110,7 +110,7 @@ class Replica(Recorder):
     def open(self, quorum: Quorum, clock: Clock, world: DriverWorld) -> None:
         rng = random.Random(f"replica {world.seed} {self._incarnation}")
         self.active = ActiveController(quorum, CONFIG, clock, rng)
-        log = self.active.log
+        log = self.active.metadata
         self.snapshots = Snapshots(
             quorum, log, CONFIG, clock, rng, now_ns=lambda: int(world.loop.time() * 1e9)
         )
@@ -118,7 +118,7 @@ class Replica(Recorder):
     async def on_snapshot(
         self, snapshot_id: OffsetAndEpoch, pieces: Iterator[tuple[memoryview, ...]]
     ) -> None:
-        await self.active.log.on_snapshot(snapshot_id, pieces)
+        await self.active.metadata.on_snapshot(snapshot_id, pieces)
         self.end = snapshot_id.offset
         self._history.loads += 1
         self._tell("load", self.end)
@@ -126,20 +126,20 @@ class Replica(Recorder):
 
     def on_commit(self, batches: tuple[memoryview, ...]) -> None:
         super().on_commit(batches)
-        self.active.log.on_commit(batches)
+        self.active.metadata.on_commit(batches)
         self._check()
 
     def on_claim(self, epoch: Epoch, end_offset: Offset) -> None:
         super().on_claim(epoch, end_offset)
-        self.active.log.on_claim(epoch, end_offset)
+        self.active.metadata.on_claim(epoch, end_offset)
         self.claimed()
 
     def on_renounce(self, epoch: Epoch) -> None:
         super().on_renounce(epoch)
-        self.active.log.on_renounce(epoch)
+        self.active.metadata.on_renounce(epoch)
 
     def _check(self) -> None:
-        image = self.active.log.image
+        image = self.active.metadata.image
         assert image == self._truth.image_at(self.end), f"{self._incarnation} has another state"
 
 
@@ -212,7 +212,7 @@ class States:
             return Decision((record,), None)
 
         try:
-            _, end = await replica.active.log.decide(decision, CAUSE, COMMIT_WAIT_MS)
+            _, end = await replica.active.metadata.decide(decision, CAUSE, COMMIT_WAIT_MS)
         except DefiniteError:
             history.refuse(value)
         except CommitUnknownError:
@@ -223,9 +223,9 @@ class States:
 
 def _add_services(server: Server, quorum: Quorum, active: ActiveController, clock: Clock) -> None:
     """Serve queries and admin changes as `controller.app` does, but without authorization."""
-    metadata = MetadataService(quorum, active.log, clock)
-    voter_changes = VoterChanges(quorum, active.log, clock)
-    features = FeatureUpdates(quorum, active.log, clock)
+    metadata = MetadataService(quorum, active.metadata, clock)
+    voter_changes = VoterChanges(quorum, active.metadata, clock)
+    features = FeatureUpdates(quorum, active.metadata, clock)
     admin = AdminService(active, quorum, voter_changes, features, ErrorResponder(quorum))
     server.interceptor.check = lambda method, context, _: metadata.identity.check(method, context)
     add_MetadataServiceServicer_to_server(metadata, cast("grpc.aio.Server", server))
@@ -251,7 +251,7 @@ async def trouble_and_states(
     topic_administrators = registers.Administrators(world)
     with_brokers = profile != STATES
     world.history.are_unique = not with_brokers
-    administrator = Administrator(world, lambda node: states.replica(node).active.log)
+    administrator = Administrator(world, lambda node: states.replica(node).active.metadata)
     faults = FaultSchedule(world, without)
     changes = Turnover(world, administrator, without)
     old_broker = Subscriber(world, OLD_BROKER_ID)

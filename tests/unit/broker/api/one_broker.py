@@ -153,7 +153,7 @@ class FakeControllers:
             unused, ControllerConfig.for_tests(), SystemClock(), Random(1)
         )
         log: Any = FakeLog(metadata)
-        controller.log = log
+        controller.metadata = log
         errors: Any = RaiseErrors()
         self._service: Any = AdminService(controller, unused, unused, unused, errors)
 

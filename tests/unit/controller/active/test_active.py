@@ -38,12 +38,12 @@ async def test_calls_return_after_the_commit(world: ActiveWorld) -> None:
     task = asyncio.ensure_future(world.create("a"))
     await run_ready_tasks()
     assert not task.done()
-    assert world.active.log.image.topics.named("a") is None
+    assert world.active.metadata.image.topics.named("a") is None
     world.quorum.commit()
     results, end = await task
     assert results[0].error is ErrorCode.NONE
-    assert world.active.log.image.topics.named("a") is not None
-    assert world.active.log.image.provenance.offset == end
+    assert world.active.metadata.image.topics.named("a") is not None
+    assert world.active.metadata.image.provenance.offset == end
 
 
 async def test_a_refusal_waits_until_the_state_that_it_is_based_on_is_committed(
@@ -153,7 +153,7 @@ async def test_decisions_are_repeated_after_a_refused_append(
 
 async def test_registration(world: ActiveWorld) -> None:
     epoch = await world.register(1)
-    assert world.active.log.image.brokers[NodeId(1)].broker_epoch == epoch
+    assert world.active.metadata.image.brokers[NodeId(1)].broker_epoch == epoch
     assert world.fenced(1)
     asked = Registration(broker_id=NodeId(1), incarnation_id=incarnation(1), endpoints=())
     code = await refused(world.active.register_broker("other", asked, DEADLINE_MS))
@@ -197,7 +197,7 @@ async def test_controlled_shutdown_waits_until_other_brokers_have_applied_the_ne
     )
 
     def leader_now() -> NodeId:
-        topic = world.active.log.image.topics.named("a")
+        topic = world.active.metadata.image.topics.named("a")
         assert topic is not None
         return topic.partitions[0].leader
 
@@ -207,7 +207,7 @@ async def test_controlled_shutdown_waits_until_other_brokers_have_applied_the_ne
     going = await world.beat(leader, epochs[leader], 99, stop=True)
     assert not going.should_shut_down, "the other broker has not applied the new leader yet"
     assert leader_now() == other
-    end = world.active.log.image.provenance.offset
+    end = world.active.metadata.image.provenance.offset
     await world.beat(other, epochs[other], end)
     assert (await world.beat(leader, epochs[leader], 99, stop=True)).should_shut_down
 
@@ -330,7 +330,7 @@ async def test_a_leader_keeps_its_partition_until_its_lease_has_ended(world: Act
     assert len(world.quorum.proposals) == before
     world.clock.now_ms += 10
     await run_until(world, removal.done)
-    assert list(world.active.log.image.brokers) == [2]
+    assert list(world.active.metadata.image.brokers) == [2]
 
 
 async def test_fencing_is_repeated_after_a_refused_append(world: ActiveWorld) -> None:
@@ -358,8 +358,8 @@ async def test_all_sessions_begin_again_with_a_new_leader(world: ActiveWorld) ->
 
 async def test_the_first_leader_writes_the_metadata_version_once(world: ActiveWorld) -> None:
     """Kafka's testInsertBootstrapRecordsToEmptyLog."""
-    await run_until(world, lambda: "metadata.version" in world.active.log.image.features)
-    image = world.active.log.image
+    await run_until(world, lambda: "metadata.version" in world.active.metadata.image.features)
+    image = world.active.metadata.image
     assert image.features["metadata.version"] == METADATA_VERSION_LEVEL
     assert image.features[FORMAT_KEY] == FORMAT
     assert dict(image.config(ResourceType.BROKER, "")) == {"min.insync.replicas": "1"}
@@ -373,7 +373,7 @@ async def test_the_first_leader_writes_the_metadata_version_once(world: ActiveWo
 
 async def test_a_no_op_record_is_written_to_an_idle_log(world: ActiveWorld) -> None:
     """Kafka's testNoOpRecordWriteAfterTimeout."""
-    await run_until(world, lambda: "metadata.version" in world.active.log.image.features)
+    await run_until(world, lambda: "metadata.version" in world.active.metadata.image.features)
     before = len(world.quorum.proposals)
     world.clock.now_ms += 501
     await run_until(world, lambda: len(world.quorum.proposals) > before)
@@ -385,10 +385,10 @@ async def test_a_restarted_broker_becomes_the_preferred_leader_again(world: Acti
         await world.serving(broker)
     topic = NewTopic(name="a", assignments=((0, (NodeId(1), NodeId(2))),))
     await world.committed(world.active.create_topics((topic,), CAUSE, DEADLINE_MS))
-    epoch = world.active.log.image.brokers[NodeId(1)].broker_epoch
+    epoch = world.active.metadata.image.brokers[NodeId(1)].broker_epoch
 
     def topic_a() -> TopicImage:
-        found = world.active.log.image.topics.named("a")
+        found = world.active.metadata.image.topics.named("a")
         assert found is not None
         return found
 
@@ -396,7 +396,7 @@ async def test_a_restarted_broker_becomes_the_preferred_leader_again(world: Acti
     (partition,) = topic_a().partitions
     assert partition.leader == 2
     await world.register(1, life=2)
-    epoch = world.active.log.image.brokers[NodeId(1)].broker_epoch
+    epoch = world.active.metadata.image.brokers[NodeId(1)].broker_epoch
     await world.beat(1, epoch, epoch + 1)
     in_sync = IsrChange(
         topic_id=topic_a().topic_id,
@@ -405,12 +405,12 @@ async def test_a_restarted_broker_becomes_the_preferred_leader_again(world: Acti
         partition_epoch=partition.partition_epoch,
         new_isr=tuple(IsrMember(broker_id=NodeId(number)) for number in (2, 1)),
     )
-    epoch = world.active.log.image.brokers[NodeId(2)].broker_epoch
+    epoch = world.active.metadata.image.brokers[NodeId(2)].broker_epoch
     await world.committed(world.active.alter_partition(NodeId(2), epoch, (in_sync,), DEADLINE_MS))
     assert topic_a().partitions[0].isr == (2, 1)
     world.clock.now_ms += 300_000
     for number in (1, 2):
-        epoch = world.active.log.image.brokers[NodeId(number)].broker_epoch
+        epoch = world.active.metadata.image.brokers[NodeId(number)].broker_epoch
         await world.beat(number, epoch, epoch + 1)
     await run_until(world, lambda: topic_a().partitions[0].leader == 1)
 
@@ -418,7 +418,7 @@ async def test_a_restarted_broker_becomes_the_preferred_leader_again(world: Acti
 async def test_a_leader_resigns_to_live_followers_and_is_passed_over_until_it_restarts(
     world: ActiveWorld,
 ) -> None:
-    log = world.active.log
+    log = world.active.metadata
     one, two, three = map(NodeId, (1, 2, 3))
     for broker in (one, two, three):
         await world.serving(broker)
@@ -458,14 +458,14 @@ async def test_a_leader_resigns_to_live_followers_and_is_passed_over_until_it_re
     assert await propose(two, three, one) is ErrorCode.NONE
 
     await send_heartbeats_after(86_400_000, one, two, three)
-    await world.committed(world.active._periodic_tasks._elect_preferred())
+    await world.committed(world.active._background_tasks._elect_preferred())
     assert partition().leader == two
 
     await world.beat(one, log.image.brokers[one].broker_epoch, 99, stop=True)
     await world.register(one, life=2)
     await send_heartbeats_after(0, one)
     assert await propose(two, three, one) is ErrorCode.NONE
-    await world.committed(world.active._periodic_tasks._elect_preferred())
+    await world.committed(world.active._background_tasks._elect_preferred())
     assert partition().leader == one
 
 

@@ -13,7 +13,7 @@ async def serving_world() -> ActiveWorld:
 
 
 def decisions(world: ActiveWorld) -> list[int]:
-    return [count.decisions for count in world.active.log.image.assignment_counts]
+    return [count.decisions for count in world.active.metadata.image.assignment_counts]
 
 
 async def test_an_assignment_is_counted_in_its_own_batch_and_a_refusal_is_not() -> None:
@@ -37,9 +37,9 @@ async def test_each_leadership_has_a_count_of_its_own() -> None:
 async def test_a_record_of_controllers_that_have_gone_back_shows_what_they_have_lost() -> None:
     """A running broker replays it on an image that has the lost assignment."""
     world = await serving_world()
-    old_copy = world.active.log.image
+    old_copy = world.active.metadata.image
     await world.committed(world.create("a"))
-    image = world.active.log.image
+    image = world.active.metadata.image
     (seen,) = image.assignment_counts
 
     delta = MetadataDelta(image)

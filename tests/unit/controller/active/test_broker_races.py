@@ -48,7 +48,9 @@ async def test_a_heartbeat_ignores_a_decision_that_was_never_appended(world: Act
 async def test_a_queued_heartbeat_does_not_unfence_the_next_process(world: ActiveWorld) -> None:
     epoch = await world.register(BROKER)
     voter_change = asyncio.Future[Offset]()
-    blocker = asyncio.create_task(world.active.log.append_other(lambda: voter_change, DEADLINE_MS))
+    blocker = asyncio.create_task(
+        world.active.metadata.append_other(lambda: voter_change, DEADLINE_MS)
+    )
     await run_ready_tasks()
     restart = asyncio.create_task(world.register(BROKER, life=2))
     await run_ready_tasks()
@@ -124,7 +126,7 @@ async def test_a_registration_that_takes_several_decisions_returns_the_new_epoch
     monkeypatch.setattr(failover, "CHANGES_MAX", 1)
     world.clock.now_ms += 60_000  # The session has expired.
     epoch = await world.register(BROKER, life=2)
-    assert epoch == world.active.log.image.brokers[BROKER].broker_epoch
+    assert epoch == world.active.metadata.image.brokers[BROKER].broker_epoch
 
 
 @pytest.mark.parametrize("meanwhile", ["an election", "a controlled shutdown"])
@@ -169,7 +171,7 @@ async def test_a_second_controlled_shutdown_waits_for_the_other_brokers_again(
     epoch = await world.register(BROKER, life=2)
     await world.beat(BROKER, epoch, CAUGHT_UP)
     if begun_by == "another leader":  # This controller sees the records, but not the heartbeat.
-        log = world.active.log
+        log = world.active.metadata
         decision = brokers.begin_shutdown(log.pending, log.image.brokers[BROKER])
         await world.committed(log.decide(lambda *_: decision, CAUSE, DEADLINE_MS))
         world.lead()

@@ -35,11 +35,11 @@ class Orders(ActiveWorld):
 
     @property
     def offset(self) -> Offset:
-        return self.active.log.image.provenance.offset
+        return self.active.metadata.image.provenance.offset
 
     @property
     def partition(self) -> PartitionImage:
-        topic = self.active.log.image.topics.named("orders")
+        topic = self.active.metadata.image.topics.named("orders")
         assert topic is not None
         return topic.partitions[0]
 
@@ -121,10 +121,10 @@ async def test_elections_isrs_and_the_completion_of_a_move_do_not_count(orders: 
     active = orders.active
     orders.clock.now_ms += 2 * LEASE_MS  # An election waits until no former lease can be left.
     await orders.committed(active.elect_leaders(ElectionType.PREFERRED, None, CAUSE, DEADLINE_MS))
-    leader = active.log.image.brokers[orders.partition.leader]
+    leader = active.metadata.image.brokers[orders.partition.leader]
     assert leader.broker_id == 2
     change = IsrChange(
-        topic_id=active.log.image.topics.by_name["orders"],
+        topic_id=active.metadata.image.topics.by_name["orders"],
         partition=0,
         leader_epoch=orders.partition.leader_epoch,
         partition_epoch=orders.partition.partition_epoch,
@@ -185,7 +185,7 @@ async def test_a_conflict_concerns_only_its_topic_also_by_id(orders: Orders) -> 
 async def test_nothing_is_kept_of_a_deleted_topic(orders: Orders, change: Change) -> None:
     read_at = orders.offset
     await orders.delete()
-    assert not orders.active.log.image.unchanged_since
+    assert not orders.active.metadata.image.unchanged_since
     assert await change(orders, if_unchanged_since=read_at) == [
         ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
     ]

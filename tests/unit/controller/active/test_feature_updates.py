@@ -35,7 +35,7 @@ class Cluster(ActiveWorld):
         self.meanwhile: Callable[[], None] = lambda: None
         self.vote(1, 2, 3)
         self.quorum.supported_by = self._supported_by  # type: ignore[method-assign]
-        self.features = FeatureUpdates(self.quorum, self.active.log, self.clock)
+        self.features = FeatureUpdates(self.quorum, self.active.metadata, self.clock)
 
     def vote(self, *ids: int) -> None:
         peers = tuple(Peer(node_id=NodeId(node_id), address=f"h:{node_id}") for node_id in ids)
@@ -65,9 +65,9 @@ async def cluster() -> Cluster:
 
 async def test_a_level_is_finalized_when_it_is_committed(cluster: Cluster) -> None:
     assert await cluster.update(validate_only=True) == (CHANGE,)
-    assert METADATA_VERSION not in cluster.active.log.image.features
+    assert METADATA_VERSION not in cluster.active.metadata.image.features
     assert await cluster.update() == (CHANGE,)
-    assert cluster.active.log.image.features[METADATA_VERSION] == METADATA_VERSION_LEVEL
+    assert cluster.active.metadata.image.features[METADATA_VERSION] == METADATA_VERSION_LEVEL
     headers = dict(cluster.quorum.proposals[-1][1][0].headers)
     assert headers["request"] == b"UpdateFeatures"
 

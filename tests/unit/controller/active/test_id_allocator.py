@@ -16,7 +16,7 @@ YEAR_MS = 365 * 86_400_000
 
 async def allocate(world: ActiveWorld) -> list[int]:
     """The first ids of three blocks that are requested at the same time."""
-    epoch = world.active.log.image.brokers[BROKER].broker_epoch
+    epoch = world.active.metadata.image.brokers[BROKER].broker_epoch
 
     async def request() -> list[int]:
         calls = (world.active.allocate_producer_ids(BROKER, epoch, DEADLINE_MS) for _ in range(3))

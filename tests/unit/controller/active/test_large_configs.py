@@ -32,5 +32,5 @@ async def test_a_refused_large_request_has_no_effect_on_later_decisions(
     code = await refused(world.active.incremental_alter_configs(asked, CAUSE, 1_000))
     assert code is ErrorCode.POLICY_VIOLATION
     assert len(world.quorum.proposals) == proposals
-    assert world.active.log.pending.image == world.active.log.image
+    assert world.active.metadata.pending.image == world.active.metadata.image
     assert (await world.committed(world.create("a")))[0][0].error is ErrorCode.NONE

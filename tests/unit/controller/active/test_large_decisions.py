@@ -81,7 +81,9 @@ async def test_the_event_loop_runs_between_long_decisions() -> None:
         asyncio.get_running_loop().call_soon(happened.append, "other work")
         return Decision((), None)
 
-    await asyncio.gather(*(world.active.log.decide(long, CAUSE, DEADLINE_MS) for _ in range(3)))
+    await asyncio.gather(
+        *(world.active.metadata.decide(long, CAUSE, DEADLINE_MS) for _ in range(3))
+    )
     assert happened == ["decision", "other work"] * 3
 
 
@@ -124,7 +126,7 @@ async def test_a_broker_may_stop_only_after_the_last_part_of_its_shutdown() -> N
             while not (await world.beat(1, one, 1_000, stop=True)).should_shut_down:
                 world.quorum.commit()
         tasks.cancel()
-    (after,) = world.active.log.pending.image.topics
+    (after,) = world.active.metadata.pending.image.topics
     assert {partition.isr for partition in after.partitions} == {(2,)}
 
 
@@ -134,7 +136,7 @@ async def test_a_controller_that_is_elected_again_examines_all_partitions_again(
     world.lead()
     await world.serving(1)
     await world.committed(world.create("a"))
-    log = world.active.log
+    log = world.active.metadata
     tasks = asyncio.create_task(world.active.run())
 
     async def settle() -> None:

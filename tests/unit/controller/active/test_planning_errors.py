@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from controller.active.periodic_tasks import PLANNING_RETRY_MS, PlanningError
+from controller.active.background_tasks import PLANNING_RETRY_MS, PlanningError
 from controller.plan import elect_leaders, partition_leaders
 from controller.plan.view import View
 from klamm.common.errors import ApiError, ErrorCode

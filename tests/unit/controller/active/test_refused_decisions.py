@@ -10,7 +10,7 @@ import pytest
 from controller.active.controller import ActiveController
 from controller.plan.brokers import Registration
 from controller.plan.topics import CreateResult, NewTopic
-from controller.quorum.ports import LogMovedError
+from controller.quorum.state_machine import LogMovedError
 from klamm.common.errors import ErrorCode, NotControllerError, OverloadedError
 from klamm.common.ids import NO_NODE, Epoch, NodeId, Offset
 from klamm.config.controller import ControllerConfig
@@ -58,7 +58,7 @@ class LateController:
         self.clock = FakeClock()
         config = ControllerConfig.for_tests()
         self.active = ActiveController(self.quorum, config, self.clock, random.Random(1))
-        self.quorum.machine = self.active.log
+        self.quorum.machine = self.active.metadata
         self.quorum.elect()
 
     def create(self, name: str) -> Coroutine[Any, Any, tuple[tuple[CreateResult, ...], Offset]]:
@@ -110,7 +110,7 @@ async def test_a_decision_is_not_based_on_a_refused_one_whose_caller_has_left(de
     assert results[0].error is ErrorCode.NONE, (
         "the response depends on a topic that was never appended"
     )
-    assert world.active.log.image.topics.named("a") is not None
+    assert world.active.metadata.image.topics.named("a") is not None
 
 
 async def test_a_decision_made_just_after_a_refusal_uses_the_new_end_of_the_log() -> None:
@@ -159,7 +159,7 @@ async def test_sessions_are_checked_again_if_fencing_was_refused(meanwhile: str)
     await run_ready_tasks()
     assert not upkeep.done(), "the periodic tasks have ended"
     upkeep.cancel()
-    broker = world.active.log.image.brokers.get(NodeId(1))
+    broker = world.active.metadata.image.brokers.get(NodeId(1))
     if meanwhile == "forgotten":
         assert forget.done()
         assert broker is None
@@ -173,7 +173,7 @@ async def test_a_decision_whose_time_has_run_out_while_it_waited_writes_nothing(
     await world.with_broker()
     end = world.quorum.log_end.offset
     appended: asyncio.Future[Offset] = asyncio.get_running_loop().create_future()
-    other = asyncio.ensure_future(world.active.log.append_other(lambda: appended, DEADLINE_MS))
+    other = asyncio.ensure_future(world.active.metadata.append_other(lambda: appended, DEADLINE_MS))
     late = asyncio.ensure_future(world.create("a"))
     await run_ready_tasks()
     world.clock.now_ms += DEADLINE_MS + 1
@@ -196,11 +196,11 @@ async def test_a_refused_decision_takes_effect_only_when_it_is_repeated(committe
     await run_ready_tasks()
     if committed == "before the refusal":
         world.quorum.commit()
-    assert NodeId(1) in world.active.log.image.brokers
+    assert NodeId(1) in world.active.metadata.image.brokers
     world.quorum.refuse()
     await world.committed(removal)
     assert await removal == world.quorum.high_watermark
-    assert NodeId(1) not in world.active.log.image.brokers
+    assert NodeId(1) not in world.active.metadata.image.brokers
 
 
 async def test_an_error_is_not_based_on_a_refused_decision() -> None:
@@ -215,7 +215,7 @@ async def test_an_error_is_not_based_on_a_refused_decision() -> None:
     world.quorum.refuse()
     await world.committed(second)
     await second
-    assert NodeId(1) not in world.active.log.image.brokers
+    assert NodeId(1) not in world.active.metadata.image.brokers
 
 
 async def test_a_refused_decision_is_not_mistaken_for_the_next_one_at_its_offsets() -> None:
@@ -225,7 +225,7 @@ async def test_a_refused_decision_is_not_mistaken_for_the_next_one_at_its_offset
     with pytest.raises(OverloadedError):
         await world.create("a")
     await world.committed(asyncio.create_task(world.create("b")))
-    assert list(world.active.log.image.topics.by_name) == ["b"]
+    assert list(world.active.metadata.image.topics.by_name) == ["b"]
 
 
 async def test_a_leader_that_resigns_while_it_recovers_from_a_refusal_stays_a_standby() -> None:
@@ -238,7 +238,7 @@ async def test_a_leader_that_resigns_while_it_recovers_from_a_refusal_stays_a_st
     await run_ready_tasks()
     world.quorum.commit()
     world.quorum.leader = NO_NODE
-    world.active.log.on_renounce(world.quorum.epoch)
+    world.active.metadata.on_renounce(world.quorum.epoch)
     with pytest.raises(NotControllerError):
         await creation
-    assert not world.active.log.active
+    assert not world.active.metadata.active

@@ -9,7 +9,7 @@ from uuid import UUID
 import pytest
 
 from controller.active import voter_changes
-from controller.active.decisions import DecisionLog
+from controller.active.decisions import MetadataStateMachine
 from controller.active.voter_changes import ReplaceVoter, VoterChanges
 from controller.quorum.endpoint_directory import EndpointDirectory
 from controller.quorum.quorum import Quorum
@@ -49,7 +49,7 @@ class Leader:
         self.quorum.preview_voters.return_value = ALLOWED
         self.append = AsyncMock(return_value=END)
         self.clock = FakeClock()
-        log = Mock(DecisionLog, append_other=self.append)
+        log = Mock(MetadataStateMachine, append_other=self.append)
         self.changes = VoterChanges(self.quorum, log, self.clock)
 
     def depose(self, *_: object) -> None:

@@ -32,13 +32,13 @@ class ActiveWorld:
         self.clock = FakeClock()
         config = ControllerConfig.for_tests()
         self.active = ActiveController(self.quorum, config, self.clock, random.Random(seed))
-        self.quorum.machine = self.active.log
+        self.quorum.machine = self.active.metadata
 
     def lead(self) -> None:
         self.quorum.elect()
 
     def pinged(self, broker: int) -> AbstractContextManager[None]:
-        return self.active.responding_to_pings(self.active.log.image.brokers[NodeId(broker)])
+        return self.active.responding_to_pings(self.active.metadata.image.brokers[NodeId(broker)])
 
     async def committed(self, call: Coroutine[Any, Any, T]) -> T:
         """Run a call, and commit the records that it proposes."""
@@ -85,7 +85,7 @@ class ActiveWorld:
         return epoch
 
     def fenced(self, broker: int) -> bool:
-        return self.active.log.image.brokers[NodeId(broker)].fenced
+        return self.active.metadata.image.brokers[NodeId(broker)].fenced
 
 
 async def run_ready_tasks() -> None:

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import cast
 from uuid import UUID
 
-from controller.active.decisions import DecisionLog
+from controller.active.decisions import MetadataStateMachine
 from controller.active.voter_changes import VoterChanges as Changes
 from controller.quorum.control_records import build_snapshot_footer, build_snapshot_header
 from controller.quorum.quorum import SERVICE, Quorum
@@ -301,4 +301,4 @@ class Log:
 
 
 def changes(member: Member) -> Changes:
-    return Changes(member.node, cast("DecisionLog", Log(member)), SystemClock())
+    return Changes(member.node, cast("MetadataStateMachine", Log(member)), SystemClock())

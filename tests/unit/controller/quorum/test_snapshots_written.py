@@ -44,12 +44,12 @@ class SingleVoter:
         config = ControllerConfig.for_tests(**keys)
         clock = SystemClock()
         self.active = ActiveController(self.node, config, clock, random.Random(1))
-        self.snapshots = Snapshots(self.node, self.active.log, config, clock, random.Random(1))
+        self.snapshots = Snapshots(self.node, self.active.metadata, config, clock, random.Random(1))
         self.rng = random.Random(5)
 
     @property
     def image(self) -> MetadataImage:
-        return self.active.log.image
+        return self.active.metadata.image
 
     async def write(self, count: int) -> None:
         records, _ = history(self.rng, count, self.image)
@@ -57,16 +57,16 @@ class SingleVoter:
             await self.decide(record)
 
     async def decide(self, record: MetadataRecord) -> None:
-        await self.active.log.decide(lambda *_: Decision((record,), None), CAUSE, DEADLINE_MS)
+        await self.active.metadata.decide(lambda *_: Decision((record,), None), CAUSE, DEADLINE_MS)
 
 
 @asynccontextmanager
 async def world(directory: Path, **keys: str) -> AsyncIterator[SingleVoter]:
     it = SingleVoter(directory, **keys)
-    task = asyncio.create_task(it.node.run(it.active.log))
+    task = asyncio.create_task(it.node.run(it.active.metadata))
     try:
         async with asyncio.timeout(DEADLINE_S):
-            while not it.active.log.active:
+            while not it.active.metadata.active:
                 assert not task.done(), task
                 await asyncio.sleep(0.001)
         yield it
@@ -189,7 +189,7 @@ async def test_a_snapshot_gives_way_to_large_decisions(
     async def pause(duration_s: float) -> None:
         pauses_s.append(duration_s)
         if len(pauses_s) <= decisions:
-            voter.active.log.loader.loaded_bytes += decision_bytes
+            voter.active.metadata.loader.loaded_bytes += decision_bytes
 
     monkeypatch.setattr(asyncio, "sleep", pause)
     await voter.snapshots._write_pieces(part, iter(pieces))

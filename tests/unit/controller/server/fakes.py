@@ -10,7 +10,7 @@ from uuid import UUID
 import grpc.aio
 import pytest
 
-from controller.active.decisions import DecisionLog
+from controller.active.decisions import MetadataStateMachine
 from controller.server.grpc_server import GrpcServer
 from klamm.common.errors import KlammError
 from klamm.common.ids import NO_NODE, Epoch, NodeId, Offset, OffsetAndEpoch, TopicId
@@ -36,7 +36,7 @@ LOCAL = pb.Consistency(level=pb.CONSISTENCY_LEVEL_LOCAL)
 CAUSE = Cause(principal="User:alice", request="CreateTopics")
 
 
-class FakeMetadata(DecisionLog):
+class FakeMetadata(MetadataStateMachine):
     image = MetadataImage()
     last_timestamp_ms = 77
 

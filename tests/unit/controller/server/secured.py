@@ -107,10 +107,10 @@ class SecuredControllers:
 
         def is_led() -> bool:
             are_ready = not any(controller._not_ready() for controller in running.values())
-            return are_ready and any(each._active.log.active for each in running.values())
+            return are_ready and any(each._active.metadata.active for each in running.values())
 
         await wait_until(is_led)
-        return next(node_id for node_id in running if running[node_id]._active.log.active)
+        return next(node_id for node_id in running if running[node_id]._active.metadata.active)
 
     def channel(self, user: str, node_id: int = 1) -> grpc.aio.Channel:
         """To a controller, with the certificate CN=`user`."""
@@ -125,7 +125,7 @@ class SecuredControllers:
         admin: Any = AdminServiceStub(self.channel("admin", await self.active()))
         response = await admin.AlterAcls(admin_pb2.AlterAclsRequest(**fields), timeout=DEADLINE_S)
         for controller in self.running.values():
-            await controller._active.log.wait_applied(response.committed_offset, 60_000)
+            await controller._active.metadata.wait_applied(response.committed_offset, 60_000)
 
     def _config(self, node_id: int) -> ControllerConfig:
         voters = ",".join(f"{voter}@{address}" for voter, address in self.addresses.items())

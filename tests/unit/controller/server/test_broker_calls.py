@@ -58,7 +58,7 @@ async def test_a_broker_is_registered_unless_its_topics_are_unknown(
 async def test_only_the_pings_of_the_registered_process_count(
     broker_id: int, broker_epoch: int, is_held: bool
 ) -> None:
-    controller = MagicMock(log=lagging_metadata())
+    controller = MagicMock(metadata=lagging_metadata())
     request = pb.HoldRequest(broker_id=broker_id, broker_epoch=broker_epoch)
     responses = LivenessService(controller, port=0).Hold(request, call_context())
     assert (await anext(responses, None) is not None) == is_held

@@ -135,7 +135,7 @@ async def test_a_small_call_costs_a_controller_little(tmp_path: Path, service: A
         PartitionRecord(topic_id=TOPIC_ID, partitions=partitions),
     )
     async with secured(tmp_path, 1) as cluster:
-        log = cluster.running[1]._active.log
+        log = cluster.running[1]._active.metadata
         cause = Cause(principal="User:test", request="test")
         await log.decide(lambda *_: Decision(records, None), cause, DEADLINE_MS)
         channel = cluster.channel("admin")

@@ -67,7 +67,7 @@ class Node(ActiveWorld):
 
     def __init__(self) -> None:
         super().__init__()
-        self.log = self.active.log
+        self.log = self.active.metadata
         self.quorum.elect(OTHER_LEADER)
         self.unfetched: list[MetadataRecord] = []
         """Records that the leader has committed, but that reach this controller only after it has

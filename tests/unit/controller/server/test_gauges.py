@@ -22,7 +22,7 @@ class MeasuredQuorum(FakeQuorum):
 def test_the_metrics_depend_on_who_leads(leader: int) -> None:
     quorum = MeasuredQuorum()
     quorum.elect(leader)
-    active = Mock(log=FakeMetadata(), failing_tasks=list)
+    active = Mock(metadata=FakeMetadata(), failing_tasks=list)
     render = Gauges(quorum, active, Mock(age_ms=0, loaded=0)).page()
     page = render().decode()
     assert ("\nraft_voter_lost{" in page) == (leader == ME)

@@ -53,7 +53,7 @@ async def test_a_controller_that_starts_allows_nothing_that_its_acls_forbid(
     async with secured(tmp_path, 3, metadata_log_max_record_bytes_between_snapshots="1") as cluster:
         await cluster.alter_acls(added=[on_cluster("leaver")])
         first = cluster.running[1]
-        end = first._active.log.image.provenance.offset
+        end = first._active.metadata.image.provenance.offset
         await wait_until(lambda: any(s.snapshot_id.offset >= end for s in first._quorum.snapshots))
         await cluster.stop()
         cluster.keys = {"allow_everyone_if_no_acl_found": allows_everyone}
@@ -62,7 +62,7 @@ async def test_a_controller_that_starts_allows_nothing_that_its_acls_forbid(
         await cluster.stop()
 
         await cluster.start(1)
-        await wait_until(lambda: cluster.running[1]._active.log.image.acls)
+        await wait_until(lambda: cluster.running[1]._active.metadata.image.acls)
         monkeypatch.setattr(startup_acls, "WAIT_MS", 1)
         for user in ("guest", "leaver"):
             channel = cluster.channel(user)
@@ -157,7 +157,7 @@ async def test_acls_cannot_lock_out_a_majority_of_the_controllers(tmp_path: Path
             await admin.AlterAcls(admin_pb2.AlterAclsRequest(deleted=[on_cluster(other)]))
         await admin.AlterAcls(admin_pb2.AlterAclsRequest(added=[on_cluster(one)]))
         await cluster.alter_acls(added=[on_cluster("backup")])
-        assert all(len(each._active.log.image.acls) == 4 for each in cluster.running.values())
+        assert all(len(each._active.metadata.image.acls) == 4 for each in cluster.running.values())
 
 
 @pytest.mark.slow

@@ -20,7 +20,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
-from controller.active.decisions import Decide, DecisionLog, Result
+from controller.active.decisions import MakeDecision, MetadataStateMachine, Result
 from controller.active.failure_detector import FailureDetector
 from controller.plan import brokers, elect_leaders, failover
 from controller.plan.decision import Decision
@@ -72,19 +72,19 @@ class PlanningError(Exception):
     """A bug in planning a periodic decision. Its cause is the exception that the plan raised."""
 
 
-class PeriodicTasks:
+class BackgroundTasks:
     """Schedules the active controller's background decisions. It is idle on a standby."""
 
     def __init__(
         self,
-        log: DecisionLog,
+        metadata: MetadataStateMachine,
         detector: FailureDetector,
         config: ControllerConfig,
         clock: Clock,
         initial_users: InitialUsers = (),
     ) -> None:
         self._initial_users = initial_users
-        self._log = log
+        self._metadata = metadata
         self._detector = detector
         self._idle_ms = config.metadata_max_idle_interval_ms
         self._balance_ms = 1_000 * config.leader_imbalance_check_interval_seconds
@@ -154,20 +154,20 @@ class PeriodicTasks:
             async with asyncio.timeout_at(due_s):
                 await self._wake.wait()
         metrics.EVENT_LOOP_LAG.set(max(0, loop.time() - due_s))
-        if self._log.active:
+        if self._metadata.active:
             self._tick(self._clock.monotonic_ms(), tasks)
 
     def _next_due_ms(self) -> int:
         """The earliest time at which a task may start."""
-        if not self._log.active:
+        if not self._metadata.active:
             return NEVER_MS
         start_times = (self._start_ms(task, due_ms) for task, due_ms in self._due_times().items())
         return min(start_times)
 
     def _due_times(self) -> dict[PeriodicTask, int]:
         """Return when each task next has work to do, most urgent task first."""
-        is_bootstrapped = METADATA_VERSION in self._log.pending.image.features
-        has_failover = not self.failover.is_complete(self._log.pending)
+        is_bootstrapped = METADATA_VERSION in self._metadata.pending.image.features
+        has_failover = not self.failover.is_complete(self._metadata.pending)
         return {
             PeriodicTask.FENCE_BROKER: self._next_loss_ms(),
             PeriodicTask.CONTINUE_FAILOVER: 0 if has_failover else NEVER_MS,
@@ -182,12 +182,12 @@ class PeriodicTasks:
 
     def _next_loss_ms(self) -> int:
         """Return when the next broker will count as lost, unless we hear from it first."""
-        unfenced = (it for it in self._log.pending.image.brokers.values() if not it.fenced)
+        unfenced = (it for it in self._metadata.pending.image.brokers.values() if not it.fenced)
         return min(map(self._detector.lost_at_ms, unfenced), default=NEVER_MS)
 
     def _next_no_op_ms(self) -> int:
         """When a no-op record is due."""
-        return self._log.last_write_ms + self._idle_ms if self._idle_ms else NEVER_MS
+        return self._metadata.last_write_ms + self._idle_ms if self._idle_ms else NEVER_MS
 
     def _tick(self, now_ms: int, tasks: asyncio.TaskGroup) -> None:
         for task, due_ms in self._due_times().items():
@@ -245,9 +245,9 @@ class PeriodicTasks:
             ids = self._detector.lost(known, self._clock.monotonic_ms())
             return {it: self._detector.is_disconnected(known[it]) for it in ids}
 
-        gone = lost(self._log.pending)
+        gone = lost(self._metadata.pending)
 
-        def decide(view: View, _: Offset) -> Decision[None]:
+        def make_decision(view: View, _: Offset) -> Decision[None]:
             nonlocal gone
             gone = lost(view)
             decision = brokers.fence(view, tuple(gone))
@@ -256,7 +256,7 @@ class PeriodicTasks:
             return decision
 
         request = PeriodicTask.FENCE_BROKER if any(gone.values()) else "FenceSilentBroker"
-        await self._decide(request, decide)
+        await self._decide(request, make_decision)
         metrics.CONTROLLER_SESSIONS_LOST.inc(sum(gone.values()))
         metrics.CONTROLLER_HEARTBEATS_TIMED_OUT.inc(len(gone) - sum(gone.values()))
 
@@ -273,11 +273,11 @@ class PeriodicTasks:
     async def _elect_preferred(self) -> None:
         """Elect preferred leaders, so that brokers that were down lead their partitions again."""
 
-        def decide(view: View, _: Offset) -> Decision[int]:
+        def make_decision(view: View, _: Offset) -> Decision[int]:
             unreachable = self._detector.unreachable(view.image.brokers)
             return elect_leaders.balance(view, self._imbalance_percentage, unreachable)
 
-        moved = await self._decide(PeriodicTask.ELECT_LEADERS, decide)
+        moved = await self._decide(PeriodicTask.ELECT_LEADERS, make_decision)
         if moved:
             _log.info("elected preferred leaders", partitions=moved)
         pause_ms = 0 if moved == elect_leaders.MOVED_AT_ONCE_MAX else self._balance_ms
@@ -299,22 +299,22 @@ class PeriodicTasks:
             PeriodicTask.BOOTSTRAP,
             *(FeatureLevelRecord(name=name, level=level) for name, level in levels),
             ConfigRecord(ResourceType.BROKER, "", MIN_INSYNC, str(self._min_insync)),
-            ClusterUidRecord(self._log.new_id()),
+            ClusterUidRecord(self._metadata.new_id()),
             *(UserScramCredentialRecord(*user) for user in self._initial_users),
         )
 
     async def _write(self, request: str, *records: MetadataRecord) -> None:
         await self._decide(request, lambda _view, _end: Decision(records, None))
 
-    async def _decide(self, request: str, decide: Decide[Result]) -> Result:
+    async def _decide(self, request: str, make_decision: MakeDecision[Result]) -> Result:
         def plan(view: View, end: Offset) -> Decision[Result]:
             try:
-                return decide(view, end)
+                return make_decision(view, end)
             except (AssertionError, MemoryError):
                 raise  # These stop the node wherever they are raised (decision 18).
             except Exception as error:
                 raise PlanningError(f"failed to plan {request}: {error!r}") from error
 
         cause = Cause(principal=self._cause, request=str(request))
-        results, _ = await self._log.decide(plan, cause, COMMIT_TIMEOUT_MS, linearizable=False)
+        results, _ = await self._metadata.decide(plan, cause, COMMIT_TIMEOUT_MS, linearizable=False)
         return results
