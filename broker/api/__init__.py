@@ -25,5 +25,5 @@ These modules support the handlers:
     leaders          adds the current leader to NOT_LEADER_OR_FOLLOWER responses
     cut_off          makes consumers leave a broker that may have been replaced
     opening          decodes the produced batches whose records must be validated
-    under_way        rejects Produce requests that were in flight when a fault rejected another
+    in_flight        rejects Produce requests that were in flight when a fault rejected another
 """

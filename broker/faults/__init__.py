@@ -10,6 +10,6 @@
     sessions    rebalances groups, and expires the sessions of an application that has exited
     logs        adds large offsets, gaps, markers and unusual records to a log
 
-`klamm/faults` defines faults and the requests that they match. `broker/api/under_way.py`
+`klamm/faults` defines faults and the requests that they match. `broker/api/in_flight.py`
 rejects the batches that were already in flight when an error was injected.
 """

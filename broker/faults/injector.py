@@ -330,13 +330,13 @@ def _keep_from_being_overtaken(
     services: BrokerServices, context: RequestContext, request: ProduceRequest, code: ErrorCode
 ) -> None:
     """Keep later batches from overtaking a request that a fault has rejected with `code`; see
-    `broker.replica.refused_batches` and `broker.api.under_way`."""
+    `broker.replica.refused_batches` and `broker.api.in_flight`."""
     for topic in request.topic_data:
         if name := topic_name(services, topic.name, topic.topic_id):
             for row in topic.partition_data:
                 services.replicas.on_refused((name, row.index), row.records, code)
                 if code is ErrorCode.NOT_LEADER_OR_FOLLOWER:
-                    context.connection.under_way.on_refused(name, row.index)
+                    context.connection.in_flight.on_refused(name, row.index)
 
 
 def _selects(fault: Fault, place: Place) -> bool:

@@ -257,7 +257,7 @@ async def test_requests_of_brokers_are_not_affected_whatever_their_purpose(
 
 
 @pytest.mark.parametrize("size", [1, 70_000])
-async def test_requests_under_way_are_refused_after_not_leader(
+async def test_requests_in_flight_are_refused_after_not_leader(
     world: FaultyBroker, size: int
 ) -> None:
     """With a large third request, the fourth is still in the socket when the first is refused."""

@@ -23,7 +23,7 @@ from klamm.protocol.messages.produce import ProduceRequest
 
 
 @dataclass(slots=True)
-class UnderWay:
+class InFlightRequests:
     """Tracks the position in one connection's request stream, and where faults rejected
     requests."""
 
