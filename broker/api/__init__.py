@@ -24,6 +24,6 @@ These modules support the handlers:
     loggers          exposes log levels as configs
     leaders          adds the current leader to NOT_LEADER_OR_FOLLOWER responses
     cut_off          makes consumers leave a broker that may have been replaced
-    opening          decodes the produced batches whose records must be validated
+    batch_decoding   decodes the produced batches whose records must be validated
     in_flight        rejects Produce requests that were in flight when a fault rejected another
 """

@@ -12,7 +12,7 @@ from unittest import mock
 
 import pytest
 
-from broker.api import opening, transaction_admin
+from broker.api import batch_decoding, transaction_admin
 from broker.api.declaration import Role
 from broker.api.served import APIS
 from broker.groups import topic_patterns
@@ -183,7 +183,7 @@ async def test_the_opened_batches_of_a_request_do_not_add_up(
     size_bytes: int,
     codes: set[ErrorCode],
 ) -> None:
-    monkeypatch.setattr(opening, "GROWN_BYTES_MAX", 2_000_000)
+    monkeypatch.setattr(batch_decoding, "GROWN_BYTES_MAX", 2_000_000)
     async with OneBroker(tmp_path).serving() as broker:
         write_topic(
             broker, TOPIC, *(partition_image(at, replicas=(ME,)) for at in range(PARTITIONS))

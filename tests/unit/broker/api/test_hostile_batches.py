@@ -213,7 +213,7 @@ def test_records_that_are_read_are_validated(
 def test_records_that_are_too_large_to_be_read_are_stored(
     replicas: Replicas, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("broker.replica.admission.OPENED_BYTES_MAX", 1_000)
+    monkeypatch.setattr("broker.replica.admission.DECODED_BYTES_MAX", 1_000)
     records = batch(b"x" * 2_000, compression=Compression.ZSTD)
     assert sent(replicas, records, is_exact=False).base_offset == 0
 
@@ -235,7 +235,7 @@ def test_a_search_opens_a_limited_number_of_batches_with_false_timestamps(
     replicas: Replicas,
 ) -> None:
     """Otherwise, a search could open all batches in vain."""
-    for _ in range(list_offsets.BATCHES_OPENED_MAX + 1):
+    for _ in range(list_offsets.BATCHES_DECODED_MAX + 1):
         assert sent(replicas, altered((MAX_TIME, "q", NOW_MS + 9))).error_code == 0
     assert looked_up(replicas, NOW_MS + 5).error_code == ErrorCode.CORRUPT_MESSAGE
 

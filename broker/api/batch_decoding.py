@@ -1,0 +1,131 @@
+"""Decodes the produced batches whose records must be checked before the append.
+
+Most batches are appended without being decoded (see `admission.must_be_decoded`). Of the rest,
+large batches are decoded in the records thread. Small ones are decoded inline, which is faster than
+switching threads.
+"""
+
+import time
+from collections import deque
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import NamedTuple
+
+from broker import records_thread
+from broker.api.context import BrokerServices, ConnectionState
+from broker.replica import admission
+from klamm.common.errors import ApiError, ErrorCode
+from klamm.protocol.messages.produce import ProduceRequest
+
+INLINE_BYTES_MAX = 32 * 1024
+"""The maximum total `admission.decoding_cost` of batches that are decoded inline. That takes up to
+a millisecond."""
+
+TRIP_S = 0.005
+"""How much CPU time a request may use in the thread before other requests get a turn. A request's
+batches share one trip to the thread, because each trip takes milliseconds on a busy broker."""
+
+GROWN_BYTES_MAX = 64 * 1024 * 1024
+"""How many bytes recompression (`compression.type`) may add to a request's batches, which are all
+held in memory."""
+
+Place = tuple[str, int]
+"""Topic and partition."""
+
+Errors = dict[Place, ApiError]
+"""For each partition whose batch must not be appended, the reason."""
+
+
+class Decoded(NamedTuple):
+    """The outcome of decoding some batches. Each partition is in one of the two fields."""
+
+    batches: dict[Place, memoryview]
+    """The valid batches, to be appended in place of the originals."""
+    errors: Errors
+
+
+class DecodeTask(NamedTuple):
+    cost: int
+    """See `admission.decoding_cost`."""
+    size_bytes: int
+    """The size of the batch as it was sent."""
+    decode: Callable[[], memoryview]
+    """Decodes the batch. It may raise `ApiError`."""
+
+
+def to_decode(
+    services: BrokerServices, connection: ConnectionState, request: ProduceRequest
+) -> dict[Place, DecodeTask]:
+    """The batches that have to be decoded. Empty for most requests."""
+    found: dict[Place, DecodeTask] = {}
+    is_exact = connection.is_exact
+    must_be_decoded = admission.must_be_decoded
+    partition_of = services.replicas.partition
+    wall_ms = services.clock.wall_ms()
+    for topic in request.topic_data:
+        for row in topic.partition_data:
+            partition = partition_of(topic.name, row.index)
+            batch = row.records
+            if partition is None or not isinstance(batch, memoryview) or not len(batch):
+                continue
+            config = partition.config
+            if must_be_decoded(config, is_exact=is_exact) or admission.is_too_new(
+                batch, config, wall_ms
+            ):
+                task = partial(admission.prepare, batch, config, wall_ms, is_exact=is_exact)
+                found[topic.name, row.index] = DecodeTask(
+                    admission.decoding_cost(batch), len(batch), task
+                )
+    return found
+
+
+def are_small(tasks: Mapping[Place, DecodeTask]) -> bool:
+    """Whether these batches are small enough to be decoded inline."""
+    return sum(task.cost for task in tasks.values()) <= INLINE_BYTES_MAX
+
+
+def decode_inline(tasks: Mapping[Place, DecodeTask]) -> Decoded:
+    decoded = Decoded({}, {})
+    for place, task in tasks.items():
+        _decode(place, task, decoded)
+    return decoded
+
+
+async def decode_in_thread(tasks: Mapping[Place, DecodeTask]) -> Decoded:
+    """Decode batches until they have grown by GROWN_BYTES_MAX. Clients resend the rest."""
+    decoded = Decoded({}, {})
+    left = deque(tasks.items())
+    growth_bytes_left = GROWN_BYTES_MAX
+    while left and growth_bytes_left > 0:
+        growth_bytes_left = await records_thread.run(_decode_some, left, decoded, growth_bytes_left)
+    why = f"compression.type adds over {GROWN_BYTES_MAX} bytes to the request's batches"
+    for place, _ in left:
+        decoded.errors[place] = ApiError(ErrorCode.REQUEST_TIMED_OUT, why)
+    return decoded
+
+
+def _decode_some(
+    left: deque[tuple[Place, DecodeTask]], decoded: Decoded, growth_bytes_left: int
+) -> int:
+    """Decode batches from `left` into `decoded` for TRIP_S, but at least one batch. Returns how
+    many bytes the remaining batches may still grow by."""
+    deadline_s = time.thread_time() + TRIP_S
+    while left and growth_bytes_left > 0:
+        place, task = left.popleft()
+        _decode(place, task, decoded)
+        if place in decoded.batches:
+            growth_bytes_left -= len(decoded.batches[place]) - task.size_bytes
+        if time.thread_time() >= deadline_s:
+            break
+    return growth_bytes_left
+
+
+def _decode(place: Place, task: DecodeTask, decoded: Decoded) -> None:
+    """Decode one batch, and add it or its error to `decoded`."""
+    try:
+        decoded.batches[place] = task.decode()
+    except ApiError as error:
+        # Its traceback, and that of its cause, would keep the decompressed records in memory.
+        error.__cause__ = None
+        error.__context__ = None
+        decoded.errors[place] = error.with_traceback(None)
