@@ -30,7 +30,7 @@ SOFTWARE_VERSION = 3
 
 _SOFTWARE = re.compile(r"[a-zA-Z0-9](?:[a-zA-Z0-9\-.]*[a-zA-Z0-9])?")
 
-_EXACT = re.compile(r"apache-kafka-java|rdkafka|kgo")
+_TRUSTED_SOFTWARE = re.compile(r"apache-kafka-java|rdkafka|kgo")
 """Matches the name or version of clients that are known to write correct batch headers: Kafka's
 Java client, librdkafka and franz-go. Clients built on librdkafka have their own names, but versions
 such as `2.16.2-rdkafka-2.16.0`."""
@@ -55,7 +55,7 @@ def handle(
     if context.api_version >= SOFTWARE_VERSION and not _is_named(request):
         return ApiVersionsResponse(error_code=ErrorCode.INVALID_REQUEST)
     software = f"{request.client_software_name} {request.client_software_version}"
-    context.connection.is_exact = _EXACT.search(software) is not None
+    context.connection.trusts_max_timestamp = _TRUSTED_SOFTWARE.search(software) is not None
     code = _check_target(services, request)
     if code is not ErrorCode.NONE:
         return ApiVersionsResponse(error_code=code)

@@ -58,7 +58,7 @@ def to_decode(
 ) -> dict[Place, DecodeTask]:
     """The batches that have to be decoded. Empty for most requests."""
     found: dict[Place, DecodeTask] = {}
-    is_exact = connection.is_exact
+    trusts_max_timestamp = connection.trusts_max_timestamp
     must_be_decoded = admission.must_be_decoded
     partition_of = services.replicas.partition
     wall_ms = services.clock.wall_ms()
@@ -69,12 +69,18 @@ def to_decode(
             if partition is None or not isinstance(batch, memoryview) or not len(batch):
                 continue
             config = partition.config
-            if must_be_decoded(config, is_exact=is_exact) or admission.is_too_new(
-                batch, config, wall_ms
-            ):
-                task = partial(admission.prepare, batch, config, wall_ms, is_exact=is_exact)
+            if must_be_decoded(
+                config, trusts_max_timestamp=trusts_max_timestamp
+            ) or admission.is_too_new(batch, config, wall_ms):
+                decode = partial(
+                    admission.prepare,
+                    batch,
+                    config,
+                    wall_ms,
+                    trusts_max_timestamp=trusts_max_timestamp,
+                )
                 found[topic.name, row.index] = DecodeTask(
-                    admission.decoding_cost(batch), len(batch), task
+                    admission.decoding_cost(batch), len(batch), decode
                 )
     return found
 

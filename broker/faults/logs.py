@@ -129,7 +129,9 @@ def _check(services: BrokerServices, partition: Partition, batch: memoryview) ->
     """
     config = partition.config
     wall_ms = services.clock.wall_ms()
-    admission.admit(admission.prepare(batch, config, wall_ms, is_exact=False), config, wall_ms)
+    admission.admit(
+        admission.prepare(batch, config, wall_ms, trusts_max_timestamp=False), config, wall_ms
+    )
 
 
 def _changed(

@@ -188,7 +188,9 @@ class World:
         partition = self.cluster.leader.partition
         view = memoryview(bytearray(batch))
         try:
-            view = admission.prepare(view, partition.config, self.clock.wall_ms(), is_exact=False)
+            view = admission.prepare(
+                view, partition.config, self.clock.wall_ms(), trusts_max_timestamp=False
+            )
             verified_at = last_end(partition.producers.table, producer)
             return partition.append_as_leader(view, False, verified_at)
         except ApiError as error:

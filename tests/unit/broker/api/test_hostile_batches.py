@@ -70,11 +70,11 @@ def altered(
 
 
 def sent(
-    replicas: Replicas, records: memoryview, *, is_exact: bool = True
+    replicas: Replicas, records: memoryview, *, trusts_max_timestamp: bool = True
 ) -> PartitionProduceResponse:
     data = [PartitionProduceData(index=0, records=records)]
     request = ProduceRequest(acks=1, topic_data=[TopicProduceData(name=TOPIC, partition_data=data)])
-    asked = context(ApiKey.PRODUCE, 11, ConnectionState(is_exact=is_exact))
+    asked = context(ApiKey.PRODUCE, 11, ConnectionState(trusts_max_timestamp=trusts_max_timestamp))
     response = produce.handle(replicas.services, asked, request)
     if isinstance(response, Awaitable):
         response = asyncio.run(_result(response))
@@ -193,7 +193,7 @@ MALFORMED: dict[str, Callable[[], memoryview]] = {
 @pytest.mark.slow
 @pytest.mark.parametrize("name", MALFORMED)
 @pytest.mark.parametrize(
-    ("is_exact", "configs"),
+    ("trusts_max_timestamp", "configs"),
     [
         (False, {}),
         (True, {"message.timestamp.before.max.ms": "999999999"}),
@@ -202,10 +202,10 @@ MALFORMED: dict[str, Callable[[], memoryview]] = {
     ],
 )
 def test_records_that_are_read_are_validated(
-    replicas: Replicas, name: str, is_exact: bool, configs: dict[str, str]
+    replicas: Replicas, name: str, trusts_max_timestamp: bool, configs: dict[str, str]
 ) -> None:
     replicas.publish(partition_image(replicas=(ME,), partition_epoch=2), configs=configs)
-    response = sent(replicas, MALFORMED[name](), is_exact=is_exact)
+    response = sent(replicas, MALFORMED[name](), trusts_max_timestamp=trusts_max_timestamp)
     assert (response.error_code, response.base_offset) == (ErrorCode.INVALID_RECORD, -1)
     assert replicas.partition().log.end_offset == 0
 
@@ -215,7 +215,7 @@ def test_records_that_are_too_large_to_be_read_are_stored(
 ) -> None:
     monkeypatch.setattr("broker.replica.admission.DECODED_BYTES_MAX", 1_000)
     records = batch(b"x" * 2_000, compression=Compression.ZSTD)
-    assert sent(replicas, records, is_exact=False).base_offset == 0
+    assert sent(replicas, records, trusts_max_timestamp=False).base_offset == 0
 
 
 def test_records_that_changed_on_the_disk_count_as_damaged(

@@ -157,7 +157,7 @@ async def test_a_lookup_by_time_does_not_block(
 async def test_an_append_that_waits_for_the_disk_is_not_overtaken(
     replicas: Replicas, disk: Disk
 ) -> None:
-    connection = ConnectionState(is_exact=True)
+    connection = ConnectionState(trusts_max_timestamp=True)
     disk.is_working.clear()
     first = asyncio.ensure_future(send(replicas, request(batch(b"1")), connection=connection))
     await is_loading(replicas)

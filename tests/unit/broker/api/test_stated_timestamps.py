@@ -57,7 +57,7 @@ def response_to(
     *times_ms: int,
     stated_ms: int,
     codec: Compression = Compression.NONE,
-    is_exact: bool = False,
+    trusts_max_timestamp: bool = False,
 ) -> Any:
     """Send a batch whose header states `stated_ms`."""
     batch = bytearray(
@@ -74,7 +74,7 @@ def response_to(
     request = ProduceRequest(acks=1, topic_data=[TopicProduceData(name=TOPIC, partition_data=data)])
 
     async def answer() -> Any:
-        connection = ConnectionState(is_exact=is_exact)
+        connection = ConnectionState(trusts_max_timestamp=trusts_max_timestamp)
         asked = context(ApiKey.PRODUCE, 11, connection)
         found = produce.handle(replicas.services, asked, request)
         return await found if isinstance(found, Awaitable) else found
@@ -141,23 +141,30 @@ def test_segments_end_by_the_records_timestamps(replicas: Replicas) -> None:
         ((NO_TIMESTAMP,), ErrorCode.NONE),
     ],
 )
-@pytest.mark.parametrize("is_exact", [False, True])
+@pytest.mark.parametrize("trusts_max_timestamp", [False, True])
 def test_limits_apply_to_each_record_that_has_a_timestamp(
-    replicas: Replicas, times_ms: tuple[int, ...], code: ErrorCode, is_exact: bool
+    replicas: Replicas, times_ms: tuple[int, ...], code: ErrorCode, trusts_max_timestamp: bool
 ) -> None:
     topic(
         replicas,
         message_timestamp_after_max_ms="60000",
         message_timestamp_before_max_ms=str(HOUR_MS),
     )
-    stated_ms = max(times_ms) if is_exact else NOW_MS
-    assert produced(replicas, *times_ms, stated_ms=stated_ms, is_exact=is_exact) is code
+    stated_ms = max(times_ms) if trusts_max_timestamp else NOW_MS
+    assert (
+        produced(
+            replicas, *times_ms, stated_ms=stated_ms, trusts_max_timestamp=trusts_max_timestamp
+        )
+        is code
+    )
 
 
 def test_records_without_timestamps_come_back_so(replicas: Replicas) -> None:
     """librdkafka states 0, by which retention would delete them at once."""
     held = topic(replicas)
-    assert produced(replicas, NO_TIMESTAMP, stated_ms=0, is_exact=True) is ErrorCode.NONE
+    assert (
+        produced(replicas, NO_TIMESTAMP, stated_ms=0, trusts_max_timestamp=True) is ErrorCode.NONE
+    )
     stored = held.log.read(Offset(0), 1)
     assert peek_header(stored).max_timestamp_ms == NO_TIMESTAMP
     assert [record.timestamp_ms for record in read_records(stored)] == [NO_TIMESTAMP]
@@ -177,16 +184,18 @@ def test_the_append_time_replaces_what_is_stated(replicas: Replicas) -> None:
     assert [record.timestamp_ms for record in read_records(stored)] == [NOW_MS]
 
 
-@pytest.mark.parametrize("is_exact", [False, True])
+@pytest.mark.parametrize("trusts_max_timestamp", [False, True])
 @pytest.mark.parametrize(
     ("side", "wrong_ms"), [("before", NOW_MS - 1_001), ("after", NOW_MS + 1_001)]
 )
 def test_the_response_names_the_records_that_are_out_of_range(
-    replicas: Replicas, side: str, wrong_ms: int, is_exact: bool
+    replicas: Replicas, side: str, wrong_ms: int, trusts_max_timestamp: bool
 ) -> None:
     topic(replicas, **{f"message_timestamp_{side}_max_ms": "1000"})
     times_ms = NOW_MS - 1_000, wrong_ms, NO_TIMESTAMP, NOW_MS + 1_000, wrong_ms
-    response = response_to(replicas, *times_ms, stated_ms=max(times_ms), is_exact=is_exact)
+    response = response_to(
+        replicas, *times_ms, stated_ms=max(times_ms), trusts_max_timestamp=trusts_max_timestamp
+    )
     assert response.error_code == ErrorCode.INVALID_TIMESTAMP
     assert [record.batch_index for record in response.record_errors] == [1, 4]
     assert f"message.timestamp.{side}.max.ms=1000" in response.error_message

@@ -227,7 +227,7 @@ def context(
         principal="User:ANONYMOUS",
         listener="PLAINTEXT",
         client_host="127.0.0.1",
-        connection=connection or ConnectionState(is_exact=True),
+        connection=connection or ConnectionState(trusts_max_timestamp=True),
     )
 
 

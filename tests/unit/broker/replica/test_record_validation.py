@@ -137,12 +137,14 @@ def test_compaction_accepts_exactly_the_records_that_can_be_read(
 
 
 def _produce(data: memoryview) -> None:
-    prepare(data, TopicConfig.effective({"cleanup.policy": "compact"}), 0, is_exact=False)
+    prepare(
+        data, TopicConfig.effective({"cleanup.policy": "compact"}), 0, trusts_max_timestamp=False
+    )
 
 
 def _produce_too_early(data: memoryview) -> None:
     with pytest.raises(InvalidRecordsError):
-        prepare(data, TopicConfig.effective({}), -(10**12), is_exact=False)
+        prepare(data, TopicConfig.effective({}), -(10**12), trusts_max_timestamp=False)
 
 
 def _compact(data: memoryview) -> None:
@@ -180,8 +182,10 @@ def test_many_headers_take_no_more_memory_than_their_bytes(
     assert peak_bytes < 6 * len(tombstone)
 
 
-async def error_code(replicas: Replicas, data: memoryview, *, is_exact: bool = False) -> int:
-    caller = context(ApiKey.PRODUCE, 11, ConnectionState(is_exact=is_exact))
+async def error_code(
+    replicas: Replicas, data: memoryview, *, trusts_max_timestamp: bool = False
+) -> int:
+    caller = context(ApiKey.PRODUCE, 11, ConnectionState(trusts_max_timestamp=trusts_max_timestamp))
     response = produce.handle(replicas.services, caller, request(data, acks=1))
     if isinstance(response, Awaitable):
         response = await response
@@ -220,4 +224,7 @@ def test_rewriting_a_batch_preserves_the_bytes_of_header_names() -> None:
 @pytest.mark.parametrize("timestamp_type", ["CreateTime", "LogAppendTime"])
 async def test_trusted_clients_are_not_validated(replicas: Replicas, timestamp_type: str) -> None:
     replicas.publish(partition_image(), configs={"message.timestamp.type": timestamp_type})
-    assert await error_code(replicas, raw_batch([b"\xff" * 40]), is_exact=True) == ErrorCode.NONE
+    assert (
+        await error_code(replicas, raw_batch([b"\xff" * 40]), trusts_max_timestamp=True)
+        == ErrorCode.NONE
+    )

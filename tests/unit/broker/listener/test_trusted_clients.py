@@ -26,7 +26,7 @@ async def test_the_connection_remembers_the_software(
     seen = []
 
     def handle(_services: Any, context: Any, _request: Any) -> Any:
-        seen.append(context.connection.is_exact)
+        seen.append(context.connection.trusts_max_timestamp)
         return answer("")
 
     async with listening({COORDINATOR: handle}) as listeners:
