@@ -14,16 +14,16 @@ can read their own writes.
 
 These modules support the handlers:
 
-    authorization    enforces the ACLs that an API declares
-    changes          forwards metadata changes to the active controller
-    error_responses  builds the response to a request that fails as a whole
-    group_refusals   confirms that the coordinator still leads before it sends a final error
-    auto_create      creates topics that clients request in Metadata
-    metadata_rows    builds the entries of Metadata responses
-    config_entries   describes configs and their synonyms
-    loggers          exposes log levels as configs
-    leaders          adds the current leader to NOT_LEADER_OR_FOLLOWER responses
-    cut_off          makes consumers leave a broker that may have been replaced
-    batch_decoding   decodes the produced batches whose records must be validated
-    in_flight        rejects Produce requests that were in flight when a fault rejected another
+    authorization       enforces the ACLs that an API declares
+    changes             forwards metadata changes to the active controller
+    error_responses     builds the response to a request that fails as a whole
+    group_confirmation  confirms that the coordinator still leads, for responses that need that
+    auto_create         creates topics that clients request in Metadata
+    metadata_rows       builds the entries of Metadata responses
+    config_entries      describes configs and their synonyms
+    loggers             exposes log levels as configs
+    leaders             adds the current leader to NOT_LEADER_OR_FOLLOWER responses
+    cut_off             makes consumers leave a broker that may have been replaced
+    batch_decoding      decodes the produced batches whose records must be validated
+    in_flight           rejects Produce requests that were in flight when a fault rejected one
 """

@@ -20,7 +20,7 @@ from broker.api.declaration import (
     Rule,
     on_name,
 )
-from broker.api.group_refusals import confirm
+from broker.api.group_confirmation import confirm
 from broker.groups.assignors import NOTHING, Partitions, by_topic
 from broker.groups.classic import ClassicGroup
 from broker.groups.consumer import ConsumerGroup

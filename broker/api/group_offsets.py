@@ -23,9 +23,9 @@ from broker.api.declaration import (
     on_field,
     on_topic,
 )
-from broker.api.group_refusals import confirm_read, confirming
+from broker.api.group_confirmation import confirm_read, confirming
+from broker.coordination.confirmation import NOT_A_MEMBER
 from broker.coordination.record_writer import resolve
-from broker.coordination.refusals import NOT_A_MEMBER
 from broker.groups.classic import ClassicGroup
 from broker.groups.group_partition import GroupEntry, GroupPartition, offsets_bytes
 from broker.groups.group_records import NO_EXPIRY, Committed, SeenTopic

@@ -20,10 +20,10 @@ from broker.api.declaration import (
     Rule,
     on_field,
 )
-from broker.api.group_refusals import confirming
+from broker.api.group_confirmation import confirming
 from broker.api.share_state import decide
+from broker.coordination.confirmation import FINAL_FOR_SHARE_STATE
 from broker.coordination.memory import PARTITION_BYTES
-from broker.coordination.refusals import FINAL_FOR_SHARE_STATE
 from broker.groups.assignors import Partition
 from broker.groups.share import ShareGroup
 from broker.groups.share_records import NOT_BEGUN, DeliveriesValue

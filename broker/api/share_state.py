@@ -13,8 +13,8 @@ from uuid import UUID
 
 from broker.api.context import BrokerServices, RequestContext
 from broker.api.declaration import CLUSTER_ACTION, Api, Limit, Role, Rule, on_cluster
-from broker.api.group_refusals import confirming
-from broker.coordination.refusals import FINAL_FOR_SHARE_STATE
+from broker.api.group_confirmation import confirming
+from broker.coordination.confirmation import FINAL_FOR_SHARE_STATE
 from broker.coordination.result import CoordinatorResult
 from broker.groups.share import ShareGroup
 from broker.groups.share_records import DeliveriesValue

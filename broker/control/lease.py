@@ -9,7 +9,7 @@ time.
   fetching from it.
 
 A lease also proves that the broker's state is current, which two responses to consumers require
-(see `broker.coordination.refusals`).
+(see `broker.coordination.confirmation`).
 
 The broker requests a lease in its heartbeats, but only for a while after it has needed one. It
 measures the lease from the moment it sent the heartbeat, so the lease expires on the broker before

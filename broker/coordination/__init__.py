@@ -3,7 +3,7 @@
     led_partitions         tracks which partitions of the internal topic this broker leads
     coordinated_partition  loads one such partition's state from its log, and writes changes
     result                 the records and the response that a request produces
-    refusals               the errors that need a confirmation that this broker still leads
+    confirmation           the responses that wait for proof that this broker still leads
     record_writer          appends records, and reports when they are committed
     memory                 limits the memory that clients' state can use
 

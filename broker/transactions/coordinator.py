@@ -3,7 +3,7 @@
 It is responsible for the transactional ids whose partition of `__transaction_state` this broker
 leads. `state` decides how a request changes a transactional id. The new state is committed to the
 partition before the request is answered, and a refusal is confirmed before it is sent (see
-`broker.coordination.refusals`).
+`broker.coordination.confirmation`).
 """
 
 import asyncio
@@ -12,11 +12,11 @@ from contextlib import suppress
 from typing import Protocol
 
 from broker.advanced_clock import AdvancedClock
+from broker.coordination.confirmation import FINAL_FOR_TRANSACTIONS
 from broker.coordination.coordinated_partition import Entry, Work
 from broker.coordination.led_partitions import LedPartitions
 from broker.coordination.memory import ENTRY_BYTES, PARTITION_BYTES, CoordinatorMemory, Owner
 from broker.coordination.record_writer import portions
-from broker.coordination.refusals import FINAL_FOR_TRANSACTIONS
 from broker.replica.manager import ReplicaManager, TopicsDelta
 from broker.replica.producer_state import TRANSACTION_V2, ProducerEpoch
 from broker.transactions import state
@@ -110,12 +110,12 @@ class TransactionCoordinator:
         entry, new_id = await self._prepare_new_epoch(partition, transactional_id)
         while entry.known is not None and entry.known.status is Status.ONGOING:
             if asked is not None:
-                async with partition.confirming_refusals():
+                async with partition.confirming_final_errors():
                     state.check_asked(entry.known, asked)
             fenced = state.fenced(entry.known, new_id, self._clock.wall_ms())
             await partition.execute(entry, entry.change(fenced))
             entry, new_id = await self._prepare_new_epoch(partition, transactional_id)
-        async with partition.confirming_refusals():
+        async with partition.confirming_final_errors():
             begun = state.begun(entry.known, asked, timeout_ms, new_id, self._clock.wall_ms())
         return await partition.execute(entry, entry.change(begun))
 
@@ -133,7 +133,7 @@ class TransactionCoordinator:
         entry = await partition.wait_until_changeable(transactional_id)
         has = frozenset() if entry.known is None else entry.known.partitions
         now_ms = self._clock.wall_ms()
-        async with partition.confirming_refusals():
+        async with partition.confirming_final_errors():
             added = state.added(entry.known, producer, partitions, version, now_ms)
         self.memory.take(PARTITION_BYTES * len(partitions - has), Owner.EXISTING)
         await partition.execute(entry, entry.change(added))
@@ -146,7 +146,7 @@ class TransactionCoordinator:
         for each."""
         partition = self.partitions.of(transactional_id)
         entry = await partition.wait_for_committed_entry(transactional_id)
-        async with partition.confirming_refusals():
+        async with partition.confirming_final_errors():
             codes = {
                 name: state.check_partition(entry.known, producer, name) for name in partitions
             }
@@ -162,7 +162,7 @@ class TransactionCoordinator:
         partition = self.partitions.of(transactional_id)
         entry, new_id = await self._prepare_new_epoch(partition, transactional_id)
         now_ms = self._clock.wall_ms()
-        async with partition.confirming_refusals():
+        async with partition.confirming_final_errors():
             ended = state.ended(entry.known, producer, is_commit, version, new_id, now_ms)
         if ended is entry.known and version < TRANSACTION_V2:
             # This looks like a retry. But these producers keep their epoch, so it may also be the

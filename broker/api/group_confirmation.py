@@ -1,12 +1,12 @@
 """Holds back a group coordinator's final errors and stable offsets until it has confirmed that it
-is still the coordinator. See `broker.coordination.refusals` for the rule."""
+is still the coordinator. See `broker.coordination.confirmation` for the rule."""
 
 from asyncio import Future
 from collections.abc import Awaitable, Callable
 from typing import Any
 
 from broker.api.context import Answer, BrokerServices, Handler, RequestContext
-from broker.coordination.refusals import FINAL_FOR_GROUPS
+from broker.coordination.confirmation import FINAL_FOR_GROUPS
 from broker.groups.group_partition import GroupPartition
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.protocol.results import error_finder

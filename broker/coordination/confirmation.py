@@ -20,7 +20,7 @@ behind the rejected one get the same error (see `broker.transactions.verificatio
 
 - OffsetFetch with `require_stable`, or the application could process records again. The coordinator
   uses a lease if it holds one, and otherwise commits a record. Only if that fails does it request a
-  lease (`broker.api.group_refusals.confirm_read`).
+  lease (`broker.api.group_confirmation.confirm_read`).
 - A leader's OFFSET_OUT_OF_RANGE to a consumer that is past the log end offset, or the consumer
   could skip records. Nothing may be appended to a user's partition, so this takes a lease. A leader
   that cannot reach the controllers relies on `Partition.may_be_replaced`, which is not a proof.
