@@ -101,8 +101,8 @@ async def create(
     _check_enabled(services)
     rows = [_added(creation) for creation in request.creations]
     good = [row for row in rows if isinstance(row, records_pb2.AccessControlEntryRecord)]
-    answer = await _alter(services, context, pb.AlterAclsRequest(added=good))
-    results = iter(answer.added)
+    response = await _alter(services, context, pb.AlterAclsRequest(added=good))
+    results = iter(response.added)
     return CreateAclsResponse(
         results=[
             AclCreationResult(error_code=row.code, error_message=row.message)

@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from typing import Any, cast
 
-from broker.api.context import Answer, BrokerServices, RequestContext
+from broker.api.context import AnyResponse, BrokerServices, RequestContext
 from broker.api.declaration import DESCRIBE, Api, Caller, Rule
 from broker.api.error_responses import error_response
 from klamm.common.errors import ApiError, ErrorCode
@@ -61,7 +61,7 @@ def authorized(api: Api, authorizer: Authorizer) -> Api:
 
     def check_and_handle(
         services: BrokerServices, context: RequestContext, request: Any
-    ) -> Answer | Awaitable[Answer]:
+    ) -> AnyResponse | Awaitable[AnyResponse]:
         caller = Caller(authorizer, context.who, services, request, context.api_version)
         if rule.whole is not None and (code := rule.whole(caller, request)):
             raise ApiError(code, f"{context.principal} is not authorized")
@@ -71,16 +71,16 @@ def authorized(api: Api, authorizer: Authorizer) -> Api:
             refused += responses
         if refused and (rule.is_atomic or not any(getattr(request, name) for name in rule.each)):
             return _merge(context, refused)
-        answer = api.handle(services, context, request)
+        pending = api.handle(services, context, request)
         if not refused and rule.hide is None:
-            return answer
+            return pending
 
-        def whole(response: Any) -> Answer:
+        def whole(response: Any) -> AnyResponse:
             if rule.hide is not None:
                 rule.hide(caller, request, response)
             return _merge(context, [response, *refused])
 
-        return _when_done(answer, whole) if isinstance(answer, Awaitable) else whole(answer)
+        return _when_done(pending, whole) if isinstance(pending, Awaitable) else whole(pending)
 
     return replace(api, handle=check_and_handle)
 
@@ -110,15 +110,17 @@ def _divide(
     return replace(request, **{name: allowed}), responses
 
 
-def _merge(context: RequestContext, responses: list[Any]) -> Answer:
+def _merge(context: RequestContext, responses: list[Any]) -> AnyResponse:
     """Add the results of all responses to the first one."""
     first, *others = responses
     results = results_of(context.api_key, context.api_version)
     for response in others:
         assert results is not None, "its elements were checked"
         getattr(first, results.results).extend(getattr(response, results.results))
-    return cast("Answer", first)
+    return cast("AnyResponse", first)
 
 
-async def _when_done(answer: Awaitable[Answer], whole: Callable[[Any], Answer]) -> Answer:
-    return whole(await answer)
+async def _when_done(
+    response: Awaitable[AnyResponse], whole: Callable[[Any], AnyResponse]
+) -> AnyResponse:
+    return whole(await response)

@@ -31,7 +31,7 @@ CREATIONS_MAX = 100
 
 CREATE_TIMEOUT_MS = 10_000
 
-ANSWER_WAIT_MS = 500
+RESPONSE_WAIT_MS = 500
 """How long a client waits for an internal topic. Short, because clients retry by themselves."""
 
 
@@ -54,7 +54,7 @@ async def internal_topic(services: BrokerServices, name: str) -> None:
     if services.image.topics.named(name) is None:
         begin(services, [name], None)
         if creation := services.creations.get(name):
-            await asyncio.wait([creation], timeout=ANSWER_WAIT_MS / 1_000)
+            await asyncio.wait([creation], timeout=RESPONSE_WAIT_MS / 1_000)
 
 
 def _on_ended(creations: dict[str, "asyncio.Task[None]"], name: str, _: object) -> None:

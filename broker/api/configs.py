@@ -102,16 +102,16 @@ async def replace(
             )
         )
     wire = IncrementalAlterConfigsRequest(resources=resources, validate_only=request.validate_only)
-    answer = await alter(services, context, wire)
+    response = await alter(services, context, wire)
     return AlterConfigsResponse(
         responses=[
             ReplacedConfigs(
-                error_code=response.error_code,
-                error_message=response.error_message,
-                resource_type=response.resource_type,
-                resource_name=response.resource_name,
+                error_code=result.error_code,
+                error_message=result.error_message,
+                resource_type=result.resource_type,
+                resource_name=result.resource_name,
             )
-            for response in answer.responses
+            for result in response.responses
         ]
     )
 
@@ -233,7 +233,7 @@ def _decide(
 ) -> AlterConfigsResourceResponse | None:
     """Return a response if this broker rejects the change, or if the change is to its loggers.
     Otherwise return None, and the active controller decides."""
-    answer = AlterConfigsResourceResponse(
+    result = AlterConfigsResourceResponse(
         resource_type=resource.resource_type, resource_name=resource.resource_name
     )
     try:
@@ -243,9 +243,9 @@ def _decide(
         _check_is_me(services, resource.resource_name, "Node id")
         loggers.alter(resource.configs, validate_only=validate_only)
     except ApiError as error:
-        answer.error_code = error.code
-        answer.error_message = error.message
-    return answer
+        result.error_code = error.code
+        result.error_message = error.message
+    return result
 
 
 def _check_change(services: BrokerServices, resource: AlterConfigsResource) -> None:

@@ -12,7 +12,7 @@ ask another broker.
 from collections.abc import Awaitable
 
 from broker.api import auto_create, cut_off
-from broker.api.context import BrokerServices, LastAnswerError, RequestContext
+from broker.api.context import BrokerServices, RequestContext, RespondAndClose
 from broker.api.declaration import DESCRIBE, Api, Caller, Rule
 from broker.coordination.led_partitions import partition_of
 from broker.groups.coordinator import OFFSETS_TOPIC
@@ -41,7 +41,7 @@ def handle(
     topic = TOPICS.get(request.key_type)
     is_asked = request.key or request.coordinator_keys  # Without keys, no ACL was checked.
     if not is_asked or topic is None or services.image.topics.named(topic) is not None:
-        return _answer(services, context, request)
+        return _respond(services, context, request)
     return _create_first(topic, services, context, request)
 
 
@@ -49,10 +49,10 @@ async def _create_first(
     topic: str, services: BrokerServices, context: RequestContext, request: FindCoordinatorRequest
 ) -> FindCoordinatorResponse:
     await auto_create.internal_topic(services, topic)
-    return _answer(services, context, request)
+    return _respond(services, context, request)
 
 
-def _answer(
+def _respond(
     services: BrokerServices, context: RequestContext, request: FindCoordinatorRequest
 ) -> FindCoordinatorResponse:
     is_batched = context.api_version >= BATCHED_KEYS_VERSION
@@ -61,7 +61,7 @@ def _answer(
     response = FindCoordinatorResponse(coordinators=found) if is_batched else _unbatched(found[0])
     refused = (row.key for row in found if row.error_code)
     if any(_may_be_replaced(services, request.key_type, key) for key in refused):
-        raise LastAnswerError(response)
+        raise RespondAndClose(response)
     return response
 
 

@@ -5,7 +5,7 @@ from asyncio import Future
 from collections.abc import Awaitable, Callable
 from typing import Any
 
-from broker.api.context import Answer, BrokerServices, Handler, RequestContext
+from broker.api.context import AnyResponse, BrokerServices, Handler, RequestContext
 from broker.coordination.confirmation import FINAL_FOR_GROUPS
 from broker.groups.group_partition import GroupPartition
 from klamm.common.errors import ApiError, ErrorCode
@@ -21,13 +21,13 @@ def confirming(handle: Handler, also_final: frozenset[ErrorCode] = frozenset()) 
     """
     final = FINAL_FOR_GROUPS | also_final
 
-    def is_final(context: RequestContext, response: Answer) -> bool:
+    def is_final(context: RequestContext, response: AnyResponse) -> bool:
         codes = error_finder(context.api_key, context.api_version)(response)
         return not final.isdisjoint(codes)
 
     def handle_and_confirm(
         services: BrokerServices, context: RequestContext, request: Any
-    ) -> Answer | Awaitable[Answer]:
+    ) -> AnyResponse | Awaitable[AnyResponse]:
         try:
             response = handle(services, context, request)
         except ApiError as error:
@@ -44,8 +44,11 @@ def confirming(handle: Handler, also_final: frozenset[ErrorCode] = frozenset()) 
         return response
 
     async def wait_and_confirm(
-        services: BrokerServices, context: RequestContext, group_id: str, pending: Awaitable[Answer]
-    ) -> Answer:
+        services: BrokerServices,
+        context: RequestContext,
+        group_id: str,
+        pending: Awaitable[AnyResponse],
+    ) -> AnyResponse:
         try:
             response = await pending
         except ApiError as error:
@@ -120,14 +123,14 @@ async def _once_per_request(
 
 
 async def _confirm_and_return(
-    services: BrokerServices, context: RequestContext, group_id: str, response: Answer
-) -> Answer:
+    services: BrokerServices, context: RequestContext, group_id: str, response: AnyResponse
+) -> AnyResponse:
     await confirm(services, context, group_id)
     return response
 
 
 async def _confirm_and_raise(
     services: BrokerServices, context: RequestContext, group_id: str, error: ApiError
-) -> Answer:
+) -> AnyResponse:
     await confirm(services, context, group_id)
     raise error

@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Iterable, Iterator, Mapping, Sequence
 from typing import Any
 from uuid import UUID
 
-from broker.api.context import Answer, BrokerServices, RequestContext
+from broker.api.context import AnyResponse, BrokerServices, RequestContext
 from broker.api.declaration import (
     DELETE,
     DESCRIBE,
@@ -88,7 +88,7 @@ Wanted = Sequence[tuple[str, Sequence[int]]] | None
 
 def commit(
     services: BrokerServices, context: RequestContext, request: OffsetCommitRequest
-) -> Answer | Awaitable[Answer]:
+) -> AnyResponse | Awaitable[AnyResponse]:
     """Commit offsets, for a member of the group or for a client that is not one."""
     is_member = request.generation_id_or_member_epoch >= 0
     return (_commit_for_member if is_member else _commit_for_outsider)(services, context, request)
@@ -102,7 +102,7 @@ def _commit(
     by_id = context.api_version >= TOPIC_IDS_VERSION
     now_ms = services.clock.wall_ms()
     for topic in request.topics:
-        answered = []
+        partition_results = []
         name = name_of(services, topic.topic_id) if by_id else topic.name
         seen = seen_topic(services, name)
         for row in topic.partitions:
@@ -110,24 +110,26 @@ def _commit(
             if name is not None and seen is not None and code is ErrorCode.NONE:
                 offset = committed(row, seen, now_ms, request.retention_time_ms)
                 taken[name, row.partition_index] = offset
-            answered.append(
+            partition_results.append(
                 OffsetCommitResponsePartition(partition_index=row.partition_index, error_code=code)
             )
         rows.append(
-            OffsetCommitResponseTopic(name=topic.name, topic_id=topic.topic_id, partitions=answered)
+            OffsetCommitResponseTopic(
+                name=topic.name, topic_id=topic.topic_id, partitions=partition_results
+            )
         )
-    answer = OffsetCommitResponse(topics=rows)
+    response = OffsetCommitResponse(topics=rows)
     try:
         epoch = request.generation_id_or_member_epoch
         is_old = context.api_version < MEMBERS_VERSION
         partition = check_commit(services, request, epoch, taken, is_old=is_old)
     except ApiError as error:
-        return _with_error(answer, error.code)
+        return _with_error(response, error.code)
     if not taken:
-        return answer
+        return response
     ticket: asyncio.Future[OffsetCommitResponse] = asyncio.get_running_loop().create_future()
     partition.commit(
-        request.group_id, taken, lambda code: resolve(ticket, _with_error(answer, code))
+        request.group_id, taken, lambda code: resolve(ticket, _with_error(response, code))
     )
     return ticket
 
@@ -136,13 +138,13 @@ _commit_for_member = confirming(_commit)
 _commit_for_outsider = confirming(_commit, NOT_A_MEMBER)
 
 
-def _with_error(answer: OffsetCommitResponse, code: ErrorCode) -> OffsetCommitResponse:
+def _with_error(response: OffsetCommitResponse, code: ErrorCode) -> OffsetCommitResponse:
     """Set this error code for all partitions that have none yet."""
     if code is not ErrorCode.NONE:
-        for topic in answer.topics:
+        for topic in response.topics:
             for row in topic.partitions:
                 row.error_code = row.error_code or code
-    return answer
+    return response
 
 
 def check_commit(
@@ -338,7 +340,7 @@ def _fetched_topics(
     found: Mapping[str, list[tuple[int, Committed]]], ids: Mapping[str, TopicId]
 ) -> Iterable[OffsetFetchResponseTopics]:
     for name, rows in found.items():
-        answer = OffsetFetchResponseTopics(
+        topic_result = OffsetFetchResponseTopics(
             name=name,
             partitions=[
                 OffsetFetchResponsePartitions(
@@ -352,8 +354,8 @@ def _fetched_topics(
             ],
         )
         if name in ids:
-            answer.topic_id = ids[name]
-        yield answer
+            topic_result.topic_id = ids[name]
+        yield topic_result
 
 
 def _unstable(offset: Committed) -> ErrorCode:
@@ -435,7 +437,7 @@ async def delete_offsets(
         subscribed = entry.group.subscribed_among({topic.name for topic in request.topics})
         for topic in request.topics:
             image = services.image.topics.named(topic.name)
-            answer = OffsetDeleteResponseTopic(name=topic.name)
+            topic_result = OffsetDeleteResponseTopic(name=topic.name)
             for inner in topic.partitions:
                 row = OffsetDeleteResponsePartition(partition_index=inner.partition_index)
                 if image is None or not 0 <= row.partition_index < len(image.partitions):
@@ -444,8 +446,8 @@ async def delete_offsets(
                     row.error_code = ErrorCode.GROUP_SUBSCRIBED_TO_TOPIC
                 else:
                     gone.append((topic.name, row.partition_index))
-                answer.partitions.append(row)
-            topics.append(answer)
+                topic_result.partitions.append(row)
+            topics.append(topic_result)
         if gone:
             partition.delete(entry, gone, keeps_group=True)
             await partition.wait_until_committed(entry, None)

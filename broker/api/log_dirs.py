@@ -125,20 +125,20 @@ async def describe_producers(
 
 
 async def _producers(services: BrokerServices, topic: str, index: int) -> PartitionResponse:
-    answer = PartitionResponse(partition_index=index)
+    result = PartitionResponse(partition_index=index)
     try:
         partition = services.replicas.partition(topic, index)
         if partition is None:
             raise services.replicas.absence(TopicPartition(topic, index))
         partition.check_epoch(NO_EPOCH)  # Raises if the replica is offline.
     except ApiError as error:
-        answer.error_code = error.code
-        answer.error_message = error.message
-        return answer
-    answer.error_code = ErrorCode.NONE
+        result.error_code = error.code
+        result.error_message = error.message
+        return result
+    result.error_code = ErrorCode.NONE
     # Use a thread, because a partition can have a hundred thousand producers.
-    answer.active_producers = await records_thread.run(_active, partition.producers.table)
-    return answer
+    result.active_producers = await records_thread.run(_active, partition.producers.table)
+    return result
 
 
 def _active(producers: Producers) -> list[ProducerState]:

@@ -10,7 +10,7 @@ frame without a Kafka header, and a failure gets no response (KIP-43).
 
 import asyncio
 
-from broker.api.context import Authentication, BrokerServices, LastAnswerError, RequestContext
+from broker.api.context import Authentication, BrokerServices, RequestContext, RespondAndClose
 from broker.api.declaration import Api, Rule
 from klamm.common.errors import ApiError, ErrorCode, KlammError
 from klamm.protocol.api import ApiKey
@@ -35,17 +35,17 @@ def handshake(
     authentication = context.authentication
     if authentication is None:
         return SaslHandshakeResponse(error_code=ErrorCode.ILLEGAL_SASL_STATE)
-    answer = SaslHandshakeResponse(mechanisms=list(authentication.mechanisms))
+    response = SaslHandshakeResponse(mechanisms=list(authentication.mechanisms))
     try:
         is_raw = context.api_version < WITH_HEADERS_VERSION
         authentication.choose_mechanism(request.mechanism, is_raw=is_raw)
     except KlammError as error:
         _fail(context, authentication, error)
-        answer.error_code = ErrorCode.ILLEGAL_SASL_STATE
+        response.error_code = ErrorCode.ILLEGAL_SASL_STATE
         if isinstance(error, ApiError):
-            answer.error_code = error.code
-        raise LastAnswerError(answer) from error
-    return answer
+            response.error_code = error.code
+        raise RespondAndClose(response) from error
+    return response
 
 
 async def authenticate(
@@ -54,23 +54,23 @@ async def authenticate(
     """Handle one message of the chosen mechanism."""
     authentication = context.authentication
     if authentication is None or authentication.has_failed:
-        raise LastAnswerError(SaslAuthenticateResponse(error_code=ErrorCode.ILLEGAL_SASL_STATE))
+        raise RespondAndClose(SaslAuthenticateResponse(error_code=ErrorCode.ILLEGAL_SASL_STATE))
     try:
         message, lifetime_ms = await authentication.authenticate(bytes(request.auth_bytes))
     except KlammError as error:
         _fail(context, authentication, error)
-        answer = SaslAuthenticateResponse(
+        response = SaslAuthenticateResponse(
             error_code=ErrorCode.SASL_AUTHENTICATION_FAILED,
             error_message="Authentication failed: invalid credentials",
         )
         if isinstance(error, ApiError):
-            answer = SaslAuthenticateResponse(error_code=error.code, error_message=error.message)
+            response = SaslAuthenticateResponse(error_code=error.code, error_message=error.message)
     else:
         return SaslAuthenticateResponse(auth_bytes=message, session_lifetime_ms=lifetime_ms)
     # Sleep outside the `except` block, because the error's traceback holds several copies of the
     # message.
     await asyncio.sleep(authentication.failure_delay_ms / 1_000)
-    raise LastAnswerError(answer)
+    raise RespondAndClose(response)
 
 
 def _fail(context: RequestContext, authentication: Authentication, error: KlammError) -> None:

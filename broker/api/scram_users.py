@@ -118,12 +118,12 @@ async def alter(
         wire.timeout_ms = timeout_ms
         return await services.controllers.alter_user_scram_credentials(wire, timeout_ms=timeout_ms)
 
-    answer = await change(services, ALTER_TIMEOUT_MS, call)
+    response = await change(services, ALTER_TIMEOUT_MS, call)
     results = [
         AlterUserScramCredentialsResult(
             user=user.user, error_code=user.error_code, error_message=user.error_message or None
         )
-        for user in answer.users
+        for user in response.users
     ]
     results += [
         AlterUserScramCredentialsResult(user=user, error_code=code, error_message=message)

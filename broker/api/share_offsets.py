@@ -49,18 +49,18 @@ async def describe(
 ) -> describing.DescribeShareGroupOffsetsResponse:
     groups = []
     for asked in request.groups:
-        answer = describing.DescribeShareGroupOffsetsResponseGroup(group_id=asked.group_id)
-        groups.append(answer)
+        group_result = describing.DescribeShareGroupOffsetsResponseGroup(group_id=asked.group_id)
+        groups.append(group_result)
         try:
             coordinated = services.groups.partitions.of(asked.group_id)
             group = coordinated.find(asked.group_id, ShareGroup)
         except ApiError as error:
             if error.code is not ErrorCode.GROUP_ID_NOT_FOUND:
-                answer.error_code = error.code
-                answer.error_message = error.message
+                group_result.error_code = error.code
+                group_result.error_message = error.message
                 continue
             group = ShareGroup(asked.group_id)  # As in Kafka, it has no offsets.
-        answer.topics = await _offsets(services, group, asked.topics)
+        group_result.topics = await _offsets(services, group, asked.topics)
     return describing.DescribeShareGroupOffsetsResponse(groups=groups)
 
 
@@ -94,20 +94,20 @@ async def _offsets(
         for index in indexes
         if deliveries_of(name, index).has_begun
     )
-    answers = []
+    topic_results = []
     for name, indexes in wanted.items():
         image = topics.named(name)
-        answer = describing.DescribeShareGroupOffsetsResponseTopic(topic_name=name)
-        answers.append(answer)
+        topic_result = describing.DescribeShareGroupOffsetsResponseTopic(topic_name=name)
+        topic_results.append(topic_result)
         if image is not None:
-            answer.topic_id = image.topic_id
+            topic_result.topic_id = image.topic_id
         for index in indexes:
             value = deliveries_of(name, index)
             log = ends.get((name, index))
             lag = UNKNOWN_LAG
             if log is not None and value.has_begun:
                 lag = max(0, log.end - value.start_offset - _finished(value))
-            answer.partitions.append(
+            topic_result.partitions.append(
                 describing.DescribeShareGroupOffsetsResponsePartition(
                     partition_index=index,
                     start_offset=value.start_offset,
@@ -115,7 +115,7 @@ async def _offsets(
                     lag=lag,
                 )
             )
-    return answers
+    return topic_results
 
 
 def _finished(value: DeliveriesValue) -> int:
@@ -137,15 +137,15 @@ async def alter(
     responses = []
     for topic in request.topics:
         image = services.image.topics.named(topic.topic_name)
-        answer = altering.AlterShareGroupOffsetsResponseTopic(topic_name=topic.topic_name)
-        responses.append(answer)
+        topic_result = altering.AlterShareGroupOffsetsResponseTopic(topic_name=topic.topic_name)
+        responses.append(topic_result)
         if image is not None:
-            answer.topic_id = image.topic_id
+            topic_result.topic_id = image.topic_id
         for asked in topic.partitions:
             row = altering.AlterShareGroupOffsetsResponsePartition(
                 partition_index=asked.partition_index
             )
-            answer.partitions.append(row)
+            topic_result.partitions.append(row)
             if image is None or not 0 <= asked.partition_index < len(image.partitions):
                 row.error_code = _NO_PARTITION
                 row.error_message = _NO_PARTITION_MESSAGE
@@ -179,18 +179,18 @@ async def delete(
     responses = []
     for topic in request.topics:
         image = services.image.topics.named(topic.topic_name)
-        answer = deleting.DeleteShareGroupOffsetsResponseTopic(topic_name=topic.topic_name)
-        responses.append(answer)
+        topic_result = deleting.DeleteShareGroupOffsetsResponseTopic(topic_name=topic.topic_name)
+        responses.append(topic_result)
         if image is None:
-            answer.error_code = _NO_PARTITION
-            answer.error_message = _NO_PARTITION_MESSAGE
+            topic_result.error_code = _NO_PARTITION
+            topic_result.error_message = _NO_PARTITION_MESSAGE
             continue
-        answer.topic_id = image.topic_id
+        topic_result.topic_id = image.topic_id
         if image.topic_id in read:
             gone.add(image.topic_id)
         else:
-            answer.error_code = _NO_PARTITION
-            answer.error_message = "There is no offset information to delete."
+            topic_result.error_code = _NO_PARTITION
+            topic_result.error_message = "There is no offset information to delete."
     entry = coordinated.groups[request.group_id]
     coordinated.write_tombstones(entry, group.forget(gone).records)
     await coordinated.wait_until_committed(entry, None)

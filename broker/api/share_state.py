@@ -37,25 +37,25 @@ async def read(
     leader."""
     results = []
     for topic in request.topics:
-        result = reading.ReadStateResult(topic_id=topic.topic_id)
-        results.append(result)
+        topic_result = reading.ReadStateResult(topic_id=topic.topic_id)
+        results.append(topic_result)
         for row in topic.partitions:
             await services.long_work.turns.wait()
             partition = (topic.topic_id, row.partition)
             epoch = row.leader_epoch
-            answer = reading.PartitionResult(partition=row.partition)
-            result.partitions.append(answer)
+            result = reading.PartitionResult(partition=row.partition)
+            topic_result.partitions.append(result)
             try:
                 value: DeliveriesValue = await decide(
                     services, request.group_id, ShareGroup.read_deliveries, partition, epoch
                 )
             except ApiError as error:
-                answer.error_code = error.code
-                answer.error_message = error.message
+                result.error_code = error.code
+                result.error_message = error.message
                 continue
-            answer.state_epoch = value.state_epoch
-            answer.start_offset = value.start_offset
-            answer.state_batches = value.state_batches
+            result.state_epoch = value.state_epoch
+            result.start_offset = value.start_offset
+            result.state_batches = value.state_batches
     return reading.ReadShareGroupStateResponse(results=results)
 
 
@@ -66,16 +66,17 @@ async def write(
 ) -> writing.WriteShareGroupStateResponse:
     """Store the group's progress in these partitions, and wait for all the writes to commit."""
     rows = [(topic.topic_id, row) for topic in request.topics for row in topic.partitions]
-    answers: deque[writing.PartitionResult] = deque()
+    partition_results: deque[writing.PartitionResult] = deque()
     for begin in range(0, len(rows), PARTITIONS_MAX):
         writes = (
             _write_partition(services, request.group_id, topic_id, row)
             for topic_id, row in rows[begin : begin + PARTITIONS_MAX]
         )
-        answers.extend(await asyncio.gather(*writes))
+        partition_results.extend(await asyncio.gather(*writes))
     results = [
         writing.WriteStateResult(
-            topic_id=topic.topic_id, partitions=[answers.popleft() for _ in topic.partitions]
+            topic_id=topic.topic_id,
+            partitions=[partition_results.popleft() for _ in topic.partitions],
         )
         for topic in request.topics
     ]
@@ -92,13 +93,13 @@ async def _write_partition(
         state_batches=row.state_batches,
     )
     partition = (topic_id, row.partition)
-    answer = writing.PartitionResult(partition=row.partition)
+    result = writing.PartitionResult(partition=row.partition)
     try:
         await decide(services, group_id, ShareGroup.write_deliveries, partition, value)
     except ApiError as error:
-        answer.error_code = error.code
-        answer.error_message = error.message
-    return answer
+        result.error_code = error.code
+        result.error_message = error.message
+    return result
 
 
 async def decide(

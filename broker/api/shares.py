@@ -18,7 +18,7 @@ from zlib import crc32
 
 from broker.api import cut_off
 from broker.api.authorization import may
-from broker.api.context import BrokerServices, LastAnswerError, RequestContext
+from broker.api.context import BrokerServices, RequestContext, RespondAndClose
 from broker.api.declaration import GROUP, READ, TOPIC, Api, Role, Rule, on_field
 from broker.api.leaders import LeaderHints
 from broker.replica.purgatory import ParkedFetch
@@ -70,7 +70,7 @@ async def fetch(
     """Acknowledge records, and acquire others.
 
     Raises:
-        LastAnswerError: There are no records, and the member should ask another broker.
+        RespondAndClose: There are no records, and the member should ask another broker.
     """
     member = _member(request)
     given = _given(request)
@@ -105,7 +105,7 @@ async def fetch(
     replicas = services.replicas
     is_idle = not replicas.in_session() and not any(row.records for row in rows.values())
     if is_idle and cut_off.may_have_lost(replicas, session.partitions):
-        raise LastAnswerError(response)
+        raise RespondAndClose(response)
     return response
 
 

@@ -53,26 +53,26 @@ def describe(
 def _describe(
     services: BrokerServices, transactional_id: str
 ) -> describe_transactions.TransactionState:
-    answer = describe_transactions.TransactionState(transactional_id=transactional_id)
+    result = describe_transactions.TransactionState(transactional_id=transactional_id)
     try:
         partition = services.transactions.coordinator.partitions.of(transactional_id)
     except ApiError as error:
-        answer.error_code = error.code
-        return answer
+        result.error_code = error.code
+        return result
     known = partition.entry(transactional_id).known
     if known is None:
-        answer.error_code = ErrorCode.TRANSACTIONAL_ID_NOT_FOUND
-        return answer
-    answer.transaction_state = known.status.title
-    answer.transaction_timeout_ms = known.timeout_ms
-    answer.transaction_start_time_ms = known.began_ms
-    answer.producer_id = known.producer_id
-    answer.producer_epoch = known.epoch
-    answer.topics = [
+        result.error_code = ErrorCode.TRANSACTIONAL_ID_NOT_FOUND
+        return result
+    result.transaction_state = known.status.title
+    result.transaction_timeout_ms = known.timeout_ms
+    result.transaction_start_time_ms = known.began_ms
+    result.producer_id = known.producer_id
+    result.producer_epoch = known.epoch
+    result.topics = [
         TopicData(topic=topic, partitions=indexes)
         for topic, indexes in by_topic(known.partitions).items()
     ]
-    return answer
+    return result
 
 
 async def list_all(

@@ -47,7 +47,7 @@ Outcome = Callable[[ErrorCode], None]
 either not written, or may still be committed."""
 
 
-Answer = TypeVar("Answer")
+Result = TypeVar("Result")
 Key = TypeVar("Key")
 
 
@@ -68,10 +68,10 @@ def portions(keys: Iterable[Key], names: Callable[[Key], str]) -> Iterator[list[
         yield portion
 
 
-def resolve(ticket: "asyncio.Future[Answer]", answer: Answer) -> None:
+def resolve(ticket: "asyncio.Future[Result]", result: Result) -> None:
     """Set the result, unless the future is already done or cancelled."""
     if not ticket.done():
-        ticket.set_result(answer)
+        ticket.set_result(result)
 
 
 class _Soon(NamedTuple):

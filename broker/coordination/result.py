@@ -17,7 +17,7 @@ Ticket = Any
 """An opaque handle for a request that is waiting for its response."""
 
 
-Answers = Sequence[tuple[Ticket, object]]
+DelayedResponses = Sequence[tuple[Ticket, object]]
 """Responses to requests that have waited."""
 
 
@@ -26,5 +26,5 @@ class CoordinatorResult(NamedTuple, Generic[Response]):
 
     records: Sequence[Any]
     response: Response
-    answers: Answers = ()
+    delayed_responses: DelayedResponses = ()
     """Responses to other waiting requests, which do not depend on the records."""

@@ -17,7 +17,7 @@ from typing import Any
 from uuid import UUID
 
 from broker.api.authorization import authorized
-from broker.api.context import Answer, BrokerServices, Encoded, Handler, RequestContext
+from broker.api.context import AnyResponse, BrokerServices, Encoded, Handler, RequestContext
 from broker.api.declaration import Api, Role
 from broker.api.error_responses import error_response
 from broker.api.served import APIS
@@ -111,7 +111,7 @@ class Faults:
 
     def _handle_and_record(
         self, api: Api, services: BrokerServices, context: RequestContext, request: Any
-    ) -> Answer | Awaitable[Answer]:
+    ) -> AnyResponse | Awaitable[AnyResponse]:
         """Handle a request, and record it once it has a response. For the test's own observer, only
         Fetch is recorded, to show that the test has looked at a topic."""
         is_fetch = api.key is ApiKey.FETCH
@@ -120,30 +120,30 @@ class Faults:
         if is_fetch and (refusal := _without_session(request)):
             return refusal
         places = _places(services, context, api.role, request)
-        answer = api.handle(services, context, request)
-        return self._record(services, context, places, answer) if places else answer
+        response = api.handle(services, context, request)
+        return self._record(services, context, places, response) if places else response
 
     async def _record(
         self,
         services: BrokerServices,
         context: RequestContext,
         places: list[Place],
-        answer: Answer | Awaitable[Answer],
-    ) -> Answer:
-        answer = await _wait_for_answer(answer)
-        is_done = not has_error(answer)
-        if isinstance(answer, FetchResponse):
-            fetched = fetched_places(services, answer)
+        response: AnyResponse | Awaitable[AnyResponse],
+    ) -> AnyResponse:
+        response = await _wait_for_response(response)
+        is_done = not has_error(response)
+        if isinstance(response, FetchResponse):
+            fetched = fetched_places(services, response)
             places = fetched or places
             is_done = bool(fetched)
         api = context.api_key.title
         client_id = context.client_id or ""
         self._link.send(RecordedRequest(api, client_id, places, is_done))
-        return answer
+        return response
 
     def _read(
         self, handle: Handler, services: BrokerServices, context: RequestContext, request: Any
-    ) -> Answer | Awaitable[Answer]:
+    ) -> AnyResponse | Awaitable[AnyResponse]:
         """Handle a Fetch request, and report the offsets at which the client begins to read."""
         if not _is_of_application(context):
             return handle(services, context, request)
@@ -151,20 +151,20 @@ class Faults:
 
     def _unless_cut(
         self, handle: Handler, services: BrokerServices, context: RequestContext, request: Any
-    ) -> Answer | Awaitable[Answer]:
+    ) -> AnyResponse | Awaitable[AnyResponse]:
         caller = sending_broker(context.client_id) or CLIENTS
         if caller not in self._cut:
             return handle(services, context, request)
         return self._after_cut(caller, partial(handle, services, context, request))
 
     async def _after_cut(
-        self, caller: str, handle: Callable[[], Answer | Awaitable[Answer]]
-    ) -> Answer:
+        self, caller: str, handle: Callable[[], AnyResponse | Awaitable[AnyResponse]]
+    ) -> AnyResponse:
         """Wait until the caller is no longer cut off, and then handle the request. As after a real
         network failure, a client that has given up by then gets no response."""
         while caller in self._cut:
             await self._cut_changed.wait()
-        return await _wait_for_answer(handle())
+        return await _wait_for_response(handle())
 
 
 class _FaultyApi:
@@ -190,7 +190,7 @@ class _FaultyApi:
 
     def _handle(
         self, services: BrokerServices, context: RequestContext, request: Any
-    ) -> Answer | Awaitable[Answer]:
+    ) -> AnyResponse | Awaitable[AnyResponse]:
         if not _is_of_application(context):
             return self._api.handle(services, context, request)
         if self._api.key is ApiKey.FETCH and (refusal := _without_session(request)):
@@ -203,7 +203,7 @@ class _FaultyApi:
 
     async def _handle_faulty(
         self, services: BrokerServices, context: RequestContext, request: Any
-    ) -> Answer:
+    ) -> AnyResponse:
         """Apply the request faults, oldest first, and handle whatever part of the request they have
         not rejected."""
         refused: list[Any] = []
@@ -227,62 +227,68 @@ class _FaultyApi:
                 request = rest
                 if request is None:
                     break
-        answer: Answer
+        response: AnyResponse
         if request is None:
-            answer = refused.pop(0)
+            response = refused.pop(0)
         else:
             if refused and self._api.key is ApiKey.FETCH:
                 request.max_wait_ms = 0  # Return errors immediately.
-            answer = await _wait_for_answer(self._carry_out(services, context, request))
+            response = await _wait_for_response(self._carry_out(services, context, request))
         logs.append_markers(services, marked)
         key = context.api_key
         version = context.api_version
         for affected, code in causes:
             if key is ApiKey.PRODUCE:
                 _keep_from_being_overtaken(services, context, affected, code)
-        if refused and isinstance(answer, Encoded):
-            answer = decode_response(key, version, memoryview(b"".join(map(bytes, answer.body))))
-        for response in refused:
+        if refused and isinstance(response, Encoded):
+            response = decode_response(
+                key, version, memoryview(b"".join(map(bytes, response.body)))
+            )
+        for refusal in refused:
             results = results_of(key, version)
             assert results is not None, "the request was divided"
-            merge(results, answer, response)
-        return answer
+            merge(results, response, refusal)
+        return response
 
     def _carry_out(
         self, services: BrokerServices, context: RequestContext, request: Any
-    ) -> Answer | Awaitable[Answer]:
+    ) -> AnyResponse | Awaitable[AnyResponse]:
         """Handle a request, and apply the response faults."""
         faults = {
             number: (fault, self._partitions(services, context, affected, fault))
             for number, fault in self._of_responses.items()
             if (affected := self._divided(services, context, request, fault)[0]) is not None
         }
-        answer = self._api.handle(services, context, request)
-        return self._answer_faulty(services, _group(request), answer, faults) if faults else answer
+        response = self._api.handle(services, context, request)
+        return (
+            self._apply_response_faults(services, _group(request), response, faults)
+            if faults
+            else response
+        )
 
-    async def _answer_faulty(
+    async def _apply_response_faults(
         self,
         services: BrokerServices,
         group: str,
-        answer: Answer | Awaitable[Answer],
+        response: AnyResponse | Awaitable[AnyResponse],
         faults: Mapping[int, tuple[Fault, Affected]],
-    ) -> Answer:
+    ) -> AnyResponse:
         """Apply the response faults. They skip a response with an error, because its request had no
         effect. A consumer's Fetch counts only if it returned records."""
-        answer = await _wait_for_answer(answer)
-        if has_error(answer):
-            return answer
+        response = await _wait_for_response(response)
+        if has_error(response):
+            return response
         for number, (fault, partitions) in faults.items():
             topics: tuple[str, ...] = ()
-            if fault.is_of_consumers and isinstance(answer, FetchResponse):
-                places = fetched_places(services, answer)
+            if fault.is_of_consumers and isinstance(response, FetchResponse):
+                places = fetched_places(services, response)
                 topics = tuple({place["topic"] for place in places if _selects(fault, place)})
                 if not topics:
                     continue
             happens = await self._happens(number, partitions, group, topics)
             if happens and fault.then == RESPONSE_LOST:
                 raise self._lost(fault)
-        return answer
+        return response
 
     @staticmethod
     def _partitions(
@@ -392,8 +398,8 @@ def _divided(
     return divided(results_of(context.api_key, context.api_version), request, named)
 
 
-async def _wait_for_answer(answer: Answer | Awaitable[Answer]) -> Answer:
-    return await answer if isinstance(answer, Awaitable) else answer
+async def _wait_for_response(response: AnyResponse | Awaitable[AnyResponse]) -> AnyResponse:
+    return await response if isinstance(response, Awaitable) else response
 
 
 def _is_here(services: BrokerServices, role: Role, place: Place) -> bool:

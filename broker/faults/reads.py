@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 from weakref import WeakKeyDictionary
 
-from broker.api.context import Answer, BrokerServices, ConnectionState, Handler, RequestContext
+from broker.api.context import AnyResponse, BrokerServices, ConnectionState, Handler, RequestContext
 from broker.faults.affected import topic_name
 from klamm.faults.recorded import ReadStart
 
@@ -25,7 +25,7 @@ class Reads:
 
     def handle(
         self, handle: Handler, services: BrokerServices, context: RequestContext, request: Any
-    ) -> Answer | Awaitable[Answer]:
+    ) -> AnyResponse | Awaitable[AnyResponse]:
         """Handle a Fetch request of a client. In a fetch session, the request has only the
         partitions whose offset has changed."""
         positions = self._positions.setdefault(context.connection, {})

@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Iterable
 from contextlib import suppress
 from typing import Any, NamedTuple
 
-from broker.api.context import Answer, BrokerServices, Handler, RequestContext
+from broker.api.context import AnyResponse, BrokerServices, Handler, RequestContext
 from broker.groups.classic import Member
 from broker.groups.group_partition import GroupEntry, GroupPartition
 from broker.groups.share import ShareGroup
@@ -62,7 +62,7 @@ class Sessions:
 
     def handle(
         self, handle: Handler, services: BrokerServices, context: RequestContext, request: Any
-    ) -> Answer | Awaitable[Answer]:
+    ) -> AnyResponse | Awaitable[AnyResponse]:
         """Handle a request of SESSION_APIS, and note its connection."""
         if context.api_key in GROUP_APIS:
             session = _Session(request.group_id, request.member_id)
@@ -172,7 +172,7 @@ def _take_partitions(partition: GroupPartition, entry: GroupEntry, *, expels: bo
 
 async def _a_moment_later(
     handle: Handler, services: BrokerServices, context: RequestContext, request: Any
-) -> Answer:
+) -> AnyResponse:
     await asyncio.sleep(MOMENT_S)
-    answer = handle(services, context, request)
-    return await answer if isinstance(answer, Awaitable) else answer
+    response = handle(services, context, request)
+    return await response if isinstance(response, Awaitable) else response

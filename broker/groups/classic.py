@@ -8,7 +8,7 @@
 
 JoinGroup and SyncGroup requests usually have to wait for other members. The caller passes a
 *ticket* with each request, which is an opaque object that identifies it. When the wait ends, the
-result's `answers` pair each ticket with its response.
+result's `delayed_responses` pair each ticket with its response.
 
 Each rebalance starts a new *generation* of the group. The group is written to the log once per
 generation, together with its assignments. New members are not stored before that, so they must
@@ -20,7 +20,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 
 from broker.coordination.memory import ENTRY_BYTES
-from broker.coordination.result import Answers, CoordinatorResult, Ticket
+from broker.coordination.result import CoordinatorResult, DelayedResponses, Ticket
 from broker.groups.group import NEVER_MS, Client, Group, GroupKey, GroupRecord, GroupState, Now
 from broker.groups.group_records import CLASSIC_GROUP, ClassicGroupValue, ClassicMemberValue
 from klamm.common.errors import ApiError, ErrorCode
@@ -102,12 +102,12 @@ class ClassicGroup(Group[Member]):
         """Whether the next generation gets an empty assignment (see `revoke_all`)."""
         self._records: list[GroupRecord] = []
         """The records collected so far for the current operation's result."""
-        self._answers: list[tuple[Ticket, JoinGroupResponse | SyncGroupResponse]] = []
+        self._delayed_responses: list[tuple[Ticket, JoinGroupResponse | SyncGroupResponse]] = []
 
     def _decision(self) -> CoordinatorResult[None]:
-        decision = CoordinatorResult(self._records, None, self._answers)
+        decision = CoordinatorResult(self._records, None, self._delayed_responses)
         self._records = []
-        self._answers = []
+        self._delayed_responses = []
         return decision
 
     # Persistence.
@@ -207,14 +207,16 @@ class ClassicGroup(Group[Member]):
         replaced = self.static.get(instance_id) if instance_id is not None else None
         if not member_id and instance_id is None and version >= ID_REQUIRED_VERSION:
             self._pending[new_id] = now.ms + request.session_timeout_ms
-            self._answers.append((ticket, refused_join(ErrorCode.MEMBER_ID_REQUIRED, new_id)))
+            self._delayed_responses.append(
+                (ticket, refused_join(ErrorCode.MEMBER_ID_REQUIRED, new_id))
+            )
             return self._decision()
         self._pending.pop(member_id, None)
         if replaced is not None:
             member = self.members[replaced]
             response = self._replace(member, new_id, request, client, ticket, version, now)
             decision = self._decision()
-            return CoordinatorResult(decision.records, response, decision.answers)
+            return CoordinatorResult(decision.records, response, decision.delayed_responses)
         member = Member(
             member_id=member_id or new_id,
             instance_id=instance_id,
@@ -260,7 +262,7 @@ class ClassicGroup(Group[Member]):
             self._records.append(self.record(now, assignments))
         return self._decision()
 
-    def on_written(self, code: ErrorCode, now: Now) -> Answers:
+    def on_written(self, code: ErrorCode, now: Now) -> DelayedResponses:
         """Send waiting members their assignments, or rebalance again if the write failed."""
         waiting = [member for member in self.members.values() if member.syncing is not None]
         if code is not ErrorCode.NONE and waiting:
@@ -274,10 +276,10 @@ class ClassicGroup(Group[Member]):
                     protocol_name=self.protocol,
                     assignment=member.assignment,
                 )
-                self._answers.append((member.syncing, response))
+                self._delayed_responses.append((member.syncing, response))
                 member.syncing = None
                 self._extend_session(member, now)
-        return self._decision().answers
+        return self._decision().delayed_responses
 
     def heartbeat(self, member_id: str, instance_id: str | None, generation: int, now: Now) -> None:
         """Handle Heartbeat by extending the member's session.
@@ -406,12 +408,12 @@ class ClassicGroup(Group[Member]):
             subscribed |= topics.intersection(names)
         return subscribed
 
-    def give_up(self, code: ErrorCode) -> Answers:
+    def give_up(self, code: ErrorCode) -> DelayedResponses:
         self.state = GroupState.DEAD
         for member in self.members.values():
             self._give_up_join(member, code)
             self._give_up_sync(member, code)
-        return self._decision().answers
+        return self._decision().delayed_responses
 
     # Internals.
 
@@ -424,7 +426,7 @@ class ClassicGroup(Group[Member]):
         )
         if is_same and knows_all:  # A retry, probably because the response was lost.
             self._extend_session(member, now)
-            self._answers.append((ticket, self._joined(member)))
+            self._delayed_responses.append((ticket, self._joined(member)))
             return
         self._update(member, request)
         self._give_up_join(member, ErrorCode.REBALANCE_IN_PROGRESS)
@@ -577,7 +579,7 @@ class ClassicGroup(Group[Member]):
             member.joining = None
             member.must_sync = True
             self._extend_session(member, now)
-            self._answers.append((ticket, self._joined(member)))
+            self._delayed_responses.append((ticket, self._joined(member)))
 
     def choose_protocol(self) -> str:
         """Choose an assignor. Each member votes for its favourite among those that all support."""
@@ -609,12 +611,12 @@ class ClassicGroup(Group[Member]):
 
     def _give_up_join(self, member: Member, error: ErrorCode) -> None:
         if member.joining is not None:
-            self._answers.append((member.joining, refused_join(error, member.member_id)))
+            self._delayed_responses.append((member.joining, refused_join(error, member.member_id)))
             member.joining = None
 
     def _give_up_sync(self, member: Member, error: ErrorCode) -> None:
         if member.syncing is not None:
-            self._answers.append((member.syncing, SyncGroupResponse(error_code=error)))
+            self._delayed_responses.append((member.syncing, SyncGroupResponse(error_code=error)))
             member.syncing = None
 
     def _joined(self, member: Member) -> JoinGroupResponse:

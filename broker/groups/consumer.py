@@ -23,7 +23,7 @@ from typing import Any
 from uuid import UUID
 
 from broker.coordination.memory import ENTRY_BYTES, PARTITION_BYTES
-from broker.coordination.result import Answers, CoordinatorResult, Ticket
+from broker.coordination.result import CoordinatorResult, DelayedResponses, Ticket
 from broker.groups import topic_patterns
 from broker.groups.assignors import (
     ASSIGNORS,
@@ -458,7 +458,7 @@ class ConsumerGroup(Group[MemberValue]):
         late = [member_id for member_id in self.members if self._deadline_ms(member_id) <= now.ms]
         return CoordinatorResult(self._remove(self._first_to_remove(late)) if late else (), None)
 
-    def on_written(self, code: ErrorCode, now: Now) -> Answers:
+    def on_written(self, code: ErrorCode, now: Now) -> DelayedResponses:
         if code is not ErrorCode.NONE:  # The write failed, so undo the in-memory changes.
             self._last.is_written = False
             self._last.again_ms = 0

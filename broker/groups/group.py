@@ -20,7 +20,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Any, ClassVar, Generic, NamedTuple, TypeVar
 
-from broker.coordination.result import Answers, CoordinatorResult
+from broker.coordination.result import CoordinatorResult, DelayedResponses
 from broker.groups.assignors import Partition
 from broker.groups.topic_patterns import EVERYTHING, VisibleTopics
 from klamm.common.errors import ApiError, ErrorCode
@@ -141,12 +141,12 @@ class Group(ABC, Generic[Member]):
 
     # Events. They change nothing if they raise an ApiError.
 
-    def on_written(self, code: ErrorCode, now: Now) -> Answers:
+    def on_written(self, code: ErrorCode, now: Now) -> DelayedResponses:
         """Handle the outcome of a write. NONE means that all of the group's records are committed;
         otherwise the latest ones were not written, or may not be committed."""
         return ()
 
-    def give_up(self, code: ErrorCode) -> Answers:
+    def give_up(self, code: ErrorCode) -> DelayedResponses:
         """Answer all waiting requests, because the group was converted or has moved to another
         broker."""
         return ()

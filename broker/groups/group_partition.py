@@ -131,7 +131,7 @@ class GroupPartition(CoordinatedPartition[Change]):
         partition."""
         super().end()
         for entry in self.groups.values():
-            _answer(entry.group.give_up(ErrorCode.NOT_COORDINATOR))
+            _complete_waiting(entry.group.give_up(ErrorCode.NOT_COORDINATOR))
             if entry.timer is not None:
                 entry.timer.cancel()
 
@@ -205,7 +205,7 @@ class GroupPartition(CoordinatedPartition[Change]):
             ApiError: See `write`.
         """
         if decision.records or decision.response is None:  # Otherwise, it is a mere heartbeat.
-            _answer(decision.answers)
+            _complete_waiting(decision.delayed_responses)
             try:
                 self._write(entry, decision.records, now)
             except ApiError as error:
@@ -222,12 +222,12 @@ class GroupPartition(CoordinatedPartition[Change]):
         group = entry.group
         self.write(entry, changes)
         if entry.group is not group:  # It was converted, and its members join again.
-            _answer(group.give_up(ErrorCode.REBALANCE_IN_PROGRESS))
+            _complete_waiting(group.give_up(ErrorCode.REBALANCE_IN_PROGRESS))
             entry.group.resume(now)
 
     def _on_written(self, entry: GroupEntry, code: ErrorCode) -> None:
         if code is not ErrorCode.NONE or self.is_committed(entry):
-            _answer(entry.group.on_written(code, self.now(entry.group.group_id)))
+            _complete_waiting(entry.group.on_written(code, self.now(entry.group.group_id)))
         due_ms = entry.group.next_deadline_ms
         if entry.timer is None or due_ms < entry.due_ms:
             self._wake_at(entry, due_ms)
@@ -571,6 +571,6 @@ class GroupPartition(CoordinatedPartition[Change]):
         return len(self.groups)
 
 
-def _answer(answers: Iterable[tuple[Ticket, object]]) -> None:
-    for ticket, response in answers:
+def _complete_waiting(responses: Iterable[tuple[Ticket, object]]) -> None:
+    for ticket, response in responses:
         resolve(ticket, response)  # Unless the connection was closed.

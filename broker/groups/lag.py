@@ -117,8 +117,8 @@ async def logs_of(
     requests = [
         _ask(leader, theirs, config, image, connect) for leader, theirs in elsewhere.items()
     ]
-    for answer in await asyncio.gather(*requests):
-        logs |= answer
+    for leader_logs in await asyncio.gather(*requests):
+        logs |= leader_logs
     return logs
 
 
@@ -160,10 +160,10 @@ async def _offsets(link: Link, timestamp: int, places: Iterable[Place]) -> dict[
         replica_id=NO_NODE,
         topics=[ListOffsetsTopic(name=name, partitions=rows) for name, rows in topics.items()],
     )
-    answer = await link.send(LIST_OFFSETS_VERSION, request, ASK_TIMEOUT_MS)
+    response = await link.send(LIST_OFFSETS_VERSION, request, ASK_TIMEOUT_MS)
     return {
         (topic.name, row.partition_index): row.offset
-        for topic in answer.topics
+        for topic in response.topics
         for row in topic.partitions
         if row.error_code == ErrorCode.NONE
     }

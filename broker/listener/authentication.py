@@ -61,7 +61,7 @@ class AuthenticationError(KlammError):
 @dataclass(frozen=True, slots=True)
 class AuthenticatedUser:
     user: str
-    answer: bytes = b""
+    server_message: bytes = b""
     expires_ms: int | None = None
     """The wall-clock time at which the session expires, or None if it never does."""
 
@@ -229,7 +229,7 @@ class Authentication:
         self.expects_raw_message = False
         self._authenticated_ms = now_ms
         self.on_authenticated()
-        return step.answer, min(known, default=0)
+        return step.server_message, min(known, default=0)
 
     def close(self) -> None:
         """Drop the callback when the connection closes. It refers back to this object, and the

@@ -12,7 +12,7 @@ from copy import copy
 from dataclasses import dataclass
 from typing import Any
 
-from broker.api.context import Answer, BrokerServices, RequestContext
+from broker.api.context import AnyResponse, BrokerServices, RequestContext
 from broker.api.fetch import is_follower
 from klamm.metadata.quotas import (
     CONSUMER_BYTE_RATE,
@@ -67,7 +67,7 @@ class Throttle:
             wait_ms = self._quotas.use(PRODUCER_BYTE_RATE, client, size_bytes, now_ms)
         return Charge(client, api, wait_ms)
 
-    def count_completed(self, charge: Charge, answer: Answer) -> tuple[Answer, int]:
+    def count_completed(self, charge: Charge, response: AnyResponse) -> tuple[AnyResponse, int]:
         """Count a completed request. Returns the response with its `throttle_time_ms`, and that
         time."""
         client = charge.client
@@ -75,9 +75,9 @@ class Throttle:
         handler_key = CONSUMER_BYTE_RATE if charge.api is ApiKey.FETCH else CONTROLLER_MUTATION_RATE
         waits = {
             PRODUCER_BYTE_RATE: charge.produce_wait_ms,
-            handler_key: getattr(answer, "throttle_time_ms", 0),  # Set by the handler.
+            handler_key: getattr(response, "throttle_time_ms", 0),  # Set by the handler.
         }
-        if answer is not None:
+        if response is not None:
             percent = 100 * charge.busy_s
             waits[REQUEST_PERCENTAGE] = self._quotas.use(
                 REQUEST_PERCENTAGE, client, percent, now_ms
@@ -85,9 +85,9 @@ class Throttle:
         key = max(waits, key=waits.__getitem__)
         wait_ms = waits[key]
         if not wait_ms:
-            return answer, 0
+            return response, 0
         self._count(key, client, wait_ms)
-        return _with_throttle_time(answer, wait_ms), wait_ms
+        return _with_throttle_time(response, wait_ms), wait_ms
 
     def _count(self, key: str, client: Client, wait_ms: int) -> None:
         if client not in self._named and len(self._named) >= NAMED_MAX:
@@ -96,12 +96,12 @@ class Throttle:
         BROKER_THROTTLED.labels(key, *client).inc(wait_ms / 1_000)
 
 
-def _with_throttle_time(answer: Answer, wait_ms: int) -> Answer:
+def _with_throttle_time(response: AnyResponse, wait_ms: int) -> AnyResponse:
     """A copy of the response with `throttle_time_ms`, if it has that field. A copy, because some
     responses are cached."""
-    if not hasattr(answer, "throttle_time_ms"):
-        return answer
-    throttled: Any = copy(answer)
+    if not hasattr(response, "throttle_time_ms"):
+        return response
+    throttled: Any = copy(response)
     throttled.throttle_time_ms = wait_ms
-    result: Answer = throttled
+    result: AnyResponse = throttled
     return result

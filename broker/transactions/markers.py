@@ -122,16 +122,16 @@ class MarkerSender:
             del self._waiting[leader][:MARKERS_MAX]
             try:
                 response = await self._peers.ask(leader, VERSION, _request(waiting))
-                answers = {marker.producer_id: _outcomes(marker) for marker in response.markers}
+                by_producer = {marker.producer_id: _outcomes(marker) for marker in response.markers}
             except OSError:  # `Peers` has logged it.
-                answers = {}
+                by_producer = {}
             for marker in waiting:
                 lost = dict.fromkeys(marker.partitions, ErrorCode.REQUEST_TIMED_OUT)
                 if (
                     not marker.outcomes.done()
                 ):  # Cancelled if this broker is no longer the coordinator.
-                    answer = answers.get(marker.marker.producer_id, {})
-                    marker.outcomes.set_result(lost | answer)
+                    outcomes = by_producer.get(marker.marker.producer_id, {})
+                    marker.outcomes.set_result(lost | outcomes)
 
     async def close(self) -> None:
         tasks = list(self._sending.values())
@@ -160,9 +160,9 @@ def _request(waiting: Iterable[_Waiting]) -> WriteTxnMarkersRequest:
     )
 
 
-def _outcomes(answer: WritableTxnMarkerResult) -> Outcomes:
+def _outcomes(result: WritableTxnMarkerResult) -> Outcomes:
     return {
         TopicPartition(topic.name, partition.partition_index): ErrorCode(partition.error_code)
-        for topic in answer.topics
+        for topic in result.topics
         for partition in topic.partitions
     }

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from broker.api import fetch
-from broker.api.context import LastAnswerError
+from broker.api.context import RespondAndClose
 from broker.replica.partition import FOLLOWED_MS
 from klamm.common.errors import ErrorCode
 from klamm.protocol.api import ApiKey
@@ -50,9 +50,9 @@ def cut_off(tmp_path: Path) -> Replicas:
 
 
 def refusal(replicas: Replicas, acks: int) -> ProduceResponse:
-    with pytest.raises(LastAnswerError) as refused:
+    with pytest.raises(RespondAndClose) as refused:
         send(replicas, request(batch(b"a"), acks=acks))
-    answer = refused.value.answer
+    answer = refused.value.response
     assert isinstance(answer, ProduceResponse)
     return answer
 
@@ -103,10 +103,10 @@ async def test_waiting_requests_are_refused_when_the_contact_is_lost(cut_off: Re
 
 async def last_row(replicas: Replicas, offset: int) -> PartitionData:
     """Fetch as a consumer, and expect the broker to close the connection after its response."""
-    with pytest.raises(LastAnswerError) as closed:
+    with pytest.raises(RespondAndClose) as closed:
         await fetch_from(replicas, offset, wait_ms=0)
-    assert isinstance(closed.value.answer, FetchResponse)
-    return fetched_row(closed.value.answer)
+    assert isinstance(closed.value.response, FetchResponse)
+    return fetched_row(closed.value.response)
 
 
 async def test_a_consumer_gets_all_records_and_is_then_disconnected(cut_off: Replicas) -> None:

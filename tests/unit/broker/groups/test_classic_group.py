@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from broker.coordination.result import Answers, CoordinatorResult
+from broker.coordination.result import CoordinatorResult, DelayedResponses
 from broker.groups import classic
 from broker.groups.classic import ClassicGroup
 from broker.groups.group import NEVER_MS, Client, GroupLimits, GroupState, Now
@@ -95,7 +95,10 @@ class RequestedGroup:
     def carry_out(self, decision: CoordinatorResult[Any]) -> None:
         for record in decision.records:
             self.group.replay(*record)
-        for name, answer in (*decision.answers, *self.group.on_written(ErrorCode.NONE, self.now)):
+        for name, answer in (
+            *decision.delayed_responses,
+            *self.group.on_written(ErrorCode.NONE, self.now),
+        ):
             assert name not in self.told, f"{name} got two responses"
             self.told[name] = answer
 
@@ -271,7 +274,7 @@ class ClassicHistory:
 
     def carry_out(self, decision: CoordinatorResult[Any]) -> None:
         """Write the records of a decision, and replay them."""
-        self.answers += decision.answers
+        self.answers += decision.delayed_responses
         for record in decision.records:
             self.group.replay(*record)
             self.is_committed = False
@@ -443,7 +446,7 @@ def _told_too_early(patch: pytest.MonkeyPatch) -> None:
     """A planted bug: members get their last assignment before there is a new one."""
     on_written = ClassicGroup.on_written
 
-    def early(self: ClassicGroup, code: ErrorCode, now: Now) -> Answers:
+    def early(self: ClassicGroup, code: ErrorCode, now: Now) -> DelayedResponses:
         state = self.state
         self.state = GroupState.STABLE
         answers = on_written(self, code, now)
