@@ -14,5 +14,5 @@ Every fetch runs in one of four kinds of session, much like Kafka's FetchContext
     incremental  IncrementalSession and FollowerSession (KIP-227)
     full         ConnectionSession and OneShotSession
     caches       finds or creates the session for a request, and evicts sessions
-    load_room    limits the loads of old data to what a response has room for
+    load_budget  limits the loads of old data to what fits in a response
 """

@@ -14,11 +14,11 @@ from klamm.protocol.messages.fetch import FetchRequest
 EVICTION_MS = 120_000
 """A session may be evicted once it has been unused for this long. Most clients never end theirs."""
 
-ROWS_MAX = 200_000
+PARTITIONS_MAX = 200_000
 """The maximum number of partitions across all sessions. Each takes a few hundred bytes."""
 
-CONNECTION_ROWS_MAX = 100_000
-"""The same limit for connection sessions, which do not count against ROWS_MAX."""
+CONNECTION_PARTITIONS_MAX = 100_000
+"""The same limit for connection sessions, which do not count against PARTITIONS_MAX."""
 
 _random = SystemRandom()
 
@@ -33,7 +33,7 @@ class FetchSessions:
         self._draw = draw
         self._by_id: dict[int, IncrementalSession] = {}
         """Ordered by last use, the oldest first."""
-        self._rows = 0
+        self._partition_count = 0
 
     def __len__(self) -> int:
         return len(self._by_id)
@@ -57,26 +57,26 @@ class FetchSessions:
                 FETCH_SESSION_TOPIC_ID_ERROR: the client has to begin a new session.
         """
         self._end_idle(now_ms)
-        known = self._by_id.get(request.session_id)
-        if known is not None and known.principal != principal:
-            known = None  # It belongs to another user.
+        existing = self._by_id.get(request.session_id)
+        if existing is not None and existing.principal != principal:
+            existing = None  # It belongs to another user.
         if request.session_epoch not in (INITIAL_EPOCH, FINAL_EPOCH):
-            if known is None:
+            if existing is None:
                 raise ApiError(
                     ErrorCode.FETCH_SESSION_ID_NOT_FOUND, "the fetch session does not exist"
                 )
-            rows_before = len(known.rows)
-            known.on_request(
+            count_before = len(existing.partitions)
+            existing.on_request(
                 request,
                 uses_topic_ids=uses_topic_ids,
                 is_committed_only=is_committed_only,
                 now_ms=now_ms,
             )
-            self._use(known, len(known.rows) - rows_before)
-            self._check_limits(known, request)
-            return known
-        if known is not None:
-            self._end(known.session_id)
+            self._use(existing, len(existing.partitions) - count_before)
+            self._check_limits(existing, request)
+            return existing
+        if existing is not None:
+            self._end(existing.session_id)
         return self._create(
             request,
             uses_topic_ids=uses_topic_ids,
@@ -132,27 +132,27 @@ class FetchSessions:
             principal=principal,
             now_ms=now_ms,
         )
-        self._use(session, len(session.rows))
+        self._use(session, len(session.partitions))
         return session
 
-    def _check_limits(self, known: IncrementalSession, request: FetchRequest) -> None:
+    def _check_limits(self, existing: IncrementalSession, request: FetchRequest) -> None:
         """End a session that `request` has made too large. Raises as `begin`."""
         if _has_long_names(request):
-            self._end(known.session_id)
+            self._end(existing.session_id)
             raise ApiError(ErrorCode.FETCH_SESSION_ID_NOT_FOUND, "a topic's name is too long")
-        if self._rows > ROWS_MAX:
-            self._end(known.session_id)
+        if self._partition_count > PARTITIONS_MAX:
+            self._end(existing.session_id)
             raise ApiError(ErrorCode.FETCH_SESSION_ID_NOT_FOUND, "too many partitions in sessions")
 
-    def _use(self, session: IncrementalSession, more_rows: int) -> None:
-        self._rows += more_rows
+    def _use(self, session: IncrementalSession, added_partitions: int) -> None:
+        self._partition_count += added_partitions
         self._by_id.pop(session.session_id, None)
         self._by_id[session.session_id] = session
 
     def _end(self, session_id: int) -> None:
         session = self._by_id.pop(session_id, None)
         if session is not None:
-            self._rows -= len(session.rows)
+            self._partition_count -= len(session.partitions)
             session.close()
 
     def _end_idle(self, now_ms: int) -> None:
@@ -162,10 +162,13 @@ class FetchSessions:
                 return
             self._end(oldest.session_id)
 
-    def _has_room(self, rows: int, *, is_follower: bool) -> bool:
+    def _has_room(self, partition_count: int, *, is_follower: bool) -> bool:
         """Whether there is room for another session. A follower evicts consumers' sessions if
         necessary."""
-        while len(self._by_id) >= self._slots or self._rows + rows > ROWS_MAX:
+        while (
+            len(self._by_id) >= self._slots
+            or self._partition_count + partition_count > PARTITIONS_MAX
+        ):
             consumers = (session for session in self._by_id.values() if session.replica_id < 0)
             oldest = next(consumers, None) if is_follower else None
             if oldest is None:
@@ -190,7 +193,7 @@ class ConnectionSessions:
     def __init__(self) -> None:
         self._by_connection: dict[Hashable, ConnectionSession] = {}
         """Ordered by last use, the oldest first."""
-        self._rows = 0
+        self._partition_count = 0
 
     def __len__(self) -> int:
         return len(self._by_connection)
@@ -214,8 +217,8 @@ class ConnectionSessions:
         if session is not None and session.is_in_use:
             return None
         count = sum(len(topic.partitions) for topic in request.topics)
-        others = self._rows - (0 if session is None else len(session.rows))
-        if not 0 < count <= CONNECTION_ROWS_MAX - others or _has_long_names(request):
+        others = self._partition_count - (0 if session is None else len(session.partitions))
+        if not 0 < count <= CONNECTION_PARTITIONS_MAX - others or _has_long_names(request):
             self.end(connection)
             return None
         if session is None or session.valid_for != (uses_topic_ids, is_committed_only, principal):
@@ -227,7 +230,7 @@ class ConnectionSessions:
                 now_ms=now_ms,
             )
         session.on_request(request, now_ms)
-        self._rows = others + len(session.rows)
+        self._partition_count = others + len(session.partitions)
         self._by_connection.pop(connection, None)
         self._by_connection[connection] = session
         return session
@@ -236,7 +239,7 @@ class ConnectionSessions:
         """End the session of a connection, if it has one."""
         session = self._by_connection.pop(connection, None)
         if session is not None:
-            self._rows -= len(session.rows)
+            self._partition_count -= len(session.partitions)
             session.close()
 
     def _end_idle(self, now_ms: int) -> None:
@@ -249,5 +252,5 @@ class ConnectionSessions:
 
 def _has_long_names(request: FetchRequest) -> bool:
     """Whether a name is too long to be a topic's. Sessions do not store such names, because
-    ROWS_MAX would then no longer bound their memory."""
+    PARTITIONS_MAX would then no longer bound their memory."""
     return any(len(topic.topic) > NAME_CHARACTERS_MAX for topic in request.topics)

@@ -9,9 +9,9 @@ from broker.fetch.session import (
     FetchSession,
     Key,
     Lifetime,
+    PartitionResult,
     Replicas,
-    RowResult,
-    SessionRow,
+    SessionPartition,
     WatchedPartition,
 )
 from klamm.common.ids import NO_NODE, NodeId
@@ -37,16 +37,16 @@ class OneShotSession(FetchSession):
             is_committed_only=is_committed_only,
             now_ms=now_ms,
         )
-        self._replace_rows(request)
-        self.uncached_rows = len(self.rows)
+        self._replace_partitions(request)
+        self.uncached_partitions = len(self.partitions)
 
-    def rows_to_read(self, replicas: Replicas) -> list[Key]:
-        return list(self.rows)
+    def partitions_to_read(self, replicas: Replicas) -> list[Key]:
+        return list(self.partitions)
 
-    def on_read(self, row: SessionRow, data: PartitionData, *, has_all: bool) -> None:
-        row.is_new = False
+    def on_read(self, entry: SessionPartition, data: PartitionData, *, reached_end: bool) -> None:
+        entry.is_new = False
 
-    def on_sent(self, results: Iterable[RowResult], bytes_max: int) -> None:
+    def on_sent(self, results: Iterable[PartitionResult], bytes_max: int) -> None:
         """Remember nothing, since no request follows."""
 
     def wake(self, partition: WatchedPartition, *, can_wait: bool = False) -> None:
@@ -57,8 +57,8 @@ class OneShotSession(FetchSession):
 class ConnectionSession(FetchSession):
     """Serves the requests of one connection whose consumer asks for no session, like librdkafka.
 
-    A row that had nothing for the consumer is *quiet*: responses repeat its last result without
-    reading it, until the partition, the consumer's position or the metadata changes.
+    A partition that had nothing for the consumer is *quiet*: responses repeat its last result
+    without reading it, until the partition, the consumer's position or the metadata changes.
     """
 
     def __init__(
@@ -78,8 +78,9 @@ class ConnectionSession(FetchSession):
         self._metadata: tuple[object, object] = (None, None)
 
     def on_request(self, request: FetchRequest, now_ms: int) -> None:
-        """Take the rows from the connection's next request. The session must not be in use."""
-        self._replace_rows(request)
+        """Take the partitions from the connection's next request. The session must not be in
+        use."""
+        self._replace_partitions(request)
         self.is_in_use = True
         self.used_ms = now_ms
 
@@ -88,21 +89,21 @@ class ConnectionSession(FetchSession):
         known_topics, known_acls = self._metadata
         if topics is not known_topics or acls is not known_acls:
             self._metadata = (topics, acls)
-            for row in self.rows.values():
-                row.quiet = None
+            for entry in self.partitions.values():
+                entry.quiet_result = None
 
-    def rows_to_read(self, replicas: Replicas) -> list[Key]:
-        return list(self.rows)
+    def partitions_to_read(self, replicas: Replicas) -> list[Key]:
+        return list(self.partitions)
 
-    def on_read(self, row: SessionRow, data: PartitionData, *, has_all: bool) -> None:
-        row.is_new = False
-        if has_all and self._lifetime is Lifetime.CACHED:
-            row.quiet = data
+    def on_read(self, entry: SessionPartition, data: PartitionData, *, reached_end: bool) -> None:
+        entry.is_new = False
+        if reached_end and self._lifetime is Lifetime.CACHED:
+            entry.quiet_result = data
 
-    def on_sent(self, results: Iterable[RowResult], bytes_max: int) -> None:
+    def on_sent(self, results: Iterable[PartitionResult], bytes_max: int) -> None:
         self.is_in_use = False
 
     def wake(self, partition: WatchedPartition, *, can_wait: bool = False) -> None:
-        self.rows[self._key(partition)].quiet = None
+        self.partitions[self._key(partition)].quiet_result = None
         if self._wake_request is not None and not can_wait:
             self._wake_request()

@@ -137,14 +137,14 @@ class BrokersWorld:
             AssertionError: A check failed.
         """
         # With portions of one row, the few partitions here are a backlog for a follower.
-        portion_rows = self.rng.choice((1, incremental.PORTION_ROWS))
+        portion_rows = self.rng.choice((1, incremental.PORTION_PARTITIONS))
         with (
             ExitStack() as at_end,
             self.threads.installed(),
             FlushClaims(self).installed(),
             self.transaction_log.installed(),
-            mock.patch.object(incremental, "PORTION_ROWS", portion_rows),
-            mock.patch.object(fetcher, "PORTION_ROWS", portion_rows),
+            mock.patch.object(incremental, "PORTION_PARTITIONS", portion_rows),
+            mock.patch.object(fetcher, "PORTION_PARTITIONS", portion_rows),
             # The indexes of these small segments are searched in their files, as large ones are.
             mock.patch.object(segment_indexes, "INDEX_ENTRIES_KEPT", 1),
             mock.patch.object(task_failures, "RERAISED_ERRORS", (Exception,)),

@@ -44,7 +44,7 @@ def replicas(tmp_path: Path) -> Replicas:
 @pytest.fixture
 def without_connection_sessions(monkeypatch: pytest.MonkeyPatch) -> None:
     """As if the broker had reached its limit for them."""
-    monkeypatch.setattr("broker.fetch.caches.CONNECTION_ROWS_MAX", 0)
+    monkeypatch.setattr("broker.fetch.caches.CONNECTION_PARTITIONS_MAX", 0)
 
 
 def offsets(response: FetchResponse) -> list[int]:
@@ -251,8 +251,8 @@ async def test_a_change_of_leader_ends_the_wait(replicas: Replicas) -> None:
 async def test_a_fetch_of_many_partitions_waits_in_pieces(
     replicas: Replicas, monkeypatch: pytest.MonkeyPatch, kept_rows_max: int
 ) -> None:
-    monkeypatch.setattr("broker.fetch.caches.CONNECTION_ROWS_MAX", kept_rows_max)
-    monkeypatch.setattr(fetch, "ROWS_AT_ONCE", 0.5)  # One partition is many.
+    monkeypatch.setattr("broker.fetch.caches.CONNECTION_PARTITIONS_MAX", kept_rows_max)
+    monkeypatch.setattr(fetch, "PARTITIONS_AT_ONCE", 0.5)  # One partition is many.
     assert offsets(await fetch_from(replicas, 1, min_bytes=10_000, wait_ms=1)) == [1]
     purgatory = replicas.manager.purgatory
     waiting = asyncio.ensure_future(fetch_from(replicas, 2, min_bytes=2 * len(batch(b"d"))))

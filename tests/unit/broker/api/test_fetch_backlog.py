@@ -17,8 +17,8 @@ from klamm.protocol.messages.fetch import (
 )
 from tests.unit.broker.api.worlds import ME, TOPIC, TWO, Replicas, batch, context, partition_image
 
-PORTION_ROWS = 4
-PARTITIONS = 10 * PORTION_ROWS
+PORTION_PARTITIONS = 4
+PARTITIONS = 10 * PORTION_PARTITIONS
 VERSION = 12
 LONG_POLL_MS = 30_000
 
@@ -66,7 +66,7 @@ class Reader:
 @pytest.fixture
 def leader(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Replicas:
     """Each partition has a committed record that broker TWO lacks."""
-    monkeypatch.setattr(incremental, "PORTION_ROWS", PORTION_ROWS)
+    monkeypatch.setattr(incremental, "PORTION_PARTITIONS", PORTION_PARTITIONS)
     replicas = Replicas(tmp_path)
     replicas.publish(
         *(partition_image(index, replicas=(ME, TWO), isr=(ME,)) for index in range(PARTITIONS)),
@@ -79,8 +79,8 @@ def leader(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Replicas:
 
 def test_a_follower_gets_all_of_a_backlog_in_portions(leader: Replicas) -> None:
     follower = Reader(leader, TWO)
-    for _ in range(PARTITIONS // PORTION_ROWS):
-        assert len(follower.fetch()) == PORTION_ROWS
+    for _ in range(PARTITIONS // PORTION_PARTITIONS):
+        assert len(follower.fetch()) == PORTION_PARTITIONS
     assert set(follower.offsets.values()) == {1}
 
 
@@ -108,7 +108,7 @@ def test_others_get_all_partitions_at_once(
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("busy_count", [2, 2 * PORTION_ROWS])
+@pytest.mark.parametrize("busy_count", [2, 2 * PORTION_PARTITIONS])
 def test_busy_partitions_that_fill_each_response_do_not_starve_others(
     leader: Replicas, busy_count: int
 ) -> None:

@@ -236,10 +236,10 @@ async def test_a_session_returns_all_changes(
         world.happen(random, at_the_leader=True)
 
     monkeypatch.setattr(Turns, "wait", turn)
-    monkeypatch.setattr(fetch, "ROWS_IN_A_PIECE", 1)
+    monkeypatch.setattr(fetch, "PARTITIONS_PER_STEP", 1)
     for _ in range(1_000):
         with monkeypatch.context() as patch:
-            patch.setattr(fetch, "ROWS_AT_ONCE", random.choice((1, PARTITIONS + 1)))
+            patch.setattr(fetch, "PARTITIONS_AT_ONCE", random.choice((1, PARTITIONS + 1)))
             world.happen(random)
         if random.random() < 0.1:
             world.catch_up()
@@ -319,7 +319,7 @@ def _next(session_id: int) -> FetchRequest:
 
 
 def test_partitions_in_sessions_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(caches, "ROWS_MAX", 200)
+    monkeypatch.setattr(caches, "PARTITIONS_MAX", 200)
     ids = iter(range(100))
     sessions = FetchSessions(10, lambda below: next(ids))
     half = 101

@@ -276,7 +276,7 @@ def test_connections_take_no_slot_of_other_sessions(tmp_path: Path) -> None:
 async def test_beyond_the_limit_a_fetch_still_waits_and_leaves_nothing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(caches, "CONNECTION_ROWS_MAX", 1)
+    monkeypatch.setattr(caches, "CONNECTION_PARTITIONS_MAX", 1)
     monkeypatch.setattr(purgatory, "PARKED_ROWS_MAX", PARTITIONS)
     broker = Broker(tmp_path)
     broker.fetch(None, {0: 0})
@@ -315,8 +315,8 @@ async def test_a_fetch_that_fails_to_park_leaves_no_watchers(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The consumer loses its access between the first and the second partition to be watched."""
-    monkeypatch.setattr(caches, "CONNECTION_ROWS_MAX", 0)
-    monkeypatch.setattr(fetch, "ROWS_AT_ONCE", 1)
+    monkeypatch.setattr(caches, "CONNECTION_PARTITIONS_MAX", 0)
+    monkeypatch.setattr(fetch, "PARTITIONS_AT_ONCE", 1)
     broker = Broker(tmp_path)
     decisions = iter([True] * (PARTITIONS + 1))
     monkeypatch.setattr(broker.rights, "allows", lambda *_: next(decisions, False))

@@ -240,7 +240,7 @@ async def test_partitions_that_move_while_a_request_is_made_leave_the_session(
 ) -> None:
     """A refused row that the leader keeps is in every response, which then comes at once."""
     monkeypatch.setattr(turns, "TURN_MS", 0)
-    monkeypatch.setattr("broker.replica.fetcher.PORTION_ROWS", 1)
+    monkeypatch.setattr("broker.replica.fetcher.PORTION_PARTITIONS", 1)
     leader = Replicas(tmp_path)
     leader.publish(partition_image(0), partition_image(1, leader=THREE))
     asked: list[FetchRequest] = []

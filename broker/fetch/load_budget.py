@@ -1,6 +1,6 @@
 """Limits how much uncached data a fetch loads from disk to what fits in its response.
 
-    a partition is cold ──▶ is there room? ── yes ──▶ admitted ──▶ read, and released
+    a partition is cold ──▶ does it fit? ──── yes ──▶ admitted ──▶ read, and released
                                  └─ no ──▶ waiting ───────┘ in the order of arrival
 
 A partition is *cold* if the requested records are not in the page cache, and is *admitted* when the
@@ -18,7 +18,7 @@ LOAD_BYTES_MIN = 64 * 1024
 indexes and a whole batch."""
 
 
-class LoadRoom(Generic[Key]):
+class LoadBudget(Generic[Key]):
     """The cold partitions of one reader, with the bytes that the reader wants of each."""
 
     __slots__ = ("_admitted", "_admitted_bytes", "_waiting")
@@ -28,9 +28,9 @@ class LoadRoom(Generic[Key]):
         self._admitted_bytes = 0
         self._waiting: dict[Key, int] = {}
 
-    def admits(self, key: Key, size_bytes: int, room_bytes: int) -> bool:
-        """Whether a partition may be loaded for a response that has `room_bytes` left."""
-        return key in self._admitted or (not self._waiting and self._fits(size_bytes, room_bytes))
+    def admits(self, key: Key, size_bytes: int, bytes_left: int) -> bool:
+        """Whether a partition may be loaded for a response that has `bytes_left` left."""
+        return key in self._admitted or (not self._waiting and self._fits(size_bytes, bytes_left))
 
     def on_cold(self, key: Key, size_bytes: int, *, is_admitted: bool) -> None:
         """Record that a read missed the page cache. `is_admitted` is what `admits` returned for
@@ -46,20 +46,20 @@ class LoadRoom(Generic[Key]):
             self._admitted_bytes -= self._admitted.pop(key, 0)
             self._waiting.pop(key, None)
 
-    def admit_waiting(self, room_bytes: int) -> list[Key]:
+    def admit_waiting(self, bytes_left: int) -> list[Key]:
         """Admit the waiting partitions that fit into the next response, and return them."""
         admitted = []
         while self._waiting:
             key, size_bytes = next(iter(self._waiting.items()))
-            if not self._fits(size_bytes, room_bytes):
+            if not self._fits(size_bytes, bytes_left):
                 break
             self._admit(key, size_bytes)
             admitted.append(key)
         return admitted
 
-    def _fits(self, size_bytes: int, room_bytes: int) -> bool:
+    def _fits(self, size_bytes: int, bytes_left: int) -> bool:
         """The first load always fits, as the first batch of a response does."""
-        return not self._admitted or self._admitted_bytes + size_bytes <= room_bytes
+        return not self._admitted or self._admitted_bytes + size_bytes <= bytes_left
 
     def _admit(self, key: Key, size_bytes: int) -> None:
         self.release(key)
