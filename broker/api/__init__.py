@@ -19,7 +19,7 @@ These modules support the handlers:
     error_responses     builds the response to a request that fails as a whole
     group_confirmation  confirms that the coordinator still leads, for responses that need that
     auto_create         creates topics that clients request in Metadata
-    metadata_rows       builds the entries of Metadata responses
+    metadata_entries    builds the entries of Metadata responses
     config_entries      describes configs and their synonyms
     loggers             exposes log levels as configs
     leaders             adds the current leader to NOT_LEADER_OR_FOLLOWER responses

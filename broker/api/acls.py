@@ -99,16 +99,20 @@ async def create(
 ) -> CreateAclsResponse:
     """Create ACLs. Each one has its own result."""
     _check_enabled(services)
-    rows = [_added(creation) for creation in request.creations]
-    good = [row for row in rows if isinstance(row, records_pb2.AccessControlEntryRecord)]
+    candidates = [_added(creation) for creation in request.creations]
+    good = [
+        candidate
+        for candidate in candidates
+        if isinstance(candidate, records_pb2.AccessControlEntryRecord)
+    ]
     response = await _alter(services, context, pb.AlterAclsRequest(added=good))
     results = iter(response.added)
     return CreateAclsResponse(
         results=[
-            AclCreationResult(error_code=row.code, error_message=row.message)
-            if isinstance(row, ApiError)
+            AclCreationResult(error_code=candidate.code, error_message=candidate.message)
+            if isinstance(candidate, ApiError)
             else _created(next(results))
-            for row in rows
+            for candidate in candidates
         ]
     )
 
@@ -118,7 +122,7 @@ async def delete(
 ) -> DeleteAclsResponse:
     """Delete all ACLs that match one of the filters, and return them."""
     _check_enabled(services)
-    wire = pb.AlterAclsRequest(deleted=[_filter(row) for row in request.filters])
+    wire = pb.AlterAclsRequest(deleted=[_filter(acl_filter) for acl_filter in request.filters])
     return await records_thread.run(_deleted, await _alter(services, context, wire))
 
 
@@ -162,12 +166,12 @@ def _check_enabled(services: BrokerServices, why: str = "No Authorizer is config
         raise ApiError(ErrorCode.SECURITY_DISABLED, why)
 
 
-def _added(asked: AclCreation) -> records_pb2.AccessControlEntryRecord | ApiError:
+def _added(creation: AclCreation) -> records_pb2.AccessControlEntryRecord | ApiError:
     numbers: Sequence[tuple[type[IntEnum], int]] = (
-        (AclResourceType, asked.resource_type),
-        (PatternType, asked.resource_pattern_type),
-        (AclOperation, asked.operation),
-        (Permission, asked.permission_type),
+        (AclResourceType, creation.resource_type),
+        (PatternType, creation.resource_pattern_type),
+        (AclOperation, creation.operation),
+        (Permission, creation.permission_type),
     )
     for kind, number in numbers:
         try:
@@ -175,13 +179,13 @@ def _added(asked: AclCreation) -> records_pb2.AccessControlEntryRecord | ApiErro
         except ApiError as error:
             return error
     return records_pb2.AccessControlEntryRecord(
-        resource_type=asked.resource_type,
-        resource_name=asked.resource_name,
-        pattern_type=asked.resource_pattern_type,
-        principal=asked.principal,
-        host=asked.host,
-        operation=asked.operation,
-        permission=asked.permission_type,
+        resource_type=creation.resource_type,
+        resource_name=creation.resource_name,
+        pattern_type=creation.resource_pattern_type,
+        principal=creation.principal,
+        host=creation.host,
+        operation=creation.operation,
+        permission=creation.permission_type,
     )
 
 
@@ -191,15 +195,15 @@ def _created(result: pb.AddedAcl) -> AclCreationResult:
     )
 
 
-def _filter(asked: DeleteAclsFilter) -> pb.AclFilter:
+def _filter(acl_filter: DeleteAclsFilter) -> pb.AclFilter:
     return pb.AclFilter(
-        resource_type=_number(AclResourceType, asked.resource_type_filter),
-        resource_name=asked.resource_name_filter,
-        pattern_type=_number(PatternType, asked.pattern_type_filter),
-        principal=asked.principal_filter,
-        host=asked.host_filter,
-        operation=_number(AclOperation, asked.operation),
-        permission=_number(Permission, asked.permission_type),
+        resource_type=_number(AclResourceType, acl_filter.resource_type_filter),
+        resource_name=acl_filter.resource_name_filter,
+        pattern_type=_number(PatternType, acl_filter.pattern_type_filter),
+        principal=acl_filter.principal_filter,
+        host=acl_filter.host_filter,
+        operation=_number(AclOperation, acl_filter.operation),
+        permission=_number(Permission, acl_filter.permission_type),
     )
 
 

@@ -63,9 +63,9 @@ def to_decode(
     partition_of = services.replicas.partition
     wall_ms = services.clock.wall_ms()
     for topic in request.topic_data:
-        for row in topic.partition_data:
-            partition = partition_of(topic.name, row.index)
-            batch = row.records
+        for partition_data in topic.partition_data:
+            partition = partition_of(topic.name, partition_data.index)
+            batch = partition_data.records
             if partition is None or not isinstance(batch, memoryview) or not len(batch):
                 continue
             config = partition.config
@@ -79,7 +79,7 @@ def to_decode(
                     wall_ms,
                     trusts_max_timestamp=trusts_max_timestamp,
                 )
-                found[topic.name, row.index] = DecodeTask(
+                found[topic.name, partition_data.index] = DecodeTask(
                     admission.decoding_cost(batch), len(batch), decode
                 )
     return found

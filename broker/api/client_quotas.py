@@ -159,8 +159,8 @@ async def _alter(
 
     response = await change(services, ALTER_TIMEOUT_MS, call)
     return [
-        _altered(asked, result.error_code, result.error_message)
-        for asked, result in zip(entries, response.results, strict=True)
+        _altered(requested, result.error_code, result.error_message)
+        for requested, result in zip(entries, response.results, strict=True)
     ]
 
 

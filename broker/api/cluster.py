@@ -3,7 +3,7 @@
 from broker.api.authorization import cluster_operations
 from broker.api.context import BrokerServices, RequestContext
 from broker.api.declaration import Api, Rule
-from broker.api.metadata_rows import controller_of
+from broker.api.metadata_entries import controller_of
 from klamm.common.errors import ErrorCode
 from klamm.protocol.api import ApiKey
 from klamm.protocol.messages.describe_cluster import (
@@ -36,11 +36,11 @@ def handle(
             error_message=f"unknown endpoint type {request.endpoint_type}; brokers have type 1",
         )
     image = services.image
-    rows = []
+    brokers = []
     for _, broker in sorted(image.brokers.items()):
         endpoint = broker.endpoint(context.listener)
         if endpoint is not None and (request.include_fenced_brokers or not broker.fenced):
-            rows.append(
+            brokers.append(
                 DescribeClusterBroker(
                     broker_id=broker.broker_id,
                     host=endpoint.host,
@@ -53,7 +53,7 @@ def handle(
         endpoint_type=BROKERS,
         cluster_id=services.cluster_id,
         controller_id=controller_of(image, services.node_id, context.listener),
-        brokers=rows,
+        brokers=brokers,
     )
     if request.include_cluster_authorized_operations:
         response.cluster_authorized_operations = cluster_operations(services, context)

@@ -71,7 +71,11 @@ async def alter(
         _decide(services, resource, validate_only=request.validate_only)
         for resource in request.resources
     ]
-    others = [row for row, done in zip(request.resources, decided, strict=True) if done is None]
+    others = [
+        requested
+        for requested, done in zip(request.resources, decided, strict=True)
+        if done is None
+    ]
     results = iter(await _alter(services, context, request, others) if others else ())
     return IncrementalAlterConfigsResponse(responses=[done or next(results) for done in decided])
 
@@ -82,17 +86,17 @@ async def replace(
     """AlterConfigs (key 33): like `alter`, but deletes dynamic values that the request omits."""
     resources = []
     for resource in request.resources:
-        given = {row.name: row.value for row in resource.configs}
+        values = {config.name: config.value for config in resource.configs}
         own: Iterable[str] = ()
         if resource.resource_type in set(ResourceType):
             own = services.image.config(
                 ResourceType(resource.resource_type), resource.resource_name
             )
-        changes = [AlterableConfig(name=name, value=value) for name, value in given.items()]
+        changes = [AlterableConfig(name=name, value=value) for name, value in values.items()]
         changes += [
             AlterableConfig(name=name, config_operation=_DELETE)
             for name in sorted(own)
-            if name not in given
+            if name not in values
         ]
         resources.append(
             AlterConfigsResource(
@@ -301,21 +305,21 @@ async def _alter(
         AlterConfigsResourceResponse(
             error_code=result.error_code,
             error_message=result.error_message or None,
-            resource_type=asked.resource_type,
-            resource_name=asked.resource_name,
+            resource_type=requested.resource_type,
+            resource_name=requested.resource_name,
         )
-        for asked, result in zip(resources, response.results, strict=True)
+        for requested, result in zip(resources, response.results, strict=True)
     ]
 
 
 def _add(wire: pb.IncrementalAlterConfigsRequest, resource: AlterConfigsResource) -> None:
     """Add a resource to the request in place, which is faster than building a list of messages."""
-    row = wire.resources.add(
+    added = wire.resources.add(
         resource_type=records_pb2.ConfigResourceType.ValueType(resource.resource_type),
         resource_name=resource.resource_name,
     )
     for config in resource.configs:
-        row.alterations.add(
+        added.alterations.add(
             key=config.name,
             operation=_OPERATIONS[config.config_operation],
             value=None if config.config_operation == _DELETE else config.value,

@@ -39,8 +39,8 @@ def handle(
     services: BrokerServices, context: RequestContext, request: FindCoordinatorRequest
 ) -> FindCoordinatorResponse | Awaitable[FindCoordinatorResponse]:
     topic = TOPICS.get(request.key_type)
-    is_asked = request.key or request.coordinator_keys  # Without keys, no ACL was checked.
-    if not is_asked or topic is None or services.image.topics.named(topic) is not None:
+    has_keys = request.key or request.coordinator_keys  # Without keys, no ACL was checked.
+    if not has_keys or topic is None or services.image.topics.named(topic) is not None:
         return _respond(services, context, request)
     return _create_first(topic, services, context, request)
 
@@ -59,7 +59,7 @@ def _respond(
     keys = request.coordinator_keys if is_batched else [request.key]
     found = [_coordinator(services, context, request.key_type, key) for key in keys]
     response = FindCoordinatorResponse(coordinators=found) if is_batched else _unbatched(found[0])
-    refused = (row.key for row in found if row.error_code)
+    refused = (coordinator.key for coordinator in found if coordinator.error_code)
     if any(_may_be_replaced(services, request.key_type, key) for key in refused):
         raise RespondAndClose(response)
     return response

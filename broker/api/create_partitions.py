@@ -25,8 +25,8 @@ async def handle(
                 name=topic.name,
                 num_partitions=topic.count,
                 assignments=[
-                    pb.ReplicaAssignment(broker_ids=row.broker_ids)
-                    for row in topic.assignments or ()
+                    pb.ReplicaAssignment(broker_ids=assignment.broker_ids)
+                    for assignment in topic.assignments or ()
                 ],
             )
             for topic in request.topics

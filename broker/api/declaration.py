@@ -228,7 +228,9 @@ def visible(operation: AclOperation, kind: AclResourceType, results: str, name: 
     """Remove the results that the user may not see. `name` is the field that names the resource."""
 
     def hide(caller: Caller, _: object, response: Any) -> None:
-        rows = getattr(response, results)
-        rows[:] = [row for row in rows if not caller.check(operation, kind, getattr(row, name))]
+        entries = getattr(response, results)
+        entries[:] = [
+            entry for entry in entries if not caller.check(operation, kind, getattr(entry, name))
+        ]
 
     return hide

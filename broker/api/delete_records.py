@@ -32,12 +32,12 @@ async def handle(
     """Delete records in all partitions concurrently."""
     timeout_ms = max(0, min(request.timeout_ms, TIMEOUT_MS_MAX))
     deadline_s = asyncio.get_running_loop().time() + timeout_ms / 1_000
-    rows = [
-        _row(services, topic.name, partition, deadline_s)
+    deletions = [
+        _partition_result(services, topic.name, partition, deadline_s)
         for topic in request.topics
         for partition in topic.partitions
     ]
-    results = iter(await asyncio.gather(*rows))
+    results = iter(await asyncio.gather(*deletions))
     await services.replicas.save_log_starts()
     return DeleteRecordsResponse(
         topics=[
@@ -49,21 +49,21 @@ async def handle(
     )
 
 
-async def _row(
-    services: BrokerServices, topic: str, asked: DeleteRecordsPartition, deadline_s: float
+async def _partition_result(
+    services: BrokerServices, topic: str, requested: DeleteRecordsPartition, deadline_s: float
 ) -> DeleteRecordsPartitionResult:
     low_watermark = Offset(-1)
     code = ErrorCode.NONE
     try:
-        name = TopicPartition(topic, asked.partition_index)
-        partition = services.replicas.partition(topic, asked.partition_index)
+        name = TopicPartition(topic, requested.partition_index)
+        partition = services.replicas.partition(topic, requested.partition_index)
         if partition is None:
             raise services.replicas.absence(name)
-        low_watermark = await _delete(partition, asked.offset, deadline_s)
+        low_watermark = await _delete(partition, requested.offset, deadline_s)
     except ApiError as error:
         code = error.code
     return DeleteRecordsPartitionResult(
-        partition_index=asked.partition_index, low_watermark=low_watermark, error_code=code
+        partition_index=requested.partition_index, low_watermark=low_watermark, error_code=code
     )
 
 

@@ -7,7 +7,7 @@ from broker import records_thread
 from broker.api.authorization import may, operations
 from broker.api.context import BrokerServices, RequestContext
 from broker.api.declaration import Api, Rule
-from broker.api.metadata_rows import INTERNAL_TOPICS, TopicRows
+from broker.api.metadata_entries import INTERNAL_TOPICS, TopicEntryBuilder
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import NodeId
 from klamm.metadata.access import AclOperation, AclResourceType
@@ -38,7 +38,7 @@ async def handle(
         raise ApiError(ErrorCode.INVALID_REQUEST, "the cursor's partition must not be negative")
     left = max(1, min(request.response_partition_limit, PARTITIONS_MAX))
     response = DescribeTopicPartitionsResponse()
-    rows = TopicRows(image, _AS_METADATA, context.listener)
+    builder = TopicEntryBuilder(image, _AS_METADATA, context.listener)
     turns = services.long_work.turns
     for name in await records_thread.run(_names, image, request):
         await turns.wait()
@@ -48,8 +48,8 @@ async def handle(
             code = ErrorCode.TOPIC_AUTHORIZATION_FAILED
         if topic is None or code:
             if request.topics:  # If all topics are requested, only visible ones are returned.
-                row = DescribeTopicPartitionsResponseTopic(name=name, error_code=code)
-                response.topics.append(row)
+                entry = DescribeTopicPartitionsResponseTopic(name=name, error_code=code)
+                response.topics.append(entry)
             continue
         first = cursor.partition_index if cursor and cursor.topic_name == name else 0
         if left == 0:
@@ -61,7 +61,7 @@ async def handle(
                 name=name,
                 topic_id=topic.topic_id,
                 is_internal=name in INTERNAL_TOPICS,
-                partitions=[_partition(rows, index) for index in page],
+                partitions=[_partition(builder, index) for index in page],
             )
         )
         left -= len(page)
@@ -87,22 +87,22 @@ def _names(image: MetadataImage, request: DescribeTopicPartitionsRequest) -> lis
 
 
 def _partition(
-    rows: TopicRows, partition: PartitionImage
+    builder: TopicEntryBuilder, partition: PartitionImage
 ) -> DescribeTopicPartitionsResponsePartition:
-    row = rows.partition(partition)
+    entry = builder.partition(partition)
     last: tuple[NodeId, ...] = ()
     if partition.last_known_leader >= 0:
         last = (partition.last_known_leader,)
     return DescribeTopicPartitionsResponsePartition(
-        error_code=row.error_code,
-        partition_index=row.partition_index,
-        leader_id=row.leader_id,
-        leader_epoch=row.leader_epoch,
-        replica_nodes=row.replica_nodes,
-        isr_nodes=row.isr_nodes,
+        error_code=entry.error_code,
+        partition_index=entry.partition_index,
+        leader_id=entry.leader_id,
+        leader_epoch=entry.leader_epoch,
+        replica_nodes=entry.replica_nodes,
+        isr_nodes=entry.isr_nodes,
         eligible_leader_replicas=list(partition.elr),
         last_known_elr=list(last),
-        offline_replicas=row.offline_replicas,
+        offline_replicas=entry.offline_replicas,
     )
 
 

@@ -25,18 +25,18 @@ async def handle(
     services: BrokerServices, context: RequestContext, request: ElectLeadersRequest
 ) -> ElectLeadersResponse:
     """Elect leaders, and wait until this broker's image includes them."""
-    rows = [
+    partitions = [
         (topic_partition.topic, number)
         for topic_partition in request.topic_partitions or ()
         for number in topic_partition.partitions
     ]
-    wire = _request(request, [(topic, number) for topic, number in rows if number >= 0])
+    wire = _request(request, [(topic, number) for topic, number in partitions if number >= 0])
     wire.principal = context.principal
     wire.request_id = request_id(context)
     unknown = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
     results = [
         (topic, PartitionResult(partition_id=number, error_code=unknown))
-        for topic, number in rows
+        for topic, number in partitions
         if number < 0  # The controllers' partition numbers are unsigned.
     ]
 
@@ -56,12 +56,16 @@ async def handle(
     )
 
 
-def _request(request: ElectLeadersRequest, rows: list[tuple[str, int]]) -> pb.ElectLeadersRequest:
+def _request(
+    request: ElectLeadersRequest, partitions: list[tuple[str, int]]
+) -> pb.ElectLeadersRequest:
     if request.election_type not in _TYPES:
         raise ApiError(ErrorCode.INVALID_REQUEST, f"unknown election type {request.election_type}")
     return pb.ElectLeadersRequest(
         election_type=_TYPES[request.election_type],
-        partitions=[pb.PartitionReference(topic=topic, partition=number) for topic, number in rows],
+        partitions=[
+            pb.PartitionReference(topic=topic, partition=number) for topic, number in partitions
+        ],
         all=request.topic_partitions is None,
     )
 

@@ -166,8 +166,10 @@ def _make(layout: StructLayout, identity: Mapping[str, str], results: Results | 
 def _identity(results: Results) -> Mapping[str, str]:
     """Match the fields by name. If none match, the first field is named differently."""
     names = [field.name for field in results.result.fields if field.name in IDENTITY]
-    asked = [field.name for field in results.element.fields] if results.element else [""]
-    return {name: name for name in names if name in asked} or dict.fromkeys(names[:1], asked[0])
+    request_fields = [field.name for field in results.element.fields] if results.element else [""]
+    return {name: name for name in names if name in request_fields} or dict.fromkeys(
+        names[:1], request_fields[0]
+    )
 
 
 def _offset_fetch(request: OffsetFetchRequest, code: ErrorCode) -> OffsetFetchResponse:
@@ -198,8 +200,8 @@ def _alter_replica_log_dirs(request: AlterReplicaLogDirsRequest, code: int) -> o
 def _alter_user_scram_credentials(
     request: AlterUserScramCredentialsRequest, code: int, message: str | None
 ) -> object:
-    users = dict.fromkeys(row.name for row in request.deletions)
-    users |= dict.fromkeys(row.name for row in request.upsertions)
+    users = dict.fromkeys(change.name for change in request.deletions)
+    users |= dict.fromkeys(change.name for change in request.upsertions)
     return AlterUserScramCredentialsResponse(
         results=[
             AlterUserScramCredentialsResult(user=user, error_code=code, error_message=message)

@@ -58,12 +58,12 @@ async def update(
     return UpdateFeaturesResponse(results=results)
 
 
-def _update(asked: FeatureUpdateKey, version: int) -> pb.FeatureUpdate:
-    name = asked.feature
-    level = asked.max_version_level
-    kind = asked.upgrade_type
+def _update(requested: FeatureUpdateKey, version: int) -> pb.FeatureUpdate:
+    name = requested.feature
+    level = requested.max_version_level
+    kind = requested.upgrade_type
     if version < TYPES_VERSION:
-        kind = 2 if asked.allow_downgrade else 1
+        kind = 2 if requested.allow_downgrade else 1
     if kind not in _TYPES:
         raise ApiError(ErrorCode.INVALID_UPDATE_VERSION, f"{name}: unknown upgrade type {kind}")
     if level < 0:

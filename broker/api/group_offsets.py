@@ -97,39 +97,41 @@ def commit(
 def _commit(
     services: BrokerServices, context: RequestContext, request: OffsetCommitRequest
 ) -> OffsetCommitResponse | Awaitable[OffsetCommitResponse]:
-    rows: list[OffsetCommitResponseTopic] = []
-    taken: dict[tuple[str, int], Committed] = {}
+    topic_results: list[OffsetCommitResponseTopic] = []
+    offsets: dict[tuple[str, int], Committed] = {}
     by_id = context.api_version >= TOPIC_IDS_VERSION
     now_ms = services.clock.wall_ms()
     for topic in request.topics:
         partition_results = []
         name = name_of(services, topic.topic_id) if by_id else topic.name
         seen = seen_topic(services, name)
-        for row in topic.partitions:
-            code = commit_error(services, name, row)
+        for requested in topic.partitions:
+            code = commit_error(services, name, requested)
             if name is not None and seen is not None and code is ErrorCode.NONE:
-                offset = committed(row, seen, now_ms, request.retention_time_ms)
-                taken[name, row.partition_index] = offset
+                offset = committed(requested, seen, now_ms, request.retention_time_ms)
+                offsets[name, requested.partition_index] = offset
             partition_results.append(
-                OffsetCommitResponsePartition(partition_index=row.partition_index, error_code=code)
+                OffsetCommitResponsePartition(
+                    partition_index=requested.partition_index, error_code=code
+                )
             )
-        rows.append(
+        topic_results.append(
             OffsetCommitResponseTopic(
                 name=topic.name, topic_id=topic.topic_id, partitions=partition_results
             )
         )
-    response = OffsetCommitResponse(topics=rows)
+    response = OffsetCommitResponse(topics=topic_results)
     try:
         epoch = request.generation_id_or_member_epoch
         is_old = context.api_version < MEMBERS_VERSION
-        partition = check_commit(services, request, epoch, taken, is_old=is_old)
+        partition = check_commit(services, request, epoch, offsets, is_old=is_old)
     except ApiError as error:
         return _with_error(response, error.code)
-    if not taken:
+    if not offsets:
         return response
     ticket: asyncio.Future[OffsetCommitResponse] = asyncio.get_running_loop().create_future()
     partition.commit(
-        request.group_id, taken, lambda code: resolve(ticket, _with_error(response, code))
+        request.group_id, offsets, lambda code: resolve(ticket, _with_error(response, code))
     )
     return ticket
 
@@ -142,8 +144,8 @@ def _with_error(response: OffsetCommitResponse, code: ErrorCode) -> OffsetCommit
     """Set this error code for all partitions that have none yet."""
     if code is not ErrorCode.NONE:
         for topic in response.topics:
-            for row in topic.partitions:
-                row.error_code = row.error_code or code
+            for result in topic.partitions:
+                result.error_code = result.error_code or code
     return response
 
 
@@ -196,16 +198,16 @@ def _with_ids(
 def commit_error(
     services: BrokerServices,
     topic: str | None,
-    row: OffsetCommitRequestPartition | TxnOffsetCommitRequestPartition,
+    requested: OffsetCommitRequestPartition | TxnOffsetCommitRequestPartition,
 ) -> ErrorCode:
     """Return why an offset cannot be committed, or NONE if it can. `topic` is None if its id is
     unknown."""
     if topic is None:
         return ErrorCode.UNKNOWN_TOPIC_ID
     image = services.image.topics.named(topic)
-    if image is None or not 0 <= row.partition_index < len(image.partitions):
+    if image is None or not 0 <= requested.partition_index < len(image.partitions):
         return ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
-    if len(row.committed_metadata or "") > services.config.offset_metadata_max_bytes:
+    if len(requested.committed_metadata or "") > services.config.offset_metadata_max_bytes:
         return ErrorCode.OFFSET_METADATA_TOO_LARGE
     return ErrorCode.NONE
 
@@ -218,15 +220,15 @@ def seen_topic(services: BrokerServices, name: str | None) -> SeenTopic | None:
 
 
 def committed(
-    row: OffsetCommitRequestPartition | TxnOffsetCommitRequestPartition,
+    requested: OffsetCommitRequestPartition | TxnOffsetCommitRequestPartition,
     topic: SeenTopic,
     now_ms: int,
     retention_ms: int = NO_EXPIRY,
 ) -> Committed:
     return Committed(
-        offset=row.committed_offset,
-        leader_epoch=row.committed_leader_epoch,
-        metadata=row.committed_metadata or "",
+        offset=requested.committed_offset,
+        leader_epoch=requested.committed_leader_epoch,
+        metadata=requested.committed_metadata or "",
         commit_ms=now_ms,
         expire_ms=min(now_ms + retention_ms, LONG_MAX) if retention_ms >= 0 else NO_EXPIRY,
         topic=topic,
@@ -289,15 +291,15 @@ def _fetch(
                 partitions=[
                     OffsetFetchResponsePartition(
                         partition_index=index,
-                        committed_offset=row.offset,
-                        committed_leader_epoch=row.leader_epoch,
-                        metadata=row.metadata,
-                        error_code=_unstable(row),
+                        committed_offset=offset.offset,
+                        committed_leader_epoch=offset.leader_epoch,
+                        metadata=offset.metadata,
+                        error_code=_unstable(offset),
                     )
-                    for index, row in rows
+                    for index, offset in offsets
                 ],
             )
-            for name, rows in found.items()
+            for name, offsets in found.items()
         ]
     )
 
@@ -305,7 +307,7 @@ def _fetch(
 def _fetched_group(
     services: BrokerServices, request: OffsetFetchRequestGroup, by_id: bool, is_stable: bool
 ) -> OffsetFetchResponseGroup:
-    known = services.image.topics.by_name
+    topic_ids = services.image.topics.by_name
     unknown: list[OffsetFetchResponseTopics] = []
     wanted: list[tuple[str, Sequence[int]]] = []
     for topic in request.topics or ():
@@ -316,18 +318,18 @@ def _fetched_group(
             wanted.append((name, topic.partition_indexes))
     try:
         _check_member(services, request)
-        asked = None if request.topics is None else wanted
-        found = _offsets(services, request.group_id, asked, is_stable)
+        requested = None if request.topics is None else wanted
+        found = _offsets(services, request.group_id, requested, is_stable)
     except ApiError as error:
         return OffsetFetchResponseGroup(group_id=request.group_id, error_code=error.code)
     if by_id:
         found = {
-            name: [(index, _of_topic(offset, known[name])) for index, offset in rows]
-            for name, rows in found.items()
-            if name in known
+            name: [(index, _of_topic(offset, topic_ids[name])) for index, offset in offsets]
+            for name, offsets in found.items()
+            if name in topic_ids
         }
     return OffsetFetchResponseGroup(
-        group_id=request.group_id, topics=[*_fetched_topics(found, known), *unknown]
+        group_id=request.group_id, topics=[*_fetched_topics(found, topic_ids), *unknown]
     )
 
 
@@ -339,18 +341,18 @@ def _of_topic(offset: Committed, topic_id: TopicId) -> Committed:
 def _fetched_topics(
     found: Mapping[str, list[tuple[int, Committed]]], ids: Mapping[str, TopicId]
 ) -> Iterable[OffsetFetchResponseTopics]:
-    for name, rows in found.items():
+    for name, offsets in found.items():
         topic_result = OffsetFetchResponseTopics(
             name=name,
             partitions=[
                 OffsetFetchResponsePartitions(
                     partition_index=index,
-                    committed_offset=row.offset,
-                    committed_leader_epoch=row.leader_epoch,
-                    metadata=row.metadata,
-                    error_code=_unstable(row),
+                    committed_offset=offset.offset,
+                    committed_leader_epoch=offset.leader_epoch,
+                    metadata=offset.metadata,
+                    error_code=_unstable(offset),
                 )
-                for index, row in rows
+                for index, offset in offsets
             ],
         )
         if name in ids:
@@ -406,16 +408,16 @@ def _offsets(
     """
     partition = services.groups.partitions.of(group_id)
     places = None if wanted is None else [(name, at) for name, indexes in wanted for at in indexes]
-    known = partition.valid_offsets(group_id, services.image, places)
+    offsets = partition.valid_offsets(group_id, services.image, places)
     if is_stable:
-        known |= dict.fromkeys(partition.unstable(group_id, services.image), PENDING)
+        offsets |= dict.fromkeys(partition.unstable(group_id, services.image), PENDING)
     found: dict[str, list[tuple[int, Committed]]] = {}
     if wanted is None:
-        for (name, index), offset in sorted(known.items()):
+        for (name, index), offset in sorted(offsets.items()):
             found.setdefault(name, []).append((index, offset))
         return found
     for name, indexes in wanted:
-        found[name] = [(index, known.get((name, index), NOTHING)) for index in indexes]
+        found[name] = [(index, offsets.get((name, index), NOTHING)) for index in indexes]
     return found
 
 
@@ -423,7 +425,7 @@ async def delete_offsets(
     services: BrokerServices, context: RequestContext, request: OffsetDeleteRequest
 ) -> OffsetDeleteResponse:
     """Delete offsets of topics that no member subscribes to (KIP-496)."""
-    gone: list[tuple[str, int]] = []
+    to_delete: list[tuple[str, int]] = []
     topics = []
     try:
         if not request.group_id:
@@ -438,18 +440,18 @@ async def delete_offsets(
         for topic in request.topics:
             image = services.image.topics.named(topic.name)
             topic_result = OffsetDeleteResponseTopic(name=topic.name)
-            for inner in topic.partitions:
-                row = OffsetDeleteResponsePartition(partition_index=inner.partition_index)
-                if image is None or not 0 <= row.partition_index < len(image.partitions):
-                    row.error_code = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
+            for requested in topic.partitions:
+                result = OffsetDeleteResponsePartition(partition_index=requested.partition_index)
+                if image is None or not 0 <= result.partition_index < len(image.partitions):
+                    result.error_code = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
                 elif topic.name in subscribed:
-                    row.error_code = ErrorCode.GROUP_SUBSCRIBED_TO_TOPIC
+                    result.error_code = ErrorCode.GROUP_SUBSCRIBED_TO_TOPIC
                 else:
-                    gone.append((topic.name, row.partition_index))
-                topic_result.partitions.append(row)
+                    to_delete.append((topic.name, result.partition_index))
+                topic_result.partitions.append(result)
             topics.append(topic_result)
-        if gone:
-            partition.delete(entry, gone, keeps_group=True)
+        if to_delete:
+            partition.delete(entry, to_delete, keeps_group=True)
             await partition.wait_until_committed(entry, None)
     except ApiError as error:
         return OffsetDeleteResponse(error_code=error.code)
@@ -464,19 +466,19 @@ def _may_fetch(caller: Caller, request: OffsetFetchRequest) -> ErrorCode:
 def _hide_offsets(caller: Caller, request: OffsetFetchRequest, response: Any) -> None:
     """Hide topics that the user may not see. They are omitted if all of a group's offsets were
     requested, and get an error if they were requested by name."""
-    asked = {group.group_id: group.topics for group in request.groups}
+    requested = {group.group_id: group.topics for group in request.groups}
     for group in (response, *response.groups):
-        wants_all = asked.get(getattr(group, "group_id", ""), request.topics) is None
+        wants_all = requested.get(getattr(group, "group_id", ""), request.topics) is None
         visible = []
         # A topic without a name has an unknown id, and already has an error.
         for topic in group.topics:
             if topic.name and (code := caller.check(DESCRIBE, TOPIC, topic.name)):
                 if wants_all:
                     continue
-                for row in topic.partitions:
-                    row.committed_offset = row.committed_leader_epoch = -1
-                    row.metadata = ""
-                    row.error_code = code
+                for result in topic.partitions:
+                    result.committed_offset = result.committed_leader_epoch = -1
+                    result.metadata = ""
+                    result.error_code = code
             visible.append(topic)
         group.topics = visible
 

@@ -56,10 +56,10 @@ class InFlightRequests:
         }
         why = "a test injected this error into an earlier request"
         return {
-            (topic.name, row.index): ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, why)
+            (topic.name, partition_data.index): ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, why)
             for topic in request.topic_data
-            for row in topic.partition_data
-            if (topic.name, row.index) in self.refused_until
+            for partition_data in topic.partition_data
+            if (topic.name, partition_data.index) in self.refused_until
         }
 
     def _unread_bytes(self) -> int:

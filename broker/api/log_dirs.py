@@ -86,10 +86,12 @@ def describe_log_dirs(
         if partition.usable and (wanted is None or (name.topic, name.partition) in wanted):
             topics.setdefault(name.topic, []).append(_sized(partition))
     usable_bytes, total_bytes = services.replicas.room()
-    rows = [DescribeLogDirsTopic(name=name, partitions=topics[name]) for name in sorted(topics)]
+    topic_results = [
+        DescribeLogDirsTopic(name=name, partitions=topics[name]) for name in sorted(topics)
+    ]
     result = DescribeLogDirsResult(
         log_dir=str(Path(services.config.log_dirs[0]).absolute()),
-        topics=rows,
+        topics=topic_results,
         total_bytes=total_bytes,
         usable_bytes=usable_bytes,
     )

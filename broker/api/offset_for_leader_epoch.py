@@ -27,7 +27,8 @@ def handle(
         OffsetForLeaderTopicResult(
             topic=topic.topic,
             partitions=[
-                _row(services.replicas, topic.topic, partition) for partition in topic.partitions
+                _partition_result(services.replicas, topic.topic, partition)
+                for partition in topic.partitions
             ],
         )
         for topic in request.topics
@@ -35,18 +36,22 @@ def handle(
     return OffsetForLeaderEpochResponse(topics=topics)
 
 
-def _row(replicas: ReplicaManager, topic: str, asked: OffsetForLeaderPartition) -> EpochEndOffset:
+def _partition_result(
+    replicas: ReplicaManager, topic: str, requested: OffsetForLeaderPartition
+) -> EpochEndOffset:
     try:
-        partition = replicas.partition(topic, asked.partition)
+        partition = replicas.partition(topic, requested.partition)
         if partition is None:
-            raise replicas.absence(TopicPartition(topic, asked.partition))
-        partition.leading(Epoch(asked.current_leader_epoch))
+            raise replicas.absence(TopicPartition(topic, requested.partition))
+        partition.leading(Epoch(requested.current_leader_epoch))
     except ApiError as error:
-        return EpochEndOffset(error_code=error.code, partition=asked.partition)
-    end = partition.end_of_epoch(Epoch(asked.leader_epoch))
+        return EpochEndOffset(error_code=error.code, partition=requested.partition)
+    end = partition.end_of_epoch(Epoch(requested.leader_epoch))
     if end is None:
-        return EpochEndOffset(partition=asked.partition)
-    return EpochEndOffset(partition=asked.partition, leader_epoch=end.epoch, end_offset=end.offset)
+        return EpochEndOffset(partition=requested.partition)
+    return EpochEndOffset(
+        partition=requested.partition, leader_epoch=end.epoch, end_offset=end.offset
+    )
 
 
 def _may_read(caller: Caller, topic: OffsetForLeaderTopic) -> ErrorCode:

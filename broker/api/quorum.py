@@ -43,12 +43,12 @@ async def describe_quorum(
 ) -> DescribeQuorumResponse:
     """Return the state of the quorum, as the active controller reports it (KIP-595). If there is
     none, the error is REQUEST_TIMED_OUT, as in Kafka, and its message says what to do."""
-    asked = [
-        (topic.topic_name, row.partition_index)
+    requested = [
+        (topic.topic_name, partition.partition_index)
         for topic in request.topics
-        for row in topic.partitions
+        for partition in topic.partitions
     ]
-    if asked != [(METADATA_TOPIC, 0)]:
+    if requested != [(METADATA_TOPIC, 0)]:
         return DescribeQuorumResponse(topics=list(map(_without_quorum, request.topics)))
     try:
         quorum = await services.controllers.describe_quorum_by_leader()
@@ -60,8 +60,8 @@ async def describe_quorum(
 def _without_quorum(topic: RequestTopicData) -> TopicData:
     code = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
     partitions = [
-        PartitionData(partition_index=row.partition_index, error_code=code)
-        for row in topic.partitions
+        PartitionData(partition_index=partition.partition_index, error_code=code)
+        for partition in topic.partitions
     ]
     return TopicData(topic_name=topic.topic_name, partitions=partitions)
 

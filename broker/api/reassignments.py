@@ -41,7 +41,7 @@ async def alter(
         return await services.controllers.alter_partition_reassignments(wire, timeout_ms)
 
     response = await change(services, request.timeout_ms, call)
-    rows = (
+    results = (
         ReassignablePartitionResponse(
             partition_index=result.partition,
             error_code=result.error_code,
@@ -53,7 +53,7 @@ async def alter(
         allow_replication_factor_change=request.allow_replication_factor_change,
         responses=[
             ReassignableTopicResponse(
-                name=topic.name, partitions=[next(rows) for _ in topic.partitions]
+                name=topic.name, partitions=[next(results) for _ in topic.partitions]
             )
             for topic in request.topics
         ],
@@ -66,9 +66,13 @@ def _request(request: AlterPartitionReassignmentsRequest) -> pb.AlterPartitionRe
     )
     for topic in request.topics:
         for partition in topic.partitions:
-            row = wire.partitions.add(topic=topic.name, partition=partition.partition_index)
+            reassignment = wire.partitions.add(
+                topic=topic.name, partition=partition.partition_index
+            )
             if partition.replicas is not None:
-                row.replicas.CopyFrom(records_pb2.BrokerList(broker_ids=partition.replicas))
+                reassignment.replicas.CopyFrom(
+                    records_pb2.BrokerList(broker_ids=partition.replicas)
+                )
     return wire
 
 
@@ -80,13 +84,13 @@ def list_all(
     found: list[OngoingTopicReassignment] = []
     if request.topics is None:
         found += (_moving(topic, topic.partitions) for topic in topics)
-    for asked in request.topics or ():
-        topic = topics.named(asked.name)
+    for requested in request.topics or ():
+        topic = topics.named(requested.name)
         if topic is not None:
             count = len(topic.partitions)
             numbers = (
                 partition_index
-                for partition_index in collisions.distinct(asked.partition_indexes)
+                for partition_index in collisions.distinct(requested.partition_indexes)
                 if 0 <= partition_index < count
             )
             found.append(_moving(topic, (topic.partitions[number] for number in numbers)))

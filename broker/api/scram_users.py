@@ -45,11 +45,11 @@ def describe(
     """Return the credentials of the requested users, or of all."""
     by_user: dict[str, list[CredentialInfo]] = {}
     for (user, mechanism), credential in sorted(image.scram.items()):
-        row = CredentialInfo(mechanism=mechanism, iterations=credential.iterations)
-        by_user.setdefault(user, []).append(row)
-    asked = Counter(user.name for user in request.users or ()) or Counter(by_user.keys())
+        info = CredentialInfo(mechanism=mechanism, iterations=credential.iterations)
+        by_user.setdefault(user, []).append(info)
+    requested = Counter(user.name for user in request.users or ()) or Counter(by_user.keys())
     results = []
-    for user, times in asked.items():
+    for user, times in requested.items():
         result = DescribeUserScramCredentialsResult(user=user)
         if times > 1:
             result.error_code = ErrorCode.DUPLICATE_RESOURCE

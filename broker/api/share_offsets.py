@@ -48,42 +48,44 @@ async def describe(
     request: describing.DescribeShareGroupOffsetsRequest,
 ) -> describing.DescribeShareGroupOffsetsResponse:
     groups = []
-    for asked in request.groups:
-        group_result = describing.DescribeShareGroupOffsetsResponseGroup(group_id=asked.group_id)
+    for requested in request.groups:
+        group_result = describing.DescribeShareGroupOffsetsResponseGroup(
+            group_id=requested.group_id
+        )
         groups.append(group_result)
         try:
-            coordinated = services.groups.partitions.of(asked.group_id)
-            group = coordinated.find(asked.group_id, ShareGroup)
+            coordinated = services.groups.partitions.of(requested.group_id)
+            group = coordinated.find(requested.group_id, ShareGroup)
         except ApiError as error:
             if error.code is not ErrorCode.GROUP_ID_NOT_FOUND:
                 group_result.error_code = error.code
                 group_result.error_message = error.message
                 continue
-            group = ShareGroup(asked.group_id)  # As in Kafka, it has no offsets.
-        group_result.topics = await _offsets(services, group, asked.topics)
+            group = ShareGroup(requested.group_id)  # As in Kafka, it has no offsets.
+        group_result.topics = await _offsets(services, group, requested.topics)
     return describing.DescribeShareGroupOffsetsResponse(groups=groups)
 
 
 async def _offsets(
     services: BrokerServices,
     group: ShareGroup,
-    asked: Iterable[describing.DescribeShareGroupOffsetsRequestTopic] | None,
+    requested: Iterable[describing.DescribeShareGroupOffsetsRequestTopic] | None,
 ) -> list[describing.DescribeShareGroupOffsetsResponseTopic]:
     """Describe the offsets of the requested topics, or of all that the group has read if none are
     requested."""
     topics = services.image.topics
-    known = group.deliveries
+    deliveries = group.deliveries
     wanted: dict[str, list[int]] = {}
-    if asked is not None:
-        wanted = {topic.topic_name: topic.partitions for topic in asked}
+    if requested is not None:
+        wanted = {topic.topic_name: topic.partitions for topic in requested}
     else:
-        for topic_id, index in sorted(known):
+        for topic_id, index in sorted(deliveries):
             if (topic := topics.by_id.get(TopicId(topic_id))) is not None:
                 wanted.setdefault(topic.name, []).append(index)
 
     def deliveries_of(name: str, index: int) -> DeliveriesValue:
         topic = topics.named(name)
-        value = None if topic is None else known.get((topic.topic_id, index))
+        value = None if topic is None else deliveries.get((topic.topic_id, index))
         return value or DeliveriesValue()
 
     # Only a partition with a start offset has a lag. If the leaders were asked about the others
@@ -141,21 +143,21 @@ async def alter(
         responses.append(topic_result)
         if image is not None:
             topic_result.topic_id = image.topic_id
-        for asked in topic.partitions:
-            row = altering.AlterShareGroupOffsetsResponsePartition(
-                partition_index=asked.partition_index
+        for requested in topic.partitions:
+            result = altering.AlterShareGroupOffsetsResponsePartition(
+                partition_index=requested.partition_index
             )
-            topic_result.partitions.append(row)
-            if image is None or not 0 <= asked.partition_index < len(image.partitions):
-                row.error_code = _NO_PARTITION
-                row.error_message = _NO_PARTITION_MESSAGE
+            topic_result.partitions.append(result)
+            if image is None or not 0 <= requested.partition_index < len(image.partitions):
+                result.error_code = _NO_PARTITION
+                result.error_message = _NO_PARTITION_MESSAGE
             else:
-                offsets[image.topic_id, asked.partition_index] = asked.start_offset
+                offsets[image.topic_id, requested.partition_index] = requested.start_offset
     _check_id(request.group_id)
     coordinated = services.groups.partitions.of(request.group_id)
     if request.group_id in coordinated.groups:
-        known = coordinated.find(request.group_id, ShareGroup).deliveries
-        added_count = sum(partition not in known for partition in offsets)
+        deliveries = coordinated.find(request.group_id, ShareGroup).deliveries
+        added_count = sum(partition not in deliveries for partition in offsets)
     else:
         added_count = max(1, len(offsets))  # The group is created even without offsets.
     services.groups.take_memory(request.group_id, PARTITION_BYTES * added_count)
@@ -175,7 +177,7 @@ async def delete(
     group = coordinated.find(request.group_id, ShareGroup)
     group.check_empty()
     read = {topic_id for topic_id, _ in group.deliveries}
-    gone = set()
+    to_delete = set()
     responses = []
     for topic in request.topics:
         image = services.image.topics.named(topic.topic_name)
@@ -187,12 +189,12 @@ async def delete(
             continue
         topic_result.topic_id = image.topic_id
         if image.topic_id in read:
-            gone.add(image.topic_id)
+            to_delete.add(image.topic_id)
         else:
             topic_result.error_code = _NO_PARTITION
             topic_result.error_message = "There is no offset information to delete."
     entry = coordinated.groups[request.group_id]
-    coordinated.write_tombstones(entry, group.forget(gone).records)
+    coordinated.write_tombstones(entry, group.forget(to_delete).records)
     await coordinated.wait_until_committed(entry, None)
     return deleting.DeleteShareGroupOffsetsResponse(responses=responses)
 
@@ -213,12 +215,12 @@ def _hide_topics(
 ) -> None:
     """Hide topics that the user may not see. They are omitted if all of a group's offsets were
     requested, and get an error if they were requested by name."""
-    for asked, group in zip(request.groups, response.groups, strict=True):
+    for requested, group in zip(request.groups, response.groups, strict=True):
         visible = []
         for topic in group.topics:
             if not (code := caller.check(DESCRIBE, TOPIC, topic.topic_name)):
                 visible.append(topic)
-            elif asked.topics is not None:
+            elif requested.topics is not None:
                 visible.append(_refused(topic, code))
         group.topics = visible
 
@@ -228,13 +230,13 @@ def _refused(
 ) -> describing.DescribeShareGroupOffsetsResponseTopic:
     partitions = [
         describing.DescribeShareGroupOffsetsResponsePartition(
-            partition_index=row.partition_index,
+            partition_index=partition.partition_index,
             start_offset=NOT_BEGUN,
             lag=UNKNOWN_LAG,
             error_code=code,
             error_message="Topic authorization failed.",
         )
-        for row in topic.partitions
+        for partition in topic.partitions
     ]
     return describing.DescribeShareGroupOffsetsResponseTopic(
         topic_name=topic.topic_name, partitions=partitions

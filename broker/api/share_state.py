@@ -24,7 +24,7 @@ from klamm.protocol.api import ApiKey
 from klamm.protocol.messages import read_share_group_state as reading
 from klamm.protocol.messages import write_share_group_state as writing
 
-ROWS_MAX = 2_000
+ELEMENTS_MAX = 2_000
 """Limit for the topics and partitions of one request. Brokers send at most PARTITIONS_MAX each."""
 
 
@@ -39,11 +39,11 @@ async def read(
     for topic in request.topics:
         topic_result = reading.ReadStateResult(topic_id=topic.topic_id)
         results.append(topic_result)
-        for row in topic.partitions:
+        for partition_data in topic.partitions:
             await services.long_work.turns.wait()
-            partition = (topic.topic_id, row.partition)
-            epoch = row.leader_epoch
-            result = reading.PartitionResult(partition=row.partition)
+            partition = (topic.topic_id, partition_data.partition)
+            epoch = partition_data.leader_epoch
+            result = reading.PartitionResult(partition=partition_data.partition)
             topic_result.partitions.append(result)
             try:
                 value: DeliveriesValue = await decide(
@@ -65,12 +65,16 @@ async def write(
     request: writing.WriteShareGroupStateRequest,
 ) -> writing.WriteShareGroupStateResponse:
     """Store the group's progress in these partitions, and wait for all the writes to commit."""
-    rows = [(topic.topic_id, row) for topic in request.topics for row in topic.partitions]
+    requested = [
+        (topic.topic_id, partition_data)
+        for topic in request.topics
+        for partition_data in topic.partitions
+    ]
     partition_results: deque[writing.PartitionResult] = deque()
-    for begin in range(0, len(rows), PARTITIONS_MAX):
+    for begin in range(0, len(requested), PARTITIONS_MAX):
         writes = (
-            _write_partition(services, request.group_id, topic_id, row)
-            for topic_id, row in rows[begin : begin + PARTITIONS_MAX]
+            _write_partition(services, request.group_id, topic_id, partition_data)
+            for topic_id, partition_data in requested[begin : begin + PARTITIONS_MAX]
         )
         partition_results.extend(await asyncio.gather(*writes))
     results = [
@@ -84,16 +88,16 @@ async def write(
 
 
 async def _write_partition(
-    services: BrokerServices, group_id: str, topic_id: UUID, row: writing.PartitionData
+    services: BrokerServices, group_id: str, topic_id: UUID, partition_data: writing.PartitionData
 ) -> writing.PartitionResult:
     value = DeliveriesValue(
-        state_epoch=row.state_epoch,
-        leader_epoch=row.leader_epoch,
-        start_offset=row.start_offset,
-        state_batches=row.state_batches,
+        state_epoch=partition_data.state_epoch,
+        leader_epoch=partition_data.leader_epoch,
+        start_offset=partition_data.start_offset,
+        state_batches=partition_data.state_batches,
     )
-    partition = (topic_id, row.partition)
-    result = writing.PartitionResult(partition=row.partition)
+    partition = (topic_id, partition_data.partition)
+    result = writing.PartitionResult(partition=partition_data.partition)
     try:
         await decide(services, group_id, ShareGroup.write_deliveries, partition, value)
     except ApiError as error:
@@ -120,7 +124,7 @@ async def decide(
     return await response if isinstance(response, Awaitable) else response
 
 
-_ROWS = Limit(ROWS_MAX, "topics and partitions", ["topics", "topics.partitions"])
+_ELEMENTS_LIMIT = Limit(ELEMENTS_MAX, "topics and partitions", ["topics", "topics.partitions"])
 _FOR_BROKERS = Rule(on_cluster(CLUSTER_ACTION))
 
 APIS = (
@@ -128,14 +132,14 @@ APIS = (
         ApiKey.READ_SHARE_GROUP_STATE,
         confirming(read, FINAL_FOR_SHARE_STATE),
         _FOR_BROKERS,
-        limits=[_ROWS],
+        limits=[_ELEMENTS_LIMIT],
         role=Role.GROUP_COORDINATOR,
     ),
     Api(
         ApiKey.WRITE_SHARE_GROUP_STATE,
         confirming(write, FINAL_FOR_SHARE_STATE),
         _FOR_BROKERS,
-        limits=[_ROWS],
+        limits=[_ELEMENTS_LIMIT],
         role=Role.GROUP_COORDINATOR,
     ),
 )

@@ -81,12 +81,12 @@ async def fetch(
     # only now receiving.
     acknowledged = _acknowledge(services, context, request, member, given)
     fetched = _Fetch(services, context, request, session)
-    rows = await fetched.rows()
+    results = await fetched.results()
     for place, error in (await acknowledged).items():
-        row = rows.setdefault(place, fetching.PartitionData(partition_index=place[1]))
+        result = results.setdefault(place, fetching.PartitionData(partition_index=place[1]))
         if error is not None:
-            row.acknowledge_error_code = error.code
-            row.acknowledge_error_message = error.message
+            result.acknowledge_error_code = error.code
+            result.acknowledge_error_message = error.message
     if request.share_session_epoch == FINAL_EPOCH:
         _end_session(services, session)
     hints = LeaderHints(services.image, context.listener, services.node_id)
@@ -95,7 +95,7 @@ async def fetch(
         acquisition_lock_timeout_ms=shares.limits(member[0]).lock_ms,
         responses=[
             fetching.ShareFetchableTopicResponse(topic_id=topic_id, partitions=partitions)
-            for topic_id, partitions in _by_topic(services, hints, rows).items()
+            for topic_id, partitions in _by_topic(services, hints, results).items()
         ],
         node_endpoints=[
             fetching.NodeEndpoint(node_id=node.id, host=node.host, port=node.port, rack=node.rack)
@@ -103,7 +103,7 @@ async def fetch(
         ],
     )
     replicas = services.replicas
-    is_idle = not replicas.in_session() and not any(row.records for row in rows.values())
+    is_idle = not replicas.in_session() and not any(result.records for result in results.values())
     if is_idle and cut_off.may_have_lost(replicas, session.partitions):
         raise RespondAndClose(response)
     return response
@@ -167,7 +167,7 @@ async def acknowledge(
     errors = await _acknowledge(services, context, request, member, _given(request))
     if epoch == FINAL_EPOCH:
         _end_session(services, session)
-    rows = {
+    results = {
         place: acknowledging.PartitionData(
             partition_index=place[1],
             error_code=ErrorCode.NONE if error is None else error.code,
@@ -180,7 +180,7 @@ async def acknowledge(
         acquisition_lock_timeout_ms=shares.limits(member[0]).lock_ms,
         responses=[
             acknowledging.ShareAcknowledgeTopicResponse(topic_id=topic_id, partitions=partitions)
-            for topic_id, partitions in _by_topic(services, hints, rows).items()
+            for topic_id, partitions in _by_topic(services, hints, results).items()
         ],
         node_endpoints=[
             acknowledging.NodeEndpoint(
@@ -230,12 +230,12 @@ def _check_renewal(context: RequestContext, request: fetching.ShareFetchRequest)
 def _given(request: Request) -> dict[Partition, list[Acknowledgement]]:
     """The acknowledgements of a request."""
     return {
-        (topic.topic_id, row.partition_index): [
+        (topic.topic_id, result.partition_index): [
             Acknowledgement(batch.first_offset, batch.last_offset, batch.acknowledge_types)
-            for batch in row.acknowledgement_batches
+            for batch in result.acknowledgement_batches
         ]
         for topic in request.topics
-        for row in topic.partitions
+        for result in topic.partitions
     }
 
 
@@ -310,18 +310,18 @@ def _check_readable(services: BrokerServices, context: RequestContext, place: Pa
 
 
 def _by_topic(
-    services: BrokerServices, hints: LeaderHints, rows: dict[Partition, Any]
+    services: BrokerServices, hints: LeaderHints, results: dict[Partition, Any]
 ) -> dict[UUID, list[Any]]:
     """Group the results by topic, adding the current leader wherever it is another broker."""
     topics: dict[UUID, list[Any]] = {}
-    for (topic_id, index), row in rows.items():
-        topics.setdefault(topic_id, []).append(row)
+    for (topic_id, index), result in results.items():
+        topics.setdefault(topic_id, []).append(result)
         topic = services.image.topics.by_id.get(TopicId(topic_id))
-        codes = row.error_code, getattr(row, "acknowledge_error_code", ErrorCode.NONE)
+        codes = result.error_code, getattr(result, "acknowledge_error_code", ErrorCode.NONE)
         if topic is not None and ErrorCode.NOT_LEADER_OR_FOLLOWER in codes:
             leader, epoch = hints.leader_of(topic.name, index)
-            row.current_leader.leader_id = leader
-            row.current_leader.leader_epoch = epoch
+            result.current_leader.leader_id = leader
+            result.current_leader.leader_epoch = epoch
     return topics
 
 
@@ -359,27 +359,27 @@ class _Fetch:
         room = services.quotas.room(CONSUMER_BYTE_RATE, self._payer, services.clock.monotonic_ms())
         self._bytes_max = int(min(request.max_bytes, services.config.fetch_max_bytes, room))
 
-    async def rows(self) -> dict[Partition, fetching.PartitionData]:
+    async def results(self) -> dict[Partition, fetching.PartitionData]:
         """Acquire records, waiting for them if necessary. Requests that end the session or renew
         locks acquire nothing."""
         request = self._request
         is_wanted = request.share_session_epoch != FINAL_EPOCH and not request.is_renew_ack
         if not (is_wanted and self._places and request.max_records > 0 and self._bytes_max > 0):
             return {}
-        partitions, rows = self._partitions()
-        if rows:
-            rows |= self._try(partitions, is_deadline=True) or {}
+        partitions, results = self._partitions()
+        if results:
+            results |= self._try(partitions, is_deadline=True) or {}
         else:
-            rows = self._try(partitions, is_deadline=False) or await self._wait(partitions)
+            results = self._try(partitions, is_deadline=False) or await self._wait(partitions)
         # The first response lists every partition.
         if request.share_session_epoch == INITIAL_EPOCH:
-            none = {place: _row(place) for place in self._places}
-            rows = {**none, **rows}
-        size_bytes = sum(len(row.records) for row in rows.values())
+            none = {place: _empty_result(place) for place in self._places}
+            results = {**none, **results}
+        size_bytes = sum(len(result.records) for result in results.values())
         quotas = self._services.quotas
         now_ms = self._services.clock.monotonic_ms()
         self.throttle_ms = quotas.use(CONSUMER_BYTE_RATE, self._payer, size_bytes, now_ms)
-        return rows
+        return results
 
     def _partitions(
         self,
@@ -392,7 +392,7 @@ class _Fetch:
                 _check_readable(self._services, self._context, place)
                 partitions[place] = self._services.shares.of(self._group_id, place)
             except ApiError as error:
-                errors[place] = _row(place, error)
+                errors[place] = _empty_result(place, error)
         return partitions, errors
 
     async def _wait(
@@ -420,7 +420,7 @@ class _Fetch:
         """Acquire the available records, or return None if there are not enough yet."""
         if not self._services.shares.sessions.is_open(self._session):
             return {}  # Nobody would acknowledge the records, or release them.
-        rows: dict[Partition, fetching.PartitionData] = {}
+        results: dict[Partition, fetching.PartitionData] = {}
         reads: list[_Read] = []
         records_max = self._request.max_records
         room = Room(records_max, self._bytes_max, BATCHES_MAX, min(records_max, LOADS_MAX))
@@ -430,7 +430,7 @@ class _Fetch:
             try:
                 selection = partition.read(own_room, is_committed_only=self._is_committed_only)
             except ApiError as error:
-                rows[place] = _row(place, error)
+                results[place] = _empty_result(place, error)
                 continue
             if selection is None:
                 continue
@@ -444,12 +444,12 @@ class _Fetch:
             or self._bytes_max - room.size_bytes >= self._request.min_bytes
             or any(read.selection.is_out_of_locks for read in reads)
         )
-        if reads and (rows or is_enough or is_deadline):
-            rows |= self._acquire(reads)
-        return rows if rows or is_deadline else None
+        if reads and (results or is_enough or is_deadline):
+            results |= self._acquire(reads)
+        return results if results or is_deadline else None
 
     def _acquire(self, reads: Iterable[_Read]) -> dict[Partition, fetching.PartitionData]:
-        rows: dict[Partition, fetching.PartitionData] = {}
+        results: dict[Partition, fetching.PartitionData] = {}
         request = self._request
         left = self._request.max_records
         is_exact = request.share_acquire_mode == EXACT_MODE
@@ -460,7 +460,7 @@ class _Fetch:
             acquired = partition.acquire(self._member_id, selection, wanted)
             if acquired:
                 left -= sum(part.last - part.first + 1 for part in acquired)
-                rows[place] = fetching.PartitionData(
+                results[place] = fetching.PartitionData(
                     partition_index=place[1],
                     records=selection.records_of(acquired),
                     acquired_records=[
@@ -472,16 +472,16 @@ class _Fetch:
                         for part in acquired
                     ],
                 )
-        return rows
+        return results
 
 
-def _row(place: Partition, error: ApiError | None = None) -> fetching.PartitionData:
+def _empty_result(place: Partition, error: ApiError | None = None) -> fetching.PartitionData:
     """The result for a partition without records."""
-    row = fetching.PartitionData(partition_index=place[1])
+    result = fetching.PartitionData(partition_index=place[1])
     if error is not None:
-        row.error_code = error.code
-        row.error_message = error.message
-    return row
+        result.error_code = error.code
+        result.error_message = error.message
+    return result
 
 
 _MAY_READ = Rule(on_field(READ, GROUP, "group_id"))

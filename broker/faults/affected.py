@@ -31,36 +31,36 @@ def affected_partitions(
         return [
             affected(
                 topic=name,
-                partition=row.index,
-                offset=_end_offset(services, name, row.index),
-                batch=b64encode(row.records).decode(),
+                partition=partition_data.index,
+                offset=_end_offset(services, name, partition_data.index),
+                batch=b64encode(partition_data.records).decode(),
             )
             for topic in request.topic_data
             if (name := topic_name(services, topic.name, topic.topic_id))
-            for row in topic.partition_data
-            if 0 < len(row.records or b"") <= RECORDS_BYTES_MAX
+            for partition_data in topic.partition_data
+            if 0 < len(partition_data.records or b"") <= RECORDS_BYTES_MAX
         ]
     return [
         affected(
             topic=name,
-            partition=row.partition_index,
-            offset=row.committed_offset,
+            partition=partition_data.partition_index,
+            offset=partition_data.committed_offset,
             group=request.group_id,
         )
         for topic in (request.topics if context.api_key in _COMMITS else ())
         if (name := topic_name(services, topic.name, topic.topic_id))
-        for row in topic.partitions
+        for partition_data in topic.partitions
     ]
 
 
 def fetched_places(services: BrokerServices, response: FetchResponse) -> list[Place]:
     """The topics and partitions of the records in a response."""
     return [
-        {"topic": name, "partition": row.partition_index}
+        {"topic": name, "partition": partition_data.partition_index}
         for topic in response.responses
         if (name := topic_name(services, topic.topic, topic.topic_id))
-        for row in topic.partitions
-        if row.records
+        for partition_data in topic.partitions
+        if partition_data.records
     ]
 
 

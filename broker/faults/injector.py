@@ -339,10 +339,12 @@ def _keep_from_being_overtaken(
     `broker.replica.refused_batches` and `broker.api.in_flight`."""
     for topic in request.topic_data:
         if name := topic_name(services, topic.name, topic.topic_id):
-            for row in topic.partition_data:
-                services.replicas.on_refused((name, row.index), row.records, code)
+            for partition_data in topic.partition_data:
+                services.replicas.on_refused(
+                    (name, partition_data.index), partition_data.records, code
+                )
                 if code is ErrorCode.NOT_LEADER_OR_FOLLOWER:
-                    context.connection.in_flight.on_refused(name, row.index)
+                    context.connection.in_flight.on_refused(name, partition_data.index)
 
 
 def _selects(fault: Fault, place: Place) -> bool:

@@ -77,14 +77,16 @@ async def change(
     marked: list[Place] = []
     for topic in request.topic_data if context.api_key is ApiKey.PRODUCE else ():
         name = topic_name(services, topic.name, topic.topic_id)
-        for row in topic.partition_data:
-            place: Place = {"topic": name, "partition": row.index}
+        for partition_data in topic.partition_data:
+            place: Place = {"topic": name, "partition": partition_data.index}
             for partition in _led(services, [place]):
                 with suppress(ApiError, CorruptBatchError):
-                    if 0 < len(row.records or b"") <= BATCH_BYTES_MAX:
-                        _check(services, partition, row.records)
-                        row.records = _changed(partition, context, row.records, then)
-                        is_marked = not peek_header(row.records).is_transactional
+                    if 0 < len(partition_data.records or b"") <= BATCH_BYTES_MAX:
+                        _check(services, partition, partition_data.records)
+                        partition_data.records = _changed(
+                            partition, context, partition_data.records, then
+                        )
+                        is_marked = not peek_header(partition_data.records).is_transactional
                         marked += [place] if is_marked and then == PRODUCTION_LOG else []
     return marked
 

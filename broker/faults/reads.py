@@ -30,14 +30,14 @@ class Reads:
         partitions whose offset has changed."""
         positions = self._positions.setdefault(context.connection, {})
         for topic in request.topics:
-            for row in topic.partitions:
-                key = (topic.topic_id, topic.topic, row.partition)
-                offset = row.fetch_offset
+            for partition_data in topic.partitions:
+                key = (topic.topic_id, topic.topic, partition_data.partition)
+                offset = partition_data.fetch_offset
                 if offset < positions.get(key, offset + 1):
                     name = topic_name(services, topic.topic, topic.topic_id)
                     if name is not None:
                         client_id = context.client_id or ""
-                        self._tell(ReadStart(client_id, name, row.partition, offset))
+                        self._tell(ReadStart(client_id, name, partition_data.partition, offset))
                 if key in positions or len(positions) < POSITIONS_MAX:
                     positions[key] = offset
         return handle(services, context, request)

@@ -8,26 +8,26 @@ from klamm.protocol.results import Results
 
 
 def merge(results: Results, response: Any, more: Any) -> None:
-    """Add the results of `more` to `response`, where each topic gets one row."""
-    rows = getattr(response, results.results)
+    """Add the results of `more` to `response`, where each topic gets one entry."""
+    entries = getattr(response, results.results)
     inner = results.inner
     for new in getattr(more, results.results):
-        same = [row for row in rows if inner and is_same(row, new, inner.results)]
+        same = [entry for entry in entries if inner and is_same(entry, new, inner.results)]
         if inner and same:
             merge(inner, same[0], new)
         else:
-            rows.append(new)
+            entries.append(new)
 
 
 def keep_innermost_errors(results: Results | None, response: Any) -> None:
     """Keep error codes only at the innermost level, clearing them in the response itself and in
-    every row that has nested rows."""
-    rows = getattr(response, results.results) if results else ()
-    if results and rows:
+    every entry that has nested entries."""
+    entries = getattr(response, results.results) if results else ()
+    if results and entries:
         if hasattr(response, "error_code"):
             response.error_code = 0
-        for row in rows:
-            keep_innermost_errors(results.inner, row)
+        for entry in entries:
+            keep_innermost_errors(results.inner, entry)
 
 
 def has_error(response: Any) -> bool:

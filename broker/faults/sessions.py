@@ -52,7 +52,7 @@ class Sessions:
         self._closed: dict[_Session, asyncio.Event] = {}
         """For each session, an event that is set when the connection of its latest request
         closes."""
-        self._untold: dict[str, tuple[asyncio.Future[None], Rebalance]] = {}
+        self._unnotified: dict[str, tuple[asyncio.Future[None], Rebalance]] = {}
         """The groups that have not yet learned of a rebalance, by group id."""
         self._ending: set[asyncio.Task[None]] = set()
 
@@ -72,9 +72,9 @@ class Sessions:
         if has_room and (session.member_id or session.transactional_id):
             self._closed[session] = closed = asyncio.Event()
             context.connection.on_closed[session] = closed.set
-        if session.group in self._untold:
-            asking, command = self._untold.pop(session.group)
-            asking.set_result(None)
+        if session.group in self._unnotified:
+            notified, command = self._unnotified.pop(session.group)
+            notified.set_result(None)
             if command.fetched:
                 return _a_moment_later(handle, services, context, request)
         return handle(services, context, request)
@@ -88,7 +88,7 @@ class Sessions:
 
     async def _rebalance(self, command: Rebalance) -> int:
         members = 0
-        asking = []
+        notifications = []
         topics = command.fetched or set(self._services.image.topics.by_name) - set(command.written)
         for partition in self._services.groups.partitions.loaded():
             for group_id, entry in list(partition.groups.items()):
@@ -98,11 +98,15 @@ class Sessions:
                 with suppress(KlammError):  # The write failed, so the group gets a new coordinator.
                     _take_partitions(partition, entry, expels=command.expels)
                 if command.fetched or command.written:
-                    asking.append(asyncio.get_running_loop().create_future())
-                    self._untold[group_id] = asking[-1], command
-        if asking:
-            await asyncio.wait(asking, timeout=HEARTBEAT_S)
-            self._untold = {key: row for key, row in self._untold.items() if row[1] is not command}
+                    notifications.append(asyncio.get_running_loop().create_future())
+                    self._unnotified[group_id] = notifications[-1], command
+        if notifications:
+            await asyncio.wait(notifications, timeout=HEARTBEAT_S)
+            self._unnotified = {
+                key: pending
+                for key, pending in self._unnotified.items()
+                if pending[1] is not command
+            }
             if command.written:
                 await asyncio.sleep(MOMENT_S)
         return members

@@ -382,7 +382,9 @@ class GroupPartition(CoordinatedPartition[Change]):
         Raises:
             ApiError: As for `write`, except that some of them may have been written.
         """
-        for records in portions(tombstones, lambda row: row[0].group_id + row[0].member_id):
+        for records in portions(
+            tombstones, lambda tombstone: tombstone[0].group_id + tombstone[0].member_id
+        ):
             entry.end = self._log.append([*map(group_records.encode, records)])
             self.replay_written(records)
 

@@ -32,11 +32,11 @@ _failures = RateLimitedLogger(_log)
 
 INTERVAL_S = 5.0
 
-ROWS_MAX = 10_000
-"""The maximum number of (group, partition) rows to export. Monitoring systems struggle with
+SERIES_MAX = 10_000
+"""The maximum number of (group, partition) series to export. Monitoring systems struggle with
 more."""
 
-ASK_TIMEOUT_MS = 2_000
+REQUEST_TIMEOUT_MS = 2_000
 
 LIST_OFFSETS_VERSION = 9
 
@@ -81,7 +81,8 @@ class LagGauges:
     async def _committed(
         self, partitions: Iterable[GroupPartition]
     ) -> dict[tuple[str, Place], int]:
-        """The offsets by group id and partition: the first ROWS_MAX, in the order of group ids."""
+        """The offsets by group id and partition: the first SERIES_MAX, in the order of group
+        ids."""
         coordinators: dict[str, GroupPartition] = {}
         for partition in partitions:
             coordinators |= dict.fromkeys(partition.groups, partition)
@@ -90,10 +91,10 @@ class LagGauges:
             await self._turns.wait()
             offsets = coordinators[group_id].valid_offsets(group_id, self._replicas.image)
             for place, offset in offsets.items():
-                if len(committed) == ROWS_MAX:
+                if len(committed) == SERIES_MAX:
                     if not self._is_cut:
                         what = "too many groups to report the lag of all of them"
-                        _log.warning(what, shown=ROWS_MAX)
+                        _log.warning(what, shown=SERIES_MAX)
                     self._is_cut = True
                     return committed
                 committed[group_id, place] = offset.offset
@@ -115,14 +116,15 @@ async def logs_of(
         elif topic is not None and 0 <= place[1] < len(topic.partitions):
             elsewhere.setdefault(topic.partitions[place[1]].leader, []).append(place)
     requests = [
-        _ask(leader, theirs, config, image, connect) for leader, theirs in elsewhere.items()
+        _query_leader(leader, theirs, config, image, connect)
+        for leader, theirs in elsewhere.items()
     ]
     for leader_logs in await asyncio.gather(*requests):
         logs |= leader_logs
     return logs
 
 
-async def _ask(
+async def _query_leader(
     leader: NodeId,
     places: list[Place],
     config: BrokerConfig,
@@ -134,7 +136,7 @@ async def _ask(
     if endpoint is None:
         return {}
     try:
-        async with asyncio.timeout(ASK_TIMEOUT_MS / 1_000):
+        async with asyncio.timeout(REQUEST_TIMEOUT_MS / 1_000):
             link = await connect(endpoint.host, endpoint.port)
         try:
             starts, ends = [await _offsets(link, spec, places) for spec in (EARLIEST, LATEST)]
@@ -154,16 +156,19 @@ async def _offsets(link: Link, timestamp: int, places: Iterable[Place]) -> dict[
     """
     topics: dict[str, list[ListOffsetsPartition]] = {}
     for topic, index in places:
-        row = ListOffsetsPartition(partition_index=index, timestamp=timestamp)
-        topics.setdefault(topic, []).append(row)
+        partition = ListOffsetsPartition(partition_index=index, timestamp=timestamp)
+        topics.setdefault(topic, []).append(partition)
     request = ListOffsetsRequest(
         replica_id=NO_NODE,
-        topics=[ListOffsetsTopic(name=name, partitions=rows) for name, rows in topics.items()],
+        topics=[
+            ListOffsetsTopic(name=name, partitions=partitions)
+            for name, partitions in topics.items()
+        ],
     )
-    response = await link.send(LIST_OFFSETS_VERSION, request, ASK_TIMEOUT_MS)
+    response = await link.send(LIST_OFFSETS_VERSION, request, REQUEST_TIMEOUT_MS)
     return {
-        (topic.name, row.partition_index): row.offset
+        (topic.name, partition.partition_index): partition.offset
         for topic in response.topics
-        for row in topic.partitions
-        if row.error_code == ErrorCode.NONE
+        for partition in topic.partitions
+        if partition.error_code == ErrorCode.NONE
     }

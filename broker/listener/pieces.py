@@ -64,12 +64,12 @@ def without_repetitions(results: Results, message: Any) -> Any:
 
 def join_results(results: Results, response: Any, more: Any) -> None:
     """Add the results of the next piece to `response`."""
-    rows = getattr(response, results.results)
+    entries = getattr(response, results.results)
     new = getattr(more, results.results)
     inner = results.inner
-    if inner and rows and new and is_same(rows[-1], new[0], inner.results):
-        join_results(inner, rows[-1], new.pop(0))
-    rows.extend(new)
+    if inner and entries and new and is_same(entries[-1], new[0], inner.results):
+        join_results(inner, entries[-1], new.pop(0))
+    entries.extend(new)
 
 
 def _identity(element: Any) -> object:

@@ -159,11 +159,11 @@ class DeadLetters:
             leader_epoch=NO_EPOCH,
             timestamp_ms=self._clock.wall_ms(),
         )
-        row = PartitionProduceData(index=index, records=memoryview(bytearray(batch)))
+        partition_data = PartitionProduceData(index=index, records=memoryview(bytearray(batch)))
         request = ProduceRequest(
             acks=-1,
             timeout_ms=TIMEOUT_MS,
-            topic_data=[TopicProduceData(name=name, partition_data=[row])],
+            topic_data=[TopicProduceData(name=name, partition_data=[partition_data])],
         )
         leader = topic.partitions[index].leader
         response = await self._peers.ask(leader, PRODUCE_VERSION, request)

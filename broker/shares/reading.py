@@ -29,18 +29,20 @@ def fill(partition: Partition, selection: Selection, *, is_committed_only: bool)
         ApiError: The next batch cannot be read.
     """
     while not selection.is_complete:
-        row = FetchRow(
+        params = FetchRow(
             fetch_offset=Offset(selection.next_offset),
             max_bytes=selection.next_bytes,
             is_committed_only=is_committed_only,
             slice_bytes_min=sys.maxsize,
             may_load=selection.may_load,
         )
-        fetched = partition.read(row, at_least_one_batch=True)
+        fetched = partition.read(params, at_least_one_batch=True)
         if not fetched.records:
             selection.is_loading = fetched.is_loading
             return
-        may_have_gaps = partition.log.reader_at(row.fetch_offset).segment.indexes.may_have_fillers
+        may_have_gaps = partition.log.reader_at(
+            params.fetch_offset
+        ).segment.indexes.may_have_fillers
         records = bytes(fetched.records)
         is_aborted = among_aborted(fetched.aborted)
         try:

@@ -33,7 +33,7 @@ RUNS_MAX = 2_000
 
 class _Write(NamedTuple):
     topic_id: UUID
-    row: writing.PartitionData
+    partition_data: writing.PartitionData
     result: "asyncio.Future[writing.PartitionResult]"
     """Cancelled if the share partition has ended."""
 
@@ -52,19 +52,19 @@ class StoredState:
         self._senders: dict[str, asyncio.Task[None]] = {}
 
     async def read(self, group_id: str, partition: Partition) -> Stored:
-        row = reading.PartitionData(
+        partition_data = reading.PartitionData(
             partition=partition.name.partition, leader_epoch=partition.leader_epoch
         )
-        topic = reading.ReadStateData(topic_id=partition.topic_id, partitions=[row])
+        topic = reading.ReadStateData(topic_id=partition.topic_id, partitions=[partition_data])
         request = reading.ReadShareGroupStateRequest(group_id=group_id, topics=[topic])
-        response = await self._ask(group_id, request)
+        response = await self._call_coordinator(group_id, request)
         result = response.results[0].partitions[0]
         _check(result)
         runs = runs_of(result.state_batches)
         return Stored(state_epoch=result.state_epoch, start=result.start_offset, runs=runs)
 
     async def write(self, group_id: str, partition: Partition, stored: Stored) -> None:
-        row = writing.PartitionData(
+        partition_data = writing.PartitionData(
             partition=partition.name.partition,
             state_epoch=stored.state_epoch,
             leader_epoch=partition.leader_epoch,
@@ -79,7 +79,9 @@ class StoredState:
                 for run in stored.runs
             ],
         )
-        write = _Write(partition.topic_id, row, asyncio.get_running_loop().create_future())
+        write = _Write(
+            partition.topic_id, partition_data, asyncio.get_running_loop().create_future()
+        )
         self._waiting.setdefault(group_id, deque()).append(write)
         if group_id not in self._senders:
             self._senders[group_id] = asyncio.create_task(self._send_waiting(group_id))
@@ -104,22 +106,22 @@ class StoredState:
     async def _send(self, group_id: str, writes: list[_Write]) -> None:
         by_topic: dict[UUID, list[writing.PartitionData]] = {}
         for write in writes:
-            by_topic.setdefault(write.topic_id, []).append(write.row)
+            by_topic.setdefault(write.topic_id, []).append(write.partition_data)
         topics = [
-            writing.WriteStateData(topic_id=topic_id, partitions=rows)
-            for topic_id, rows in by_topic.items()
+            writing.WriteStateData(topic_id=topic_id, partitions=partitions)
+            for topic_id, partitions in by_topic.items()
         ]
         request = writing.WriteShareGroupStateRequest(group_id=group_id, topics=topics)
-        response = await self._ask(group_id, request)
+        response = await self._call_coordinator(group_id, request)
         results = {
             (topic.topic_id, result.partition): result
             for topic in response.results
             for result in topic.partitions
         }
         for write in writes:
-            resolve(write.result, results[write.topic_id, write.row.partition])
+            resolve(write.result, results[write.topic_id, write.partition_data.partition])
 
-    async def _ask(self, group_id: str, request: Request[Response]) -> Response:
+    async def _call_coordinator(self, group_id: str, request: Request[Response]) -> Response:
         """Send a request to the group's coordinator.
 
         Raises:
@@ -141,7 +143,7 @@ def _take_for_request(waiting: deque[_Write]) -> list[_Write]:
         write = waiting.popleft()
         if not write.result.cancelled():
             writes.append(write)
-            run_count += len(write.row.state_batches)
+            run_count += len(write.partition_data.state_batches)
     return writes
 
 

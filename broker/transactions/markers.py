@@ -70,9 +70,13 @@ class MarkerSender:
         retries = RetryLog(_log, "write a transaction marker", producer_id=marker.producer_id)
         while left:
             by_leader = self._by_leader(left)
-            asked = [self._ask(marker, *item) for item in by_leader.items() if item[0] != NO_NODE]
+            sends = [
+                self._send_to_leader(marker, *item)
+                for item in by_leader.items()
+                if item[0] != NO_NODE
+            ]
             errors = dict.fromkeys(by_leader.get(NO_NODE, ()), ErrorCode.LEADER_NOT_AVAILABLE)
-            for outcomes in await asyncio.gather(*asked):
+            for outcomes in await asyncio.gather(*sends):
                 errors |= {
                     name: code for name, code in outcomes.items() if code not in _FINAL_CODES
                 }
@@ -95,7 +99,7 @@ class MarkerSender:
                 found.setdefault(topic.partitions[name.partition].leader, []).append(name)
         return found
 
-    async def _ask(
+    async def _send_to_leader(
         self, marker: Marker, leader: NodeId, partitions: list[TopicPartition]
     ) -> Outcomes:
         if leader == self._node_id:

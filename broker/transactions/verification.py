@@ -77,7 +77,7 @@ class Verification:
         self._queues = WeakValueDictionary[tuple[str, ProducerEpoch], _Queue]()
         """By transactional id and producer epoch, so that no producer waits behind its zombies."""
 
-    def needs_to_ask(self, producer: ProducerEpoch, partition: TopicPartition) -> bool:
+    def is_needed(self, producer: ProducerEpoch, partition: TopicPartition) -> bool:
         """Whether the producer's open transaction has no records in this partition yet. If it does,
         the coordinator need not be asked."""
         found = self._replicas.partition(partition.topic, partition.partition)
@@ -106,13 +106,17 @@ class Verification:
         async with queue.turn:
             partitions = list(partitions)
             ends = self._last_ends(producer, partitions)
-            to_ask = [name for name in ends if self.needs_to_ask(producer, name)]
-            if not to_ask or not (adds or self._dynamic.transaction_partition_verification_enable):
+            unverified = [name for name in ends if self.is_needed(producer, name)]
+            if not unverified or not (
+                adds or self._dynamic.transaction_partition_verification_enable
+            ):
                 return ends
             if queue.is_fenced:
-                outcomes = dict.fromkeys(to_ask, ErrorCode.INVALID_PRODUCER_EPOCH)
+                outcomes = dict.fromkeys(unverified, ErrorCode.INVALID_PRODUCER_EPOCH)
             else:
-                outcomes = await self._ask(transactional_id, producer, to_ask, adds)
+                outcomes = await self._call_coordinator(
+                    transactional_id, producer, unverified, adds
+                )
                 queue.is_fenced = ErrorCode.INVALID_PRODUCER_EPOCH in outcomes.values()
             if adds:
                 # The coordinator may have completed the previous transaction first, whose markers
@@ -131,7 +135,7 @@ class Verification:
                 ends[name] = last_end(found.producers.table, producer.producer_id)
         return ends
 
-    async def _ask(
+    async def _call_coordinator(
         self,
         transactional_id: str,
         producer: ProducerEpoch,
@@ -149,7 +153,7 @@ class Verification:
                     found = await self._coordinator.verify(transactional_id, producer, partitions)
             else:
                 async with self._while_leading(partitions):
-                    found = await self._ask_peer(
+                    found = await self._call_peer(
                         coordinator, transactional_id, producer, partitions, adds
                     )
         except ApiError as error:
@@ -185,7 +189,7 @@ class Verification:
         finally:
             timer.cancel()
 
-    async def _ask_peer(
+    async def _call_peer(
         self,
         coordinator: NodeId,
         transactional_id: str,

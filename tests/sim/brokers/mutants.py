@@ -80,7 +80,7 @@ async def _nobody_is_waited_for(
     by_leader = self._by_leader(set(partitions))
     await asyncio.gather(
         *(
-            self._ask(marker, *leader_and_partitions)
+            self._send_to_leader(marker, *leader_and_partitions)
             for leader_and_partitions in by_leader.items()
             if leader_and_partitions[0] >= 0
         )

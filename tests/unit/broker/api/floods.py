@@ -17,7 +17,7 @@ from dataclasses import fields, is_dataclass, replace
 from enum import StrEnum
 from typing import Any, NamedTuple
 
-from broker.api.metadata import TOPICS_ASKED_MAX
+from broker.api.metadata import REQUESTED_TOPICS_MAX
 from broker.api.served import APIS
 from klamm.common import event_loop
 from klamm.protocol.api import ApiKey
@@ -101,7 +101,7 @@ def sizes_of(flood: Flood) -> list[int]:
     path = ".".join(flood.path)
     limits = {limit.maximum for limit in api.limits if path in limit.arrays}
     if flood.key is ApiKey.METADATA:
-        limits.add(TOPICS_ASKED_MAX)
+        limits.add(REQUESTED_TOPICS_MAX)
     return sorted({api.elements_at_once, *limits, ELEMENTS_MAX})
 
 

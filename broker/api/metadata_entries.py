@@ -19,12 +19,12 @@ def brokers_of(
     image: MetadataImage, listener: str, also: tuple[NodeId, ...] = ()
 ) -> list[MetadataResponseBroker]:
     """Brokers that are not fenced, and those in `also`, with their endpoints for `listener`."""
-    rows = []
+    brokers = []
     for _, broker in sorted(image.brokers.items()):
         endpoint = broker.endpoint(listener)
         serves = not broker.fenced or broker.broker_id in also
         if serves and endpoint is not None:
-            rows.append(
+            brokers.append(
                 MetadataResponseBroker(
                     node_id=broker.broker_id,
                     host=endpoint.host,
@@ -32,7 +32,7 @@ def brokers_of(
                     rack=broker.rack,
                 )
             )
-    return rows
+    return brokers
 
 
 def controller_of(image: MetadataImage, node_id: NodeId, listener: str) -> NodeId:
@@ -44,8 +44,8 @@ def controller_of(image: MetadataImage, node_id: NodeId, listener: str) -> NodeI
     return serving[0] if serving else NO_NODE
 
 
-class TopicRows:
-    """Builds the rows for topics and their partitions."""
+class TopicEntryBuilder:
+    """Builds the entries for topics and their partitions."""
 
     def __init__(self, image: MetadataImage, version: int, listener: str) -> None:
         """
@@ -72,7 +72,7 @@ class TopicRows:
         replicas: list[int] = list(partition.replicas)
         isr: list[int] = list(partition.isr)
         offline = [replica for replica in replicas if replica not in self._reachable]
-        row = MetadataResponsePartition(
+        entry = MetadataResponsePartition(
             partition_index=partition.partition,
             leader_id=partition.leader,
             leader_epoch=partition.leader_epoch,
@@ -81,13 +81,13 @@ class TopicRows:
             offline_replicas=offline,
         )
         if partition.leader not in self._reachable:
-            row.error_code = ErrorCode.LEADER_NOT_AVAILABLE
+            entry.error_code = ErrorCode.LEADER_NOT_AVAILABLE
             if partition.leader in self._live and self._version >= _NO_LISTENER_ERROR_VERSION:
-                row.error_code = ErrorCode.LISTENER_NOT_FOUND
-            row.leader_id = NO_NODE
+                entry.error_code = ErrorCode.LISTENER_NOT_FOUND
+            entry.leader_id = NO_NODE
         elif self._version == 0 and offline:
             # Version 0 has no field for offline replicas, and clients expect to reach all replicas.
-            row.error_code = ErrorCode.REPLICA_NOT_AVAILABLE
-            row.replica_nodes = [replica for replica in replicas if replica in self._reachable]
-            row.isr_nodes = [broker_id for broker_id in isr if broker_id in self._reachable]
-        return row
+            entry.error_code = ErrorCode.REPLICA_NOT_AVAILABLE
+            entry.replica_nodes = [replica for replica in replicas if replica in self._reachable]
+            entry.isr_nodes = [broker_id for broker_id in isr if broker_id in self._reachable]
+        return entry
