@@ -23,7 +23,7 @@ from broker.api.declaration import GROUP, READ, TOPIC, Api, Role, Rule, on_field
 from broker.api.leaders import LeaderHints
 from broker.replica.purgatory import ParkedFetch
 from broker.shares.deliveries import Acknowledgement, Answer, Wanted
-from broker.shares.selection import Room, Selection
+from broker.shares.selection import FetchBudget, Selection
 from broker.shares.sessions import (
     FINAL_EPOCH,
     INITIAL_EPOCH,
@@ -356,8 +356,10 @@ class _Fetch:
         self._places = [*places[first:], *places[:first]]
         self._is_committed_only = services.shares.configs(self._group_id).is_committed_only
         self._payer = client_of(context.principal, context.client_id)
-        room = services.quotas.room(CONSUMER_BYTE_RATE, self._payer, services.clock.monotonic_ms())
-        self._bytes_max = int(min(request.max_bytes, services.config.fetch_max_bytes, room))
+        quota_bytes = services.quotas.remaining(
+            CONSUMER_BYTE_RATE, self._payer, services.clock.monotonic_ms()
+        )
+        self._bytes_max = int(min(request.max_bytes, services.config.fetch_max_bytes, quota_bytes))
 
     async def results(self) -> dict[Partition, fetching.PartitionData]:
         """Acquire records, waiting for them if necessary. Requests that end the session or renew
@@ -423,12 +425,14 @@ class _Fetch:
         results: dict[Partition, fetching.PartitionData] = {}
         reads: list[_Read] = []
         records_max = self._request.max_records
-        room = Room(records_max, self._bytes_max, BATCHES_MAX, min(records_max, LOADS_MAX))
+        budget = FetchBudget(records_max, self._bytes_max, BATCHES_MAX, min(records_max, LOADS_MAX))
         bytes_max = min(self._bytes_max // len(self._places), PARTITION_BYTES_MAX)
         for place, partition in sorted(partitions.items(), key=lambda item: item[1].last_turn):
-            own_room = room._replace(size_bytes=bytes_max)
+            partition_budget = budget._replace(size_bytes=bytes_max)
             try:
-                selection = partition.read(own_room, is_committed_only=self._is_committed_only)
+                selection = partition.read(
+                    partition_budget, is_committed_only=self._is_committed_only
+                )
             except ApiError as error:
                 results[place] = _empty_result(place, error)
                 continue
@@ -436,12 +440,12 @@ class _Fetch:
                 continue
             if selection.examined_batches:
                 reads.append(_Read(place, partition, selection))
-            room = room.after(selection)
-            if room.is_used_up:
+            budget = budget.after(selection)
+            if budget.is_used_up:
                 break
         is_enough = (
-            room.is_used_up
-            or self._bytes_max - room.size_bytes >= self._request.min_bytes
+            budget.is_used_up
+            or self._bytes_max - budget.size_bytes >= self._request.min_bytes
             or any(read.selection.is_out_of_locks for read in reads)
         )
         if reads and (results or is_enough or is_deadline):

@@ -68,8 +68,8 @@ class Sessions:
             session = _Session(request.group_id, request.member_id)
         else:
             session = _Session(transactional_id=request.transactional_id or "")
-        has_room = session in self._closed or len(self._closed) < SESSIONS_MAX
-        if has_room and (session.member_id or session.transactional_id):
+        has_capacity = session in self._closed or len(self._closed) < SESSIONS_MAX
+        if has_capacity and (session.member_id or session.transactional_id):
             self._closed[session] = closed = asyncio.Event()
             context.connection.on_closed[session] = closed.set
         if session.group in self._unnotified:

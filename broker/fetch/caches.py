@@ -114,7 +114,7 @@ class FetchSessions:
                 self._end(session_id)
         count = sum(len(topic.partitions) for topic in request.topics)
         wanted = request.session_epoch == INITIAL_EPOCH and not _has_long_names(request)
-        if not (wanted and self._has_room(count, is_follower=is_follower)):
+        if not (wanted and self._has_capacity(count, is_follower=is_follower)):
             return OneShotSession(
                 request,
                 uses_topic_ids=uses_topic_ids,
@@ -162,7 +162,7 @@ class FetchSessions:
                 return
             self._end(oldest.session_id)
 
-    def _has_room(self, partition_count: int, *, is_follower: bool) -> bool:
+    def _has_capacity(self, partition_count: int, *, is_follower: bool) -> bool:
         """Whether there is room for another session. A follower evicts consumers' sessions if
         necessary."""
         while (

@@ -1,6 +1,6 @@
 """Decides which of a connection's requests to handle next, and when to pause reading.
 
-received ─▶ backlog ─▶ has_room? ─▶ handled ─▶ response
+received ─▶ backlog ─▶ capacity? ─▶ handled ─▶ response
                           │ no
                           └─▶ stop reading until there is room
 """
@@ -58,7 +58,7 @@ class Intake:
         self.at_eof = False
         """The client has closed its side."""
 
-    def has_room(self, in_flight: int, unsent_bytes: int) -> bool:
+    def has_capacity(self, in_flight: int, unsent_bytes: int) -> bool:
         """Whether another request may be handled.
 
         Args:
@@ -79,15 +79,15 @@ class Intake:
             return False
         return int.from_bytes(self.backlog[0][:2]) != self.changing
 
-    def pause(self, *, has_room: bool) -> Pause | None:
-        """Return why reading should pause, or None if it need not. `has_room` is the result of that
-        method.
+    def pause(self, *, has_capacity: bool) -> Pause | None:
+        """Return why reading should pause, or None if it need not. `has_capacity` is the result of
+        that method.
 
         Pausing costs two system calls. A client that sends one request at a time sends nothing more
         until it has the response, and needs no pause.
         """
         if self.reasons:
             return min(self.reasons)
-        if not has_room:
+        if not has_capacity:
             return Pause.FULL
         return Pause.BEHIND if len(self.backlog) > 1 else None

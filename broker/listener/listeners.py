@@ -39,10 +39,10 @@ SWEEP_INTERVAL_MS_MAX = 1_000
 """The longest interval between two sweeps for idle connections. It is shorter if their timeout is
 short."""
 
-CLOSED_FOR_ROOM = 32
+CLOSED_PER_SWEEP_MAX = 32
 """How many idle connections one sweep closes while too many files are open."""
 
-SPARED_S = 10.0
+IDLE_S_MIN = 10.0
 """The minimum idle time of those connections."""
 
 LINGER_MS_MAX = 5_000
@@ -299,7 +299,7 @@ class Listeners:
                 log.debug("idle connection closed", listener=connection.listener)
                 connection.abort()
         if descriptors.are_few():
-            self._close_for_room(loop.time())
+            self._close_to_free_descriptors(loop.time())
         if given_up:
             log.warning(
                 "slow requests aborted",
@@ -308,12 +308,12 @@ class Listeners:
             )
         self._sweep_later(loop)
 
-    def _close_for_room(self, now_s: float) -> None:
+    def _close_to_free_descriptors(self, now_s: float) -> None:
         """Close the longest-idle connections, to free descriptors for other clients and new
         partitions. Their clients reconnect when they have a request."""
         idle = (connection for connection in self._connections if connection.is_idle)
-        late = nsmallest(CLOSED_FOR_ROOM, idle, key=lambda connection: connection.active_s)
-        closed = [connection for connection in late if connection.active_s <= now_s - SPARED_S]
+        late = nsmallest(CLOSED_PER_SWEEP_MAX, idle, key=lambda connection: connection.active_s)
+        closed = [connection for connection in late if connection.active_s <= now_s - IDLE_S_MIN]
         for connection in closed:
             connection.abort()
         if closed:

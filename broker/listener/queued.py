@@ -89,12 +89,12 @@ class QueuedRequests:
         self._grant()
 
     def _grant(self) -> None:
-        while self._waiting and self._has_room(self._waiting[0][0]):
+        while self._waiting and self._has_capacity(self._waiting[0][0]):
             size_bytes, granted = self._waiting.popleft()
             self._taken_bytes += size_bytes
             granted(Lease(self, size_bytes))
 
-    def _has_room(self, size_bytes: int) -> bool:
+    def _has_capacity(self, size_bytes: int) -> bool:
         """Whether there is enough memory for a request of this size. A single request is always
         accepted."""
         taken_bytes = self._taken_bytes

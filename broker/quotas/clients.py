@@ -66,10 +66,12 @@ class ClientQuotas:
             wait_ms = min(wait_ms, self._windows.size_ms)
         return wait_ms
 
-    def room(self, key: str, client: Client, now_ms: int) -> float:
+    def remaining(self, key: str, client: Client, now_ms: int) -> float:
         """Returns how much a client may use now without having to wait; at least 1, so that it
         makes progress."""
         limit = self.limits(client).get(key)
         if limit is None:
             return inf
-        return max(1.0, self._rates.of((key, limit.shared_by), now_ms).room(limit.value, now_ms))
+        return max(
+            1.0, self._rates.of((key, limit.shared_by), now_ms).remaining(limit.value, now_ms)
+        )

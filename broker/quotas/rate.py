@@ -55,9 +55,9 @@ class Rate:
     def wait_ms(self, limit: float, now_ms: int, more: float = 0.0) -> int:
         """Return how many ms it takes for the rate, including `more`, to drop to `limit` per
         second, or 0 if it already has."""
-        return throttle_ms(more - self.room(limit, now_ms), limit)
+        return throttle_ms(more - self.remaining(limit, now_ms), limit)
 
-    def room(self, limit: float, now_ms: int) -> float:
+    def remaining(self, limit: float, now_ms: int) -> float:
         """Returns how much more is allowed by `limit` per second; negative if the rate is over
         it."""
         self.forget(now_ms)
@@ -82,11 +82,11 @@ class Rates(Generic[Whose]):
         rate = self._by_whose.get(whose)
         if rate is None:
             if len(self._by_whose) >= RATES_MAX:
-                self._make_room(now_ms)
+                self._evict(now_ms)
             rate = self._by_whose[whose] = Rate(self._windows)
         return rate
 
-    def _make_room(self, now_ms: int) -> None:
+    def _evict(self, now_ms: int) -> None:
         for rate in self._by_whose.values():
             rate.forget(now_ms)
         by_use = sorted(self._by_whose.items(), key=lambda owner_and_rate: -owner_and_rate[1].total)

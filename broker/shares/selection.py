@@ -20,7 +20,7 @@ RECORD_BYTES_GUESS = 128
 """The first read fetches this many bytes per wanted record."""
 
 
-class Room(NamedTuple):
+class FetchBudget(NamedTuple):
     """What a fetch may still take."""
 
     records: int
@@ -34,9 +34,9 @@ class Room(NamedTuple):
     def is_used_up(self) -> bool:
         return min(self.records, self.size_bytes, self.batches) <= 0
 
-    def after(self, selection: "Selection") -> "Room":
+    def after(self, selection: "Selection") -> "FetchBudget":
         """What is left for other partitions."""
-        return Room(
+        return FetchBudget(
             self.records - selection.records,
             self.size_bytes - selection.examined_bytes,
             self.batches - selection.examined_batches,
@@ -57,10 +57,10 @@ class Piece(NamedTuple):
 class Selection:
     """The batches that have been selected so far."""
 
-    def __init__(self, available: Iterator[tuple[int, int]], room: Room) -> None:
+    def __init__(self, available: Iterator[tuple[int, int]], budget: FetchBudget) -> None:
         """`available` comes from `Deliveries.available`, and must not be empty."""
         self._available = available
-        self._room = room
+        self._budget = budget
         self.next_offset, self._last_available = next(available)
         """The next piece has to begin at this offset."""
         self.first = self.next_offset
@@ -72,7 +72,7 @@ class Selection:
         self.examined_batches = 0
         self.is_out_of_locks = False
         """Whether the group may not acquire any later record yet."""
-        self.may_load = room.loads > 0
+        self.may_load = budget.loads > 0
         self.is_loading = False
         """Whether the next piece is not in the page cache."""
         self._is_full = False
@@ -84,8 +84,8 @@ class Selection:
     @property
     def next_bytes(self) -> int:
         """The size of the next piece."""
-        size_bytes = max(self._room.records * RECORD_BYTES_GUESS, self.examined_bytes)
-        return max(1, min(size_bytes, self._room.size_bytes - self.examined_bytes))
+        size_bytes = max(self._budget.records * RECORD_BYTES_GUESS, self.examined_bytes)
+        return max(1, min(size_bytes, self._budget.size_bytes - self.examined_bytes))
 
     def add(self, piece: Piece) -> None:
         """Select from the piece that was read at `next_offset`.
@@ -94,14 +94,14 @@ class Selection:
             CorruptBatchError: A bit on the disk has flipped since the log verified a batch, and
                 could make the group skip records. The batches before that one remain selected.
         """
-        room = self._room
+        budget = self._budget
         expected = began_at = self.next_offset
         for header, batch in iter_batches(piece.records):
             is_after_gap = header.base_offset > expected and not piece.may_have_gaps
             if is_after_gap or not expected < header.next_offset <= piece.high_watermark:
                 raise CorruptBatchError(f"the batch at offset {expected} has an invalid offset")
             expected = header.next_offset
-            if self.examined_batches and self.examined_bytes + len(batch) > room.size_bytes:
+            if self.examined_batches and self.examined_bytes + len(batch) > budget.size_bytes:
                 self._is_full = True
                 return
             is_hidden = header.is_control or piece.is_aborted(header)
@@ -109,7 +109,9 @@ class Selection:
             if not has_records:
                 _verify(header, batch)
             self._examine(header.base_offset, expected - 1, batch, has_records=has_records)
-            self._is_full = self.records >= room.records or self.examined_batches >= room.batches
+            self._is_full = (
+                self.records >= budget.records or self.examined_batches >= budget.batches
+            )
             if self.is_complete:
                 return
         if expected == began_at:

@@ -33,7 +33,7 @@ from broker.shares.deliveries import (
     with_reasons,
 )
 from broker.shares.reading import fill
-from broker.shares.selection import Room, Selection
+from broker.shares.selection import FetchBudget, Selection
 from klamm.common.clock import Clock
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import NO_NODE, Offset
@@ -265,7 +265,7 @@ class SharePartition:
     def limits(self) -> Limits:
         return self._services.limits(self.group_id)
 
-    def read(self, room: Room, *, is_committed_only: bool) -> Selection | None:
+    def read(self, budget: FetchBudget, *, is_committed_only: bool) -> Selection | None:
         """Select the records that can be acquired now, or return None if there are none or too many
         are in flight. While they are loading from disk, the selection is empty, and `waiting` is
         called afterwards.
@@ -291,7 +291,7 @@ class SharePartition:
             deliveries = self._deliveries = Deliveries(self.partition.log.end_offset)
             self._on_change()
         self.partition.leading()  # Raises unless this replica is the leader.
-        selection = Selection(deliveries.available(self.limits.locks_max), room)
+        selection = Selection(deliveries.available(self.limits.locks_max), budget)
         try:
             fill(self.partition, selection, is_committed_only=is_committed_only)
         except ApiError:

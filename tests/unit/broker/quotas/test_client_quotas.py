@@ -81,13 +81,13 @@ def test_the_throttle_time_is_limited() -> None:
 
 def test_how_many_bytes_are_allowed_without_a_throttle_time() -> None:
     mine = quotas((entity(user="ada"), FETCH, 1_000.0))
-    assert mine.room(FETCH, OTHER, now_ms=0) == math.inf
-    assert mine.room(FETCH, APP, now_ms=0) == 10_000
+    assert mine.remaining(FETCH, OTHER, now_ms=0) == math.inf
+    assert mine.remaining(FETCH, APP, now_ms=0) == 10_000
     assert mine.use(FETCH, APP, 9_000, now_ms=0) == 0
-    assert mine.room(FETCH, APP, now_ms=0) == 1_000
+    assert mine.remaining(FETCH, APP, now_ms=0) == 1_000
     assert mine.use(FETCH, APP, 3_000, now_ms=0) == 2_000
-    assert mine.room(FETCH, APP, now_ms=0) == 1, "at least one batch must be allowed"
-    assert mine.room(FETCH, APP, now_ms=11_000) == 10_000
+    assert mine.remaining(FETCH, APP, now_ms=0) == 1, "at least one batch must be allowed"
+    assert mine.remaining(FETCH, APP, now_ms=11_000) == 10_000
 
 
 def test_a_changed_quota_applies_at_once() -> None:

@@ -5,7 +5,7 @@ from random import Random
 import pytest
 
 from broker.shares.deliveries import Deliveries, Run, State
-from broker.shares.selection import Piece, Room, Selection
+from broker.shares.selection import FetchBudget, Piece, Selection
 from klamm.common.ids import Epoch, Offset
 from klamm.storage.record_batch import HEADER_BYTES, build_batch
 from klamm.storage.records import CorruptBatchError, NewRecord
@@ -26,7 +26,7 @@ def test_exactly_the_batches_with_available_records_are_selected() -> None:
         delivered = rng.sample(range(END), rng.randrange(END))
         runs = [Run(offset, offset, rng.choice(list(State)), 1) for offset in delivered if offset]
         in_use = {run.first for run in runs if run.state is not State.AVAILABLE}
-        room = Room(rng.randint(1, 30), rng.choice((1, 500, 5_000)), rng.randint(1, 30))
+        room = FetchBudget(rng.randint(1, 30), rng.choice((1, 500, 5_000)), rng.randint(1, 30))
         selection = Selection(Deliveries(0, runs).available(rng.randint(1, END)), room)
         while not selection.is_complete and selection.next_offset <= log[-1][1]:
             rest = [batches[offsets] for offsets in log if offsets[1] >= selection.next_offset]
@@ -52,7 +52,7 @@ def test_exactly_the_batches_with_available_records_are_selected() -> None:
 def test_a_flipped_bit_does_not_make_the_group_skip_a_record(position: int, bit: int) -> None:
     damaged = bytearray(batch_at(1))
     damaged[position] ^= bit
-    selection = Selection(Deliveries(0).available(END), Room(10, 1_000, 10))
+    selection = Selection(Deliveries(0).available(END), FetchBudget(10, 1_000, 10))
     with pytest.raises(CorruptBatchError):
         selection.add(Piece(batch_at(0) + damaged, lambda _: False, END, may_have_gaps=False))
     assert (selection.last, list(selection.batches)) == (0, [(0, 0)])

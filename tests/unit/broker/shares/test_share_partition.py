@@ -10,7 +10,7 @@ import pytest
 
 from broker.replica.partition import Partition
 from broker.shares.deliveries import Acknowledgement, Acquired, Answer, Limits, Run, State, Wanted
-from broker.shares.selection import Room
+from broker.shares.selection import FetchBudget
 from broker.shares.share_partition import Services, SharePartition, Stored
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import Offset
@@ -93,7 +93,7 @@ async def accept(shared: SharePartition, member: str, first: int, last: int) -> 
 
 def take(shared: SharePartition, member: str, records_max: int) -> list[Acquired] | None:
     """Acquire up to so many records. None: there are none."""
-    selection = shared.read(Room(records_max, 1_000, 100), is_committed_only=False)
+    selection = shared.read(FetchBudget(records_max, 1_000, 100), is_committed_only=False)
     if selection is None:
         return None
     return shared.acquire(member, selection, Wanted(records_max, 100, is_exact=True))
