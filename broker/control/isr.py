@@ -21,7 +21,7 @@ from klamm.common.turns import Turns
 from klamm.telemetry.logs import RetryLog, log_for_each, logger
 from klamm.v1 import controller_pb2 as pb
 
-ROWS_MAX = 1_000
+PARTITIONS_MAX = 1_000
 """The maximum number of partitions per request. The controllers allow more, but handle each request
 in one step, and 10,000 partitions would delay other requests by a second."""
 
@@ -31,7 +31,7 @@ RETRY_PAUSE_S = (0.02, 0.08)
 
 _log = logger(__name__)
 
-Key = tuple[TopicId, int]
+PartitionKey = tuple[TopicId, int]
 Answered = Callable[[IsrAnswer], None]
 
 
@@ -65,8 +65,8 @@ class AlterPartitionManager:
         self._controller = controller
         self._broker_id = broker_id
         self._epoch_source = epoch_source
-        self._waiting: dict[Key, tuple[IsrChange, Answered]] = {}
-        self._out: dict[Key, tuple[IsrChange, Answered]] = {}
+        self._waiting: dict[PartitionKey, tuple[IsrChange, Answered]] = {}
+        self._out: dict[PartitionKey, tuple[IsrChange, Answered]] = {}
         self._changed = asyncio.Event()
 
     def submit(
@@ -86,7 +86,7 @@ class AlterPartitionManager:
         while True:
             await self._changed.wait()
             while self._waiting:
-                keys = tuple(islice(self._waiting, ROWS_MAX))
+                keys = tuple(islice(self._waiting, PARTITIONS_MAX))
                 self._out = {key: self._waiting.pop(key) for key in keys}
                 self._log_proposals()
                 answers = await self._send_with_retries()
@@ -110,7 +110,7 @@ class AlterPartitionManager:
                 partition_epoch=change.partition_epoch,
             )
 
-    def _log_refusals(self, answers: dict[Key, IsrAnswer]) -> None:
+    def _log_refusals(self, answers: dict[PartitionKey, IsrAnswer]) -> None:
         accepted = (ErrorCode.NONE, ErrorCode.NEW_LEADER_ELECTED)
         errors = {
             key: answer.error.name
@@ -121,31 +121,31 @@ class AlterPartitionManager:
         for key, error in errors.items():
             log("isr refused", partition=self._name(key), error=error)
 
-    def _name(self, key: Key) -> TopicPartition:
+    def _name(self, key: PartitionKey) -> TopicPartition:
         topic_id, partition = key
         return TopicPartition(self._topic_name(topic_id), partition)
 
-    async def _send_with_retries(self) -> dict[Key, IsrAnswer]:
+    async def _send_with_retries(self) -> dict[PartitionKey, IsrAnswer]:
         retries = RetryLog(_log, "send AlterPartition to the controller")
         retrying = AsyncRetrying(
             retry=retry_if_exception_type(KlammError),
             wait=wait_random(*RETRY_PAUSE_S),
             before_sleep=retries.before_sleep,
         )
-        answers: dict[Key, IsrAnswer] = await retrying(self._send)
+        answers: dict[PartitionKey, IsrAnswer] = await retrying(self._send)
         retries.succeeded()
         return answers
 
-    async def _send(self) -> dict[Key, IsrAnswer]:
-        rows = ((key, change) for key, (change, _) in self._out.items())
-        request = _request(self._broker_id, self._epoch_source.broker_epoch, rows)
+    async def _send(self) -> dict[PartitionKey, IsrAnswer]:
+        changes = ((key, change) for key, (change, _) in self._out.items())
+        request = _request(self._broker_id, self._epoch_source.broker_epoch, changes)
         response = await self._controller.alter_partition(request, ATTEMPT_MS_MAX)
         # The results are in request order.
         return dict(zip(self._out, map(_answer, response.results), strict=False))
 
 
 def _request(
-    broker_id: NodeId, broker_epoch: Offset, rows: Iterable[tuple[Key, IsrChange]]
+    broker_id: NodeId, broker_epoch: Offset, changes: Iterable[tuple[PartitionKey, IsrChange]]
 ) -> pb.AlterPartitionRequest:
     return pb.AlterPartitionRequest(
         broker_id=broker_id,
@@ -161,16 +161,16 @@ def _request(
                     for member in change.members
                 ],
             )
-            for (topic_id, partition), change in rows
+            for (topic_id, partition), change in changes
         ],
     )
 
 
-def _answer(row: pb.AlterPartitionResult) -> IsrAnswer:
-    known = row.error_code in ErrorCode._value2member_map_
+def _answer(result: pb.AlterPartitionResult) -> IsrAnswer:
+    known = result.error_code in ErrorCode._value2member_map_
     return IsrAnswer(
-        error=ErrorCode(row.error_code) if known else ErrorCode.UNKNOWN_SERVER_ERROR,
-        leader_epoch=Epoch(row.leader_epoch),
-        partition_epoch=row.partition_epoch,
-        isr=tuple(NodeId(broker_id) for broker_id in row.isr),
+        error=ErrorCode(result.error_code) if known else ErrorCode.UNKNOWN_SERVER_ERROR,
+        leader_epoch=Epoch(result.leader_epoch),
+        partition_epoch=result.partition_epoch,
+        isr=tuple(NodeId(broker_id) for broker_id in result.isr),
     )

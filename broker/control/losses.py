@@ -14,7 +14,7 @@ from typing import NamedTuple, Protocol
 
 from tenacity import AsyncRetrying, retry_if_exception_type, wait_random
 
-from broker.control.isr import ATTEMPT_MS_MAX, RETRY_PAUSE_S, ROWS_MAX, BrokerEpochSource
+from broker.control.isr import ATTEMPT_MS_MAX, PARTITIONS_MAX, RETRY_PAUSE_S, BrokerEpochSource
 from klamm.common.errors import KlammError
 from klamm.common.ids import NO_EPOCH, Epoch, NodeId, TopicId
 from klamm.metadata.codec import log_end_to_proto
@@ -75,7 +75,7 @@ class LossReports:
     @property
     def are_all_received(self) -> bool:
         """Whether the controllers have received all reports of losses."""
-        return not any(isinstance(row, _Loss) for row in self._waiting)
+        return not any(isinstance(report, _Loss) for report in self._waiting)
 
     def report(
         self,
@@ -102,25 +102,25 @@ class LossReports:
         while True:
             await self._changed.wait()
             self._changed.clear()
-            while rows := tuple(islice(self._waiting, ROWS_MAX)):
+            while reports := tuple(islice(self._waiting, PARTITIONS_MAX)):
                 retries = RetryLog(_log, "report lost replicas to the controller")
                 retrying = AsyncRetrying(
                     retry=retry_if_exception_type(KlammError),
                     wait=wait_random(*RETRY_PAUSE_S),
                     before_sleep=retries.before_sleep,
                 )
-                await retrying(self._send, rows)
+                await retrying(self._send, reports)
                 retries.succeeded()
-                for row in rows:
-                    del self._waiting[row]
+                for report in reports:
+                    del self._waiting[report]
             self._on_all_received()
 
-    async def _send(self, rows: tuple[_Loss | _End, ...]) -> None:
+    async def _send(self, reports: tuple[_Loss | _End, ...]) -> None:
         request = pb.ReportLostReplicasRequest(
             broker_id=self._broker_id,
             broker_epoch=self._epoch_source.broker_epoch,
-            replicas=[_loss_to_proto(row) for row in rows if isinstance(row, _Loss)],
-            log_ends=[_end_to_proto(row) for row in rows if isinstance(row, _End)],
+            replicas=[_loss_to_proto(report) for report in reports if isinstance(report, _Loss)],
+            log_ends=[_end_to_proto(report) for report in reports if isinstance(report, _End)],
         )
         await self._controller.report_lost_replicas(request, ATTEMPT_MS_MAX)
 
@@ -137,10 +137,10 @@ def _loss_to_proto(loss: _Loss) -> pb.LostReplica:
     )
 
 
-def _end_to_proto(row: _End) -> pb.ReportedLogEnd:
+def _end_to_proto(report: _End) -> pb.ReportedLogEnd:
     return pb.ReportedLogEnd(
-        topic_id=row.topic_id.bytes,
-        partition=row.partition,
-        leader_epoch=row.leader_epoch,
-        end=log_end_to_proto(row.end),
+        topic_id=report.topic_id.bytes,
+        partition=report.partition,
+        leader_epoch=report.leader_epoch,
+        end=log_end_to_proto(report.end),
     )

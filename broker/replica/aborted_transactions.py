@@ -107,10 +107,10 @@ class AbortedTransactions:
         while position < end - 1:
             separator = data.find(b",[", position + DECODE_BYTES, end)
             piece_end = end - 1 if separator < 0 else separator
-            rows = json.loads(b"[%b]" % data[position:piece_end])
-            if any(len(row) != _FIELDS for row in rows):
+            transactions = json.loads(b"[%b]" % data[position:piece_end])
+            if any(len(fields) != _FIELDS for fields in transactions):
                 raise ValueError(f"an aborted transaction must have {_FIELDS} numbers")
-            decoded._numbers.extend(chain.from_iterable(rows))
+            decoded._numbers.extend(chain.from_iterable(transactions))
             position = piece_end + 1
         return decoded
 

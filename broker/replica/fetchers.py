@@ -15,7 +15,7 @@ from klamm.telemetry.logs import logger
 
 _log = logger(__name__)
 
-Key = tuple[TopicId, int]
+PartitionKey = tuple[TopicId, int]
 
 
 class Fetchers:
@@ -36,7 +36,7 @@ class Fetchers:
         self._broker_epoch = broker_epoch
         self._connect = connect
         self._throttle = throttle
-        self._leader_of: dict[Key, tuple[NodeId, FollowedPartition]] = {}
+        self._leader_of: dict[PartitionKey, tuple[NodeId, FollowedPartition]] = {}
         self._fetchers: dict[NodeId, Fetcher] = {}
         self._without_listener: set[NodeId] = set()
         """Brokers that lacked the inter-broker listener when they were to be followed."""
@@ -163,5 +163,5 @@ class Fetchers:
         return broker.endpoint(self._config.inter_broker_listener_name)
 
 
-def _key(partition: FollowedPartition) -> Key:
+def _key(partition: FollowedPartition) -> PartitionKey:
     return (partition.topic_id, partition.name.partition)

@@ -129,11 +129,11 @@ class FlushQueue:
             # Only this worker's share, so that a few logs are still flushed in parallel.
             others = min(self._queue.qsize() // FLUSHES_AT_ONCE, TRIP_LOGS_MAX - 1)
             trip += [self._queue.get_nowait() for _ in range(others)]
-            asked_before = [len(self._waiting[data]) for data in trip]
+            waiter_counts = [len(self._waiting[data]) for data in trip]
             errors = await loop.run_in_executor(FSYNC_THREADS, _flush_some, trip)
             for data in trip[len(errors) :]:
                 self._queue.put_nowait(data)
-            for data, count, error in zip(trip, asked_before, errors, strict=False):
+            for data, count, error in zip(trip, waiter_counts, errors, strict=False):
                 self._on_flushed(data, count, error)
 
     def _on_flushed(self, data: Log, count: int, error: FlushError | None) -> None:

@@ -31,12 +31,12 @@ _BY_TOPIC = (
 )
 """Kafka's names for what `read` reads, in that order."""
 
-Row = tuple[str, int, int, int, tuple[int, ...]]
+PartitionSample = tuple[str, int, int, int, tuple[int, ...]]
 """Topic, partition, number of replicas (0 if another broker leads it), bytes on the disk, and the
 values of _BY_TOPIC."""
 
 
-def read(partitions: Iterable[Partition]) -> list[Row]:
+def read(partitions: Iterable[Partition]) -> list[PartitionSample]:
     """Copy the partitions' counters. This runs on the event loop, so it does nothing else."""
     return [
         (
@@ -58,7 +58,7 @@ def read(partitions: Iterable[Partition]) -> list[Row]:
     ]
 
 
-def by_topic(rows: Iterable[Row]) -> Iterator[Metric]:
+def by_topic(samples: Iterable[PartitionSample]) -> Iterator[Metric]:
     """Kafka's metrics by topic, computed when they are scraped."""
     sums: dict[str, list[int]] = {}
     replicas = GaugeMetricFamily(
@@ -71,7 +71,7 @@ def by_topic(rows: Iterable[Row]) -> Iterator[Metric]:
         "Size of a partition's log on this broker, in bytes.",
         labels=("topic", "partition"),
     )
-    for topic, partition, replicas_count, size_bytes, values in rows:
+    for topic, partition, replicas_count, size_bytes, values in samples:
         before = sums.setdefault(topic, [0] * len(_BY_TOPIC))
         sums[topic] = [one + other for one, other in zip(before, values, strict=True)]
         sizes.add_metric((topic, str(partition)), size_bytes)

@@ -324,12 +324,12 @@ class ProducerStateManager:
                 return log.start_offset
             table = {
                 int(id_): Producer(
-                    epoch=_number(row["epoch"]),
-                    batches=tuple(_produced(one) for one in row["batches"]),
+                    epoch=_number(fields["epoch"]),
+                    batches=tuple(_produced(one) for one in fields["batches"]),
                     seen_ms=now_ms,
-                    **dict(zip(_TRANSACTION, map(_number, row["transaction"]), strict=True)),
+                    **dict(zip(_TRANSACTION, map(_number, fields["transaction"]), strict=True)),
                 )
-                for id_, row in read["producers"].items()
+                for id_, fields in read["producers"].items()
             }
             aborted = AbortedTransactions.from_json(
                 data, aborted_start + len(_ABORTED_KEY), fields_end

@@ -158,8 +158,8 @@ class RefusedBatches:
             self._put(name, refusals)
 
     def _of_partition(self, name: TopicPartition, topic_id: TopicId) -> dict[int, Refusal]:
-        if before_it_was_known := self._take((topic_id, name.partition)):
-            self._put(name, self._take(name) | before_it_was_known)
+        if by_topic_id := self._take((topic_id, name.partition)):
+            self._put(name, self._take(name) | by_topic_id)
         return self._refusals.get(name, {})
 
     def _forget_one(self) -> None:

@@ -16,7 +16,7 @@ from bisect import bisect_left
 from dataclasses import replace
 
 from broker.quotas.replication import ReplicationQuota
-from broker.replica.context import FetchedRow, FetchRow
+from broker.replica.context import PartitionFetchParams, PartitionFetchResult
 from broker.replica.partition import Partition
 from klamm.common.clock import Clock
 from klamm.common.ids import NodeId, TopicPartition
@@ -140,32 +140,34 @@ class LeaderThrottle(Throttle):
         while self._waiting:
             self._wake_next()
 
-    def read(self, partition: Partition, row: FetchRow, at_least_one_batch: bool) -> FetchedRow:
+    def read(
+        self, partition: Partition, params: PartitionFetchParams, at_least_one_batch: bool
+    ) -> PartitionFetchResult:
         """As `Partition.read`, for a follower that may be throttled by either side.
 
         If records are held back, the result says that there are no more: the fetch session then
         does not read the partition again until it is woken.
         """
-        if not (row.is_throttled or self.applies_to(partition.name)):
-            return partition.read(row, at_least_one_batch)
+        if not (params.is_throttled or self.applies_to(partition.name)):
+            return partition.read(params, at_least_one_batch)
         # Apply its fetch offset first, which may show that it has caught up.
-        empty = partition.read(replace(row, max_bytes=0), at_least_one_batch=False)
-        if empty.is_all or empty.diverging is not None:
+        empty = partition.read(replace(params, max_bytes=0), at_least_one_batch=False)
+        if empty.reached_end or empty.diverging is not None:
             return empty
-        row = replace(row, acknowledges=False)
-        if partition.waits_for(row.replica_id):
-            fetched = partition.read(row, at_least_one_batch)
+        params = replace(params, acknowledges=False)
+        if partition.waits_for(params.replica_id):
+            fetched = partition.read(params, at_least_one_batch)
             return replace(fetched, is_urgent=fetched.is_urgent or empty.is_urgent)
-        if row.is_throttled:
-            return replace(empty, is_all=True)
+        if params.is_throttled:
+            return replace(empty, reached_end=True)
         now_ms = self._clock.monotonic_ms()
         if self.quota.wait_ms(now_ms) > 0:
-            self._waiting[partition, row.replica_id] = None
+            self._waiting[partition, params.replica_id] = None
             self._start_timer()
-            return replace(empty, is_all=True)
-        self._waiting.pop((partition, row.replica_id), None)
-        row.max_bytes = self.quota.portion_bytes(row.max_bytes, now_ms)
-        fetched = partition.read(row, at_least_one_batch)
+            return replace(empty, reached_end=True)
+        self._waiting.pop((partition, params.replica_id), None)
+        params.max_bytes = self.quota.portion_bytes(params.max_bytes, now_ms)
+        fetched = partition.read(params, at_least_one_batch)
         self.quota.spend(len(fetched.records), now_ms)
         self.count(len(fetched.records))
         # They are paid for, so they must not be discarded for being fewer than `min.bytes`.

@@ -7,7 +7,7 @@ from functools import partial
 
 from broker import records_thread
 from broker.replica.aborted_transactions import among_aborted
-from broker.replica.context import FetchRow
+from broker.replica.context import PartitionFetchParams
 from broker.replica.partition import Partition
 from broker.shares.selection import Piece, Selection
 from klamm.common.errors import ApiError, ErrorCode
@@ -29,7 +29,7 @@ def fill(partition: Partition, selection: Selection, *, is_committed_only: bool)
         ApiError: The next batch cannot be read.
     """
     while not selection.is_complete:
-        params = FetchRow(
+        params = PartitionFetchParams(
             fetch_offset=Offset(selection.next_offset),
             max_bytes=selection.next_bytes,
             is_committed_only=is_committed_only,

@@ -125,7 +125,9 @@ class AutoJoin:
         two consecutive attempts.
         """
         raft = self._config.raft
-        fetched_ms = {row.node_id: row.last_fetch_timestamp_ms for row in described.current_voters}
+        fetched_ms = {
+            voter.node_id: voter.last_fetch_timestamp_ms for voter in described.current_voters
+        }
         # The leader reports its current time as its own last fetch.
         now_ms = max(fetched_ms.values())
         is_silent = now_ms - fetched_ms[raft.me] > raft.fetch_timeout_ms

@@ -182,7 +182,9 @@ class BackgroundTasks:
 
     def _next_loss_ms(self) -> int:
         """Return when the next broker will count as lost, unless we hear from it first."""
-        unfenced = (it for it in self._metadata.pending.image.brokers.values() if not it.fenced)
+        unfenced = (
+            broker for broker in self._metadata.pending.image.brokers.values() if not broker.fenced
+        )
         return min(map(self._detector.lost_at_ms, unfenced), default=NEVER_MS)
 
     def _next_no_op_ms(self) -> int:
@@ -243,7 +245,9 @@ class BackgroundTasks:
             """Map the id of each broker that should be fenced to whether it is disconnected."""
             known = view.image.brokers
             ids = self._detector.lost(known, self._clock.monotonic_ms())
-            return {it: self._detector.is_disconnected(known[it]) for it in ids}
+            return {
+                broker_id: self._detector.is_disconnected(known[broker_id]) for broker_id in ids
+            }
 
         gone = lost(self._metadata.pending)
 

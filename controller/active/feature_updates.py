@@ -35,7 +35,7 @@ class FeatureUpdates:
 
     async def update(
         self,
-        asked: Sequence[FeatureUpdate],
+        updates: Sequence[FeatureUpdate],
         cause: Cause,
         timeout_ms: int,
         *,
@@ -65,7 +65,7 @@ class FeatureUpdates:
                 if node_id != me
             }
             support = Support(supported(), voters)
-            return features.update(view, asked, support, validate_only=validate_only)
+            return features.update(view, updates, support, validate_only=validate_only)
 
         left_ms = max(1, timeout_ms - (self._clock.monotonic_ms() - began_ms))
         changes, end = await self._metadata.decide(make_decision, cause, left_ms)

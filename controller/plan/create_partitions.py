@@ -45,7 +45,7 @@ class CreatePartitionsResult:
 
 def create(
     view: View,
-    asked: tuple[MorePartitions, ...],
+    requested: tuple[MorePartitions, ...],
     draw: Draw,
     charge: Charge = no_quota,
     *,
@@ -56,14 +56,14 @@ def create(
 
     For `if_unchanged_since`, see `conditions`.
     """
-    times = Counter(request.name for request in asked)
+    times = Counter(request.name for request in requested)
     records: list[MetadataRecord] = []
     results: list[CreatePartitionsResult] = []
     size = RequestSize()
     usable = usable_brokers(view)
     active = active_brokers(view)
     altered_topics = conditions.AlteredTopics(if_unchanged_since)
-    for request in asked:
+    for request in requested:
         try:
             conditions.check(view, request.name, if_unchanged_since)
             if times[request.name] > 1:
@@ -85,8 +85,8 @@ def create(
             continue
         there = len(topic.partitions)
         new = (
-            _after_restores(new_partition(active, number, row), topic)
-            for number, row in enumerate(replicas, there)
+            _after_restores(new_partition(active, number, assignment), topic)
+            for number, assignment in enumerate(replicas, there)
         )
         records.append(PartitionRecord(topic_id=topic.topic_id, partitions=tuple(new)))
         results.append(CreatePartitionsResult(name=request.name))
@@ -110,12 +110,12 @@ def _replicas(
     view: View,
     usable: list[placement.UsableBroker],
     topic: TopicImage,
-    asked: MorePartitions,
+    request: MorePartitions,
     size: RequestSize,
     draw: Draw,
 ) -> list[tuple[NodeId, ...]]:
     there = len(topic.partitions)
-    more = asked.num_partitions - len(topic.partitions)
+    more = request.num_partitions - len(topic.partitions)
     if topic.name in COORDINATORS_TOPICS:
         raise ApiError(
             ErrorCode.INVALID_PARTITIONS,
@@ -125,18 +125,18 @@ def _replicas(
         raise ApiError(
             ErrorCode.INVALID_PARTITIONS,
             f"The topic {topic.name} currently has {there} partition(s); "
-            f"{asked.num_partitions} would not be an increase.",
+            f"{request.num_partitions} would not be an increase.",
         )
     factor = len(Assignment.from_partition(topic.partitions[0]).target)
     size.check(more, factor)
-    if not asked.assignments:
+    if not request.assignments:
         return placement.place(usable, more, factor, draw)
-    if len(asked.assignments) != more:
+    if len(request.assignments) != more:
         raise ApiError(
             ErrorCode.INVALID_REPLICA_ASSIGNMENT,
-            f"{more} partitions are being added, but {len(asked.assignments)} assignments were "
+            f"{more} partitions are being added, but {len(request.assignments)} assignments were "
             "given",
         )
-    for number, brokers in enumerate(asked.assignments, there):
+    for number, brokers in enumerate(request.assignments, there):
         check_assigned(view, number, brokers, factor)
-    return list(asked.assignments)
+    return list(request.assignments)

@@ -40,20 +40,20 @@ class ElectionResult(NamedTuple):
 
 
 def elect(
-    view: View, kind: ElectionType, asked: tuple[tuple[str, int], ...] | None
+    view: View, kind: ElectionType, requested: tuple[tuple[str, int], ...] | None
 ) -> Decision[tuple[ElectionResult, ...]]:
     """Elect leaders. Returns one result for each partition, in the order of the request.
 
     Args:
-        asked: The (topic, partition) pairs, or None for every partition that needs an election.
+        requested: The (topic, partition) pairs, or None for every partition that needs an election.
 
     Raises:
-        ApiError: POLICY_VIOLATION: `asked` is None, and too many partitions need an election.
+        ApiError: POLICY_VIOLATION: `requested` is None, and too many partitions need an election.
     """
     active = partition_leaders.active_brokers(view)
     changes = partition_leaders.Changes(view)
     results: list[ElectionResult] = []
-    for name, number in _all_in_need(view, kind) if asked is None else dict.fromkeys(asked):
+    for name, number in _all_in_need(view, kind) if requested is None else dict.fromkeys(requested):
         topic = view.image.topics.named(name)
         try:
             if topic is None:
@@ -91,22 +91,26 @@ def balance(view: View, percentage: int, passed_over: Collection[NodeId] = ()) -
     active = partition_leaders.active_brokers(view).difference(passed_over)
     topics = view.image.topics.by_id.values()
     movable = [
-        it.replicas[0]
+        partition.replicas[0]
         for topic in topics
-        for it in topic.partitions
-        if it.leader != it.replicas[0] and it.replicas[0] in it.isr
+        for partition in topic.partitions
+        if partition.leader != partition.replicas[0] and partition.replicas[0] in partition.isr
     ]
     elsewhere = Counter(movable)
     own = Counter[NodeId]()
     if movable and percentage:
-        own.update([it.replicas[0] for topic in topics for it in topic.partitions])
-    due = {it for it in elsewhere if it in active and 100 * elsewhere[it] > percentage * own[it]}
-    asked = (
-        (name, it.partition)
-        for name, it in (_in_need(view, ElectionType.PREFERRED) if due else ())
-        if it.replicas[0] in due and it.replicas[0] in it.isr
+        own.update([partition.replicas[0] for topic in topics for partition in topic.partitions])
+    due = {
+        broker
+        for broker in elsewhere
+        if broker in active and 100 * elsewhere[broker] > percentage * own[broker]
+    }
+    requested = (
+        (name, partition.partition)
+        for name, partition in (_in_need(view, ElectionType.PREFERRED) if due else ())
+        if partition.replicas[0] in due and partition.replicas[0] in partition.isr
     )
-    elected = elect(view, ElectionType.PREFERRED, tuple(islice(asked, MOVED_AT_ONCE_MAX)))
+    elected = elect(view, ElectionType.PREFERRED, tuple(islice(requested, MOVED_AT_ONCE_MAX)))
     return Decision(elected.records, len(elected.results))
 
 
@@ -114,13 +118,18 @@ def _in_need(view: View, kind: ElectionType) -> Iterator[tuple[str, PartitionIma
     """The partitions that need an election of this kind, each with the name of its topic."""
     is_preferred = kind is ElectionType.PREFERRED
     for topic in view.image.topics.by_id.values():  # Not sorted, to save time.
-        for it in topic.partitions:
-            if it.leader != it.replicas[0] and (is_preferred or it.leader == NO_NODE):
-                yield topic.name, it
+        for partition in topic.partitions:
+            if partition.leader != partition.replicas[0] and (
+                is_preferred or partition.leader == NO_NODE
+            ):
+                yield topic.name, partition
 
 
 def _all_in_need(view: View, kind: ElectionType) -> list[tuple[str, int]]:
-    found = [(name, it.partition) for name, it in islice(_in_need(view, kind), PARTITIONS_MAX + 1)]
+    found = [
+        (name, partition.partition)
+        for name, partition in islice(_in_need(view, kind), PARTITIONS_MAX + 1)
+    ]
     if len(found) > PARTITIONS_MAX:
         raise ApiError(
             ErrorCode.POLICY_VIOLATION,

@@ -54,7 +54,7 @@ class Support(NamedTuple):
 
 
 def update(
-    view: View, asked: Sequence[FeatureUpdate], support: Support, *, validate_only: bool = False
+    view: View, updates: Sequence[FeatureUpdate], support: Support, *, validate_only: bool = False
 ) -> Decision[tuple[FeatureChange, ...]]:
     """Change feature levels. No record is written for a level that is already finalized.
 
@@ -63,7 +63,7 @@ def update(
             FEATURE_UPDATE_FAILED: it is unknown whether all nodes support it.
     """
     changes = []
-    for request in asked:
+    for request in updates:
         if request.feature in ALWAYS_ON:
             changes.append(_keep_on(request))
             continue
@@ -95,21 +95,21 @@ def refuse_unsupported(view: View, broker_id: NodeId, features: Supported) -> No
             )
 
 
-def _keep_on(asked: FeatureUpdate) -> FeatureChange:
+def _keep_on(request: FeatureUpdate) -> FeatureChange:
     """Handle an update to an always-on feature, whose level never changes.
 
     Unlike in Kafka, an "upgrade" to a lower level succeeds, because scripts use it to make sure
     that the feature is enabled.
     """
-    name, level, kind = asked
+    name, level, kind = request
     own = ALWAYS_ON[name]
     if level != own and not (kind is UpgradeType.UPGRADE and 0 < level < own):
         raise _invalid(f"{name} is always {own} in Klamm and cannot be set to {level}")
     return FeatureChange(name, own, own)
 
 
-def _check_direction(asked: FeatureUpdate, before: int) -> None:
-    name, level, kind = asked
+def _check_direction(request: FeatureUpdate, before: int) -> None:
+    name, level, kind = request
     if level > before:
         if kind is not UpgradeType.UPGRADE:
             raise _invalid(f"{name} is at {before}: {level} would not be a downgrade")
@@ -122,8 +122,8 @@ def _check_direction(asked: FeatureUpdate, before: int) -> None:
         raise _invalid(f"{name} remains at {before}: Klamm does not support downgrading it")
 
 
-def _check_supported(view: View, asked: FeatureUpdate, support: Support) -> None:
-    name, level, _ = asked
+def _check_supported(view: View, request: FeatureUpdate, support: Support) -> None:
+    name, level, _ = request
     if level == 0 and name != METADATA_VERSION:
         return  # Removing a feature needs no support.
     if why := lacking(support.own, name, level):

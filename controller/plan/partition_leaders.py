@@ -214,7 +214,9 @@ def after_config(view: View, topic: TopicImage) -> tuple[PartitionChangeRecord, 
 
 def below_min_isr(topic: TopicImage) -> list[PartitionImage]:
     """Find the topic's partitions that are leaderless or have eligible leader replicas."""
-    return [it for it in topic.partitions if it.elr or it.leader == NO_NODE]
+    return [
+        partition for partition in topic.partitions if partition.elr or partition.leader == NO_NODE
+    ]
 
 
 class Changes:

@@ -56,7 +56,7 @@ class AlterQuotasResult(NamedTuple):
 
 
 def alter(
-    view: View, asked: tuple[AlterQuotas, ...], *, validate_only: bool = False
+    view: View, alterations: tuple[AlterQuotas, ...], *, validate_only: bool = False
 ) -> Decision[tuple[AlterQuotasResult, ...]]:
     """Change quotas. Each entity succeeds or fails as a whole, independently of the others.
 
@@ -65,8 +65,8 @@ def alter(
     records: list[MetadataRecord] = []
     results: list[AlterQuotasResult] = []
     left = ENTITIES_MAX - len(view.image.quotas)
-    times = Counter(frozenset(alteration.entity) for alteration in asked)
-    for alteration in asked:
+    times = Counter(frozenset(alteration.entity) for alteration in alterations)
+    for alteration in alterations:
         try:
             if times[frozenset(alteration.entity)] > 1:
                 raise _invalid("duplicate entity in the request")
@@ -84,21 +84,21 @@ def alter(
     return Decision(() if validate_only else tuple(records), tuple(results))
 
 
-def _alter(view: View, asked: AlterQuotas) -> list[ClientQuotaRecord]:
-    entity = _entity(asked.entity)
+def _alter(view: View, alteration: AlterQuotas) -> list[ClientQuotaRecord]:
+    entity = _entity(alteration.entity)
     known = IP_QUOTAS if entity[0][0] == IP else CLIENT_QUOTAS
-    keys = [key for key, _ in asked.values]
+    keys = [key for key, _ in alteration.values]
     if len(set(keys)) < len(keys):
         raise _invalid(f"Duplicate quota key {max(keys, key=keys.count)}")
     own: Mapping[str, float] = view.image.quotas.get(entity, {})
-    for key, value in asked.values:
+    for key, value in alteration.values:
         if value is not None:
             if key not in known:
                 raise _invalid(f"Invalid configuration key {key}")
             _check_value(key, value)
     return [
         ClientQuotaRecord(entity, key, value)
-        for key, value in asked.values
+        for key, value in alteration.values
         if value != own.get(key)
     ]
 

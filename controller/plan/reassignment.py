@@ -38,7 +38,7 @@ class ReassignmentResult(NamedTuple):
 
 def alter(
     view: View,
-    asked: Sequence[Reassignment],
+    reassignments: Sequence[Reassignment],
     *,
     may_change_factor: bool = True,
     if_unchanged_since: Offset | None = None,
@@ -54,7 +54,7 @@ def alter(
     results: list[ReassignmentResult] = []
     seen: set[tuple[str, int]] = set()
     altered_topics = conditions.AlteredTopics(if_unchanged_since)
-    for name, number, replicas in asked:
+    for name, number, replicas in reassignments:
         try:
             conditions.check(view, name, if_unchanged_since)
             if (name, number) in seen:

@@ -104,7 +104,7 @@ class RequestSize:
 
 def create(
     view: View,
-    asked: tuple[NewTopic, ...],
+    new_topics: tuple[NewTopic, ...],
     defaults: Defaults,
     draw: Draw,
     new_id: Callable[[], UUID],
@@ -120,14 +120,14 @@ def create(
         charge: See `Charge`. As in Kafka, it is called even with `validate_only`.
         validate_only: Return the same results, but write nothing.
     """
-    times = Counter(topic.name for topic in asked)
+    times = Counter(topic.name for topic in new_topics)
     records: list[MetadataRecord] = []
     results: list[CreateResult] = []
     new_names: dict[str, str] = {}
     size = RequestSize()
     usable = usable_brokers(view)
     active = active_brokers(view)
-    for topic in asked:
+    for topic in new_topics:
         try:
             if times[topic.name] > 1:
                 raise ApiError(
@@ -150,7 +150,7 @@ def create(
 
 def delete(
     view: View,
-    asked: tuple[str | TopicId, ...],
+    requested: tuple[str | TopicId, ...],
     charge: Charge = no_quota,
     *,
     delete_topic_enable: bool,
@@ -160,11 +160,11 @@ def delete(
 
     For `if_unchanged_since`, see `conditions`.
     """
-    times = Counter(asked)
+    times = Counter(requested)
     records: list[MetadataRecord] = []
     results: list[DeleteResult] = []
     gone: set[TopicId] = set()
-    for request in asked:
+    for request in requested:
         topic = _find(view, request)
         if topic is None:
             results.append(_unknown(request))

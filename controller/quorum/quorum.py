@@ -557,15 +557,15 @@ class Quorum:
         if self.leader in (NO_NODE, self.node_id):
             return None
         timeout_ms = READ_INDEX_MS + self._config.request_timeout_ms
-        asked = asyncio.create_task(self._peers.read_index(self.leader, timeout_ms / 1_000))
+        request = asyncio.create_task(self._peers.read_index(self.leader, timeout_ms / 1_000))
         replaced = asyncio.create_task(self.wait_leader(self.epoch, timeout_ms))
         # Also watch for a new leader: a dead machine never responds, and later reads wait for this
         # request to end.
         try:
-            await asyncio.wait((asked, replaced), return_when=asyncio.FIRST_COMPLETED)
-            answer = asked.result() if asked.done() else None
+            await asyncio.wait((request, replaced), return_when=asyncio.FIRST_COMPLETED)
+            answer = request.result() if request.done() else None
         finally:
-            asked.cancel()
+            request.cancel()
             replaced.cancel()
         if answer is None or answer.error != pb.QUORUM_ERROR_UNSPECIFIED:
             return None

@@ -67,16 +67,19 @@ class QuorumConfig:
         voter_set = VoterSet(tuple(voters))
         me = voter_set.find(config.node_id)
         advertised = config.advertised
-        told = config.settings.members("advertised.listeners")
+        advertised_listeners = config.settings.members("advertised.listeners")
         servers = config.controller_quorum_bootstrap_servers
         raft = RaftConfig(
             me=config.node_id,
             directory_id=directory_id,
             voters=voter_set,
             endpoint=Endpoint(name=advertised.name, host=advertised.host, port=advertised.port)
-            if me is None or any(it.upper().startswith(f"{advertised.name}:") for it in told)
+            if me is None
+            or any(
+                entry.upper().startswith(f"{advertised.name}:") for entry in advertised_listeners
+            )
             else me.endpoint,
-            bootstrap=tuple(NodeId(FIRST_BOOTSTRAP - place) for place, _ in enumerate(servers)),
+            bootstrap=tuple(NodeId(FIRST_BOOTSTRAP - index) for index, _ in enumerate(servers)),
             election_timeout_ms=config.controller_quorum_election_timeout_ms,
             fetch_timeout_ms=config.controller_quorum_fetch_timeout_ms,
             election_backoff_max_ms=config.controller_quorum_election_backoff_max_ms,

@@ -75,7 +75,7 @@ class Backups:
         self._now_ns = now_ns
         self._running = 0
 
-    async def run(self, asked: pb.Consistency) -> AsyncGenerator[Chunk]:
+    async def run(self, consistency: pb.Consistency) -> AsyncGenerator[Chunk]:
         """Yield the backup file in chunks.
 
         The consuming task is cancelled if it spends more than STALL_MS on one chunk.
@@ -89,26 +89,28 @@ class Backups:
             raise OverloadedError(f"this controller is already sending {BACKUPS_MAX} backups")
         self._running += 1
         try:
-            offset, pieces = await self._begin(asked)
+            offset, pieces = await self._begin(consistency)
             # The timeout is active only while the caller handles a chunk.
             loop = asyncio.get_running_loop()
             async with (
                 aclosing(self._chunks(offset, pieces)) as chunks,
-                asyncio.timeout(None) as it,
+                asyncio.timeout(None) as deadline,
             ):
                 async for chunk in chunks:
-                    it.reschedule(loop.time() + self._stall_ms / 1_000)
+                    deadline.reschedule(loop.time() + self._stall_ms / 1_000)
                     yield chunk
-                    it.reschedule(None)
+                    deadline.reschedule(None)
         finally:
             self._running -= 1
 
-    async def _begin(self, asked: pb.Consistency) -> tuple[Offset, Iterator[tuple[bytes, Offset]]]:
-        if asked.level == pb.CONSISTENCY_LEVEL_EXACT:
+    async def _begin(
+        self, consistency: pb.Consistency
+    ) -> tuple[Offset, Iterator[tuple[bytes, Offset]]]:
+        if consistency.level == pb.CONSISTENCY_LEVEL_EXACT:
             raise BadRequestError(
                 {"consistency.level": "a backup can only contain the latest metadata"}
             )
-        image = await self._freshness.image(asked)
+        image = await self._freshness.image(consistency)
         # No `await` from here on: the voters and the timestamp have to belong to the same image.
         end = image.provenance
         now_ms = self._clock.wall_ms()

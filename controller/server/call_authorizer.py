@@ -85,15 +85,15 @@ _DESCRIBE = Action(AclOperation.DESCRIBE)
 
 
 def _create_topics(request: admin.CreateTopicsRequest, _: MetadataImage) -> Iterable[Action]:
-    return [_topic(AclOperation.CREATE, topic.name) for topic in _rows(request, "topics")]
+    return [_topic(AclOperation.CREATE, topic.name) for topic in _items(request, "topics")]
 
 
 def _delete_topics(request: admin.DeleteTopicsRequest, image: MetadataImage) -> Iterable[Action]:
-    for row in _rows(request, "topics"):
-        if row.HasField("name"):
-            yield _topic(AclOperation.DELETE, row.name)
-        elif len(row.topic_id) == _ID_BYTES:
-            topic = image.topics.by_id.get(TopicId(UUID(bytes=row.topic_id)))
+    for reference in _items(request, "topics"):
+        if reference.HasField("name"):
+            yield _topic(AclOperation.DELETE, reference.name)
+        elif len(reference.topic_id) == _ID_BYTES:
+            topic = image.topics.by_id.get(TopicId(UUID(bytes=reference.topic_id)))
             if topic is not None:  # Otherwise the response says that there is no such topic.
                 shown_name = format_uuid(topic.topic_id)
                 yield _topic(AclOperation.DELETE, topic.name)._replace(shown_name=shown_name)
@@ -102,13 +102,13 @@ def _delete_topics(request: admin.DeleteTopicsRequest, image: MetadataImage) -> 
 def _create_partitions(
     request: admin.CreatePartitionsRequest, _: MetadataImage
 ) -> Iterable[Action]:
-    return [_topic(AclOperation.ALTER, topic.name) for topic in _rows(request, "topics")]
+    return [_topic(AclOperation.ALTER, topic.name) for topic in _items(request, "topics")]
 
 
 def _alter_configs(
     request: admin.IncrementalAlterConfigsRequest, _: MetadataImage
 ) -> Iterable[Action]:
-    for resource in _rows(request, "resources", RESOURCES_MAX):
+    for resource in _items(request, "resources", RESOURCES_MAX):
         if resource.resource_type == records_pb2.CONFIG_RESOURCE_TYPE_TOPIC:
             yield _topic(AclOperation.ALTER_CONFIGS, resource.resource_name)
         elif resource.resource_type == records_pb2.CONFIG_RESOURCE_TYPE_GROUP:
@@ -120,7 +120,7 @@ def _alter_configs(
 def _describe_topics(request: metadata.DescribeTopicsRequest, _: MetadataImage) -> Iterable[Action]:
     """Require DESCRIBE, and also DESCRIBE_CONFIGS because the response includes configs."""
     operations = (AclOperation.DESCRIBE, AclOperation.DESCRIBE_CONFIGS)
-    return _topics(operations, _rows(request, "names"), request.name_prefix)
+    return _topics(operations, _items(request, "names"), request.name_prefix)
 
 
 def _list_topics(request: metadata.ListTopicsRequest, _: MetadataImage) -> Iterable[Action]:
@@ -133,7 +133,7 @@ def _watch_partitions(
     operations = [AclOperation.DESCRIBE]
     if request.with_configs:
         operations.append(AclOperation.DESCRIBE_CONFIGS)
-    return _topics(operations, _rows(request, "topics"), request.name_prefix)
+    return _topics(operations, _items(request, "topics"), request.name_prefix)
 
 
 def _topics(operations: Sequence[AclOperation], names: Sequence[str], prefix: str) -> list[Action]:
@@ -144,19 +144,19 @@ def _topics(operations: Sequence[AclOperation], names: Sequence[str], prefix: st
     return [_topic(operation, prefix)._replace(is_prefix=True) for operation in operations]
 
 
-def _rows(request: Any, field: str, limit: int = TOPICS_MAX) -> Any:
-    """Return a repeated field whose rows are authorized one by one.
+def _items(request: Any, field: str, limit: int = TOPICS_MAX) -> Any:
+    """Return a repeated field whose items are authorized one by one.
 
     The handler checks the same limit, but that would be too late: a request from a user without any
-    ACL can contain a million rows.
+    ACL can contain a million items.
 
     Raises:
-        BadRequestError: There are too many rows.
+        BadRequestError: There are too many items.
     """
-    rows = getattr(request, field)
-    if len(rows) > limit:
-        raise BadRequestError({field: f"at most {limit} items are allowed, got {len(rows)}"})
-    return rows
+    items = getattr(request, field)
+    if len(items) > limit:
+        raise BadRequestError({field: f"at most {limit} items are allowed, got {len(items)}"})
+    return items
 
 
 def _topic(operation: AclOperation, name: str) -> Action:

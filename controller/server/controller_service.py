@@ -55,12 +55,12 @@ class ControllerService(ControllerServiceServicer):
         """
         try:
             validation.check(validation.register_broker(request))
-            asked = requests.registration(request)
-            strays = request.stored if await self._is_foreign(request, asked) else ()
+            registration = requests.registration(request)
+            strays = request.stored if await self._is_foreign(request, registration) else ()
             if strays or request.validate_only:
                 return pb.RegisterBrokerResponse(broker_epoch=NO_BROKER_EPOCH, strays=strays)
             broker_epoch = await self._controller.register_broker(
-                request.cluster_id, asked, COMMIT_TIMEOUT_MS
+                request.cluster_id, registration, COMMIT_TIMEOUT_MS
             )
         except KlammError as error:
             await self._error_responder.abort(context, error)
@@ -68,7 +68,9 @@ class ControllerService(ControllerServiceServicer):
             broker_epoch=broker_epoch, controller_epoch=self._quorum.epoch
         )
 
-    async def _is_foreign(self, request: pb.RegisterBrokerRequest, asked: Registration) -> bool:
+    async def _is_foreign(
+        self, request: pb.RegisterBrokerRequest, registration: Registration
+    ) -> bool:
         """Whether the broker's stored partitions came from a different quorum; see `is_foreign`.
 
         This uses a linearizable read, because a stale image may lack the broker's registration. A
@@ -77,7 +79,9 @@ class ControllerService(ControllerServiceServicer):
         if not request.stored or request.cluster_id != self._quorum.cluster_id:
             return False
         image = await self._freshness.image(Consistency())
-        return is_foreign(image, asked.broker_id, asked.log_dirs, requests.stored_topics(request))
+        return is_foreign(
+            image, registration.broker_id, registration.log_dirs, requests.stored_topics(request)
+        )
 
     async def Session(
         self, request_iterator: AsyncIterator[pb.SessionRequest], context: "Context"

@@ -82,12 +82,12 @@ class CurrentAcls:
         """
         if method.startswith(_WITHOUT_LEADER) or getattr(request, "allow_stale", False):
             return
-        asked = getattr(request, "consistency", pb.Consistency())
-        check_consistency(asked)
-        timeout_ms = min(asked.timeout_ms or CONFIRM_MS, CONFIRM_MS)
+        consistency = getattr(request, "consistency", pb.Consistency())
+        check_consistency(consistency)
+        timeout_ms = min(consistency.timeout_ms or CONFIRM_MS, CONFIRM_MS)
         # The ACLs after a read index are new enough for any offset that has been committed.
-        needs_read_index = asked.level not in _WITHOUT_READ_INDEX
-        if needs_read_index or max(asked.min_offset, asked.offset) > self._applied:
+        needs_read_index = consistency.level not in _WITHOUT_READ_INDEX
+        if needs_read_index or max(consistency.min_offset, consistency.offset) > self._applied:
             await self._freshness.catch_up(pb.Consistency(timeout_ms=timeout_ms))
         elif self._applied == 0:
             raise no_metadata(self._quorum)

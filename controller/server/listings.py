@@ -16,18 +16,18 @@ from klamm.metadata.records import (
     UserScramCredentialRecord,
 )
 
-Rows = Mapping[str, MetadataRecord]
+RecordsByKey = Mapping[str, MetadataRecord]
 """The items to list, as metadata records indexed by a unique key. Pages are sorted by that key."""
 
-Listing = Callable[[MetadataImage], Rows]
-"""Selects the rows of one kind from an image."""
+Listing = Callable[[MetadataImage], RecordsByKey]
+"""Selects the records of one kind from an image."""
 
 
-def acls(image: MetadataImage) -> Rows:
+def acls(image: MetadataImage) -> RecordsByKey:
     return {_key(*acl): AccessControlEntryRecord(acl) for acl in image.acls}
 
 
-def quotas(image: MetadataImage) -> Rows:
+def quotas(image: MetadataImage) -> RecordsByKey:
     return {
         _key(*(text for part in entity for text in part), key): ClientQuotaRecord(
             entity, key, value
@@ -37,7 +37,7 @@ def quotas(image: MetadataImage) -> Rows:
     }
 
 
-def users(image: MetadataImage) -> Rows:
+def users(image: MetadataImage) -> RecordsByKey:
     """List users' SCRAM credentials, with the salts and keys removed."""
     return {
         _key(*user): UserScramCredentialRecord(
@@ -47,7 +47,7 @@ def users(image: MetadataImage) -> Rows:
     }
 
 
-def configs(image: MetadataImage) -> Rows:
+def configs(image: MetadataImage) -> RecordsByKey:
     """List all non-topic configs, hiding the same sensitive values as DescribeConfigs."""
     return {
         _key(kind.name, name, key): ConfigRecord(
@@ -60,16 +60,16 @@ def configs(image: MetadataImage) -> Rows:
 
 
 def page(listing: Listing, image: MetadataImage, after: str, size: int) -> tuple[list[Any], str]:
-    """Return up to `size` rows that follow the key `after`, and the key to continue from.
+    """Return up to `size` records that follow the key `after`, and the key to continue from.
 
-    The returned key is empty on the last page. This sorts all the rows, so call it in a thread.
+    The returned key is empty on the last page. This sorts all the records, so call it in a thread.
     """
-    rows = listing(image)
-    keys = sorted(row for row in rows if row > after)
+    records = listing(image)
+    keys = sorted(each for each in records if each > after)
     found = list[Any]()
     size_bytes = 0
     for key in keys[:size]:
-        record = to_proto(rows[key])
+        record = to_proto(records[key])
         message = getattr(record, record.WhichOneof("record") or "")
         size_bytes += message.ByteSize()
         if found and size_bytes > RESPONSE_BYTES_MAX:

@@ -48,8 +48,8 @@ def count(image: MetadataImage) -> PartitionCounts:
         partitions = topic.partitions
         minimum = min_insync_replicas(image, topic.name)
         counts.partitions += len(partitions)
-        counts.replicas.update([replica for row in partitions for replica in row.replicas])
-        counts.leaders.update([row.leader for row in partitions if row.leader != NO_NODE])
+        counts.replicas.update([replica for each in partitions for replica in each.replicas])
+        counts.leaders.update([each.leader for each in partitions if each.leader != NO_NODE])
         for partition in partitions:
             counts.under_replicated += partition.is_under_replicated
             if partition.leader == NO_NODE:

@@ -90,7 +90,7 @@ class Checkpoints:
         """Set after this process's first attempt to write the high watermarks. From then on, a
         truncation lowers the saved one."""
         self._writing = asyncio.Lock()
-        self._asked = self._done = 0
+        self._saves_requested = self._saves_completed = 0
         """How many times `save` has been called, and how many of those calls have completed."""
 
     def load(self, logs: Mapping[TopicPartition, Stored]) -> None:
@@ -221,13 +221,13 @@ class Checkpoints:
     async def save(self, partitions: Iterable[Partition]) -> None:
         """Write high watermarks and log start offsets now. Calls that wait together share one
         write. If the write fails, the next checkpoint tries again."""
-        self._asked += 1
-        number = self._asked
+        self._saves_requested += 1
+        number = self._saves_requested
         async with self._writing:
-            if self._done < number and self.losses_reported.is_set():
-                latest = self._asked
+            if self._saves_completed < number and self.losses_reported.is_set():
+                latest = self._saves_requested
                 await self._write(offsets_of(partitions))
-                self._done = latest
+                self._saves_completed = latest
 
     async def _write_broker_epoch(self, epoch: int) -> None:
         """Write the broker epoch if it has changed."""

@@ -31,8 +31,8 @@ class FlushedPartition(NamedTuple):
 
 def encode_line(directory: str, partition: FlushedPartition) -> bytes:
     """The line about one log. `directory` is the name of its directory."""
-    row = (directory, partition.topic_id.hex, partition.has_producers, *partition.log)
-    return json.dumps(row, separators=(",", ":")).encode() + b",\n"
+    fields = (directory, partition.topic_id.hex, partition.has_producers, *partition.log)
+    return json.dumps(fields, separators=(",", ":")).encode() + b",\n"
 
 
 def encode(lines: Iterable[bytes]) -> bytes:
@@ -49,12 +49,12 @@ def decode(data: bytes) -> dict[str, tuple[FlushedPartition, bytes]]:
     if not data.startswith(_HEAD):
         raise ValueError("unsupported version")
     lines = data.splitlines(keepends=True)[1:-1]
-    rows = zip(lines, read["logs"][:-1], strict=True)
-    return {row[0]: (_partition(row), line) for line, row in rows}
+    entries = zip(lines, read["logs"][:-1], strict=True)
+    return {fields[0]: (_partition(fields), line) for line, fields in entries}
 
 
-def _partition(row: list[Any]) -> FlushedPartition:
-    _, topic_id, has_producers, *of_log = row
+def _partition(fields: list[Any]) -> FlushedPartition:
+    _, topic_id, has_producers, *of_log = fields
     modified_ns, segments, epoch_before_start, epochs, end, checkpoint_bytes = of_log
     log = FlushedLog(
         modified_ns,

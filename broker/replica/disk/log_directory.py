@@ -561,8 +561,8 @@ class LogDirectory:
         state = stored.log.flushed()
         # The next startup has to rediscover any damage or marks.
         if state is not None and stored.log.damaged_from is None and name not in self._marks:
-            row = FlushedPartition(stored.topic_id, stored.producers.has_state, state)
-            self._flushed[str(name)] = flushed_logs.encode_line(str(name), row)
+            flushed_partition = FlushedPartition(stored.topic_id, stored.producers.has_state, state)
+            self._flushed[str(name)] = flushed_logs.encode_line(str(name), flushed_partition)
 
     def write_flushed_logs(self) -> None:
         """Write `flushed-logs` if it has changed."""

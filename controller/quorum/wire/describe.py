@@ -103,10 +103,10 @@ def describe(
         responder_stuck_broker_ids=stuck_brokers,
     )
     if isinstance(role, Leader):
-        for row in (*response.current_voters, *response.observers):
-            is_late = clock.wall_ms() - row.last_caught_up_timestamp_ms > LAG_MS_MAX
-            if is_late and 0 <= row.log_end_offset < state.high_watermark:
-                row.records_behind = state.high_watermark - row.log_end_offset
+        for replica in (*response.current_voters, *response.observers):
+            is_late = clock.wall_ms() - replica.last_caught_up_timestamp_ms > LAG_MS_MAX
+            if is_late and 0 <= replica.log_end_offset < state.high_watermark:
+                replica.records_behind = state.high_watermark - replica.log_end_offset
     return response
 
 
@@ -144,7 +144,7 @@ def _voter(
 ) -> pb.ReplicaState:
     voter = state.voters.find(node_id)
     disk = None if voter is None else voter.directory_id
-    row = pb.ReplicaState(
+    replica = pb.ReplicaState(
         node_id=node_id,
         directory_id=b"" if disk is None else disk.bytes,
         log_end_offset=-1,
@@ -152,16 +152,16 @@ def _voter(
         last_caught_up_timestamp_ms=-1,
     )
     if node_id == state.config.me:
-        row.log_end_offset = state.log.end_offset
-        row.recovering = state.recovering is not None
+        replica.log_end_offset = state.log.end_offset
+        replica.recovering = state.recovering is not None
         if isinstance(state.role, Leader):
-            row.last_fetch_timestamp_ms = row.last_caught_up_timestamp_ms = wall_ms
-            row.is_heard = True
+            replica.last_fetch_timestamp_ms = replica.last_caught_up_timestamp_ms = wall_ms
+            replica.is_heard = True
     elif progress is not None and progress.has_fetched:
-        row.log_end_offset = progress.end_offset
-        row.recovering = progress.recovering
-        row.is_heard = is_heard(progress)
-        row.last_fetch_timestamp_ms = progress.fetched_ms + clock_offset_ms
+        replica.log_end_offset = progress.end_offset
+        replica.recovering = progress.recovering
+        replica.is_heard = is_heard(progress)
+        replica.last_fetch_timestamp_ms = progress.fetched_ms + clock_offset_ms
         if progress.caught_up_ms >= 0:
-            row.last_caught_up_timestamp_ms = progress.caught_up_ms + clock_offset_ms
-    return row
+            replica.last_caught_up_timestamp_ms = progress.caught_up_ms + clock_offset_ms
+    return replica

@@ -47,7 +47,7 @@ Any further replicas may have to start over with a newer snapshot.
 class _Hold:
     end_offset: Offset
     """The offset from which the replica needs the log: the snapshot's end, or its last fetch."""
-    asked_ms: int
+    requested_ms: int
 
 
 class Downloads:
@@ -112,7 +112,9 @@ class Downloads:
 
     def _forget(self) -> None:
         since_ms = self._clock.monotonic_ms() - HELD_AFTER_CHUNK_MS
-        self._holds = {key: hold for key, hold in self._holds.items() if hold.asked_ms > since_ms}
+        self._holds = {
+            key: hold for key, hold in self._holds.items() if hold.requested_ms > since_ms
+        }
 
 
 async def _check(snapshots: SnapshotFiles, snapshot_id: OffsetAndEpoch) -> bool | None:

@@ -520,7 +520,7 @@ class _Peer:
         self._stream: _FetchStream | None = None
         self._snapshot: SnapshotCall | None = None
         """The stream for downloading a snapshot, which stays open between chunks."""
-        self._asked_s: float | None = None
+        self._request_sent_s: float | None = None
         """When the pending Fetch or FetchSnapshot was sent, or None if no request is pending."""
         self._silence_watch: asyncio.Task[None] | None = None
         """The task that runs `_end_silent_streams` while pings are failing."""
@@ -587,7 +587,7 @@ class _Peer:
             stream = self._stream = _FetchStream(
                 self.node_id, self.stub.Fetch(), self._post, self._on_endpoint
             )
-        self._asked_s = asyncio.get_running_loop().time()
+        self._request_sent_s = asyncio.get_running_loop().time()
         stream.send(request, wire, timeout_s)
 
     async def fetch_snapshot(
@@ -596,7 +596,7 @@ class _Peer:
         """Fetch a chunk, and post the response or failure. A failure closes the stream."""
         call = self._snapshot or self.stub.FetchSnapshot()
         self._snapshot = None
-        self._asked_s = asyncio.get_running_loop().time()
+        self._request_sent_s = asyncio.get_running_loop().time()
         try:
             async with asyncio.timeout(timeout_s):
                 await call.write(wire)
@@ -623,7 +623,7 @@ class _Peer:
             self.is_silent = False
             self.has_responded = refusal not in _WRONG_PEER
         if _ends_fetch(event):
-            self._asked_s = None
+            self._request_sent_s = None
             is_accepted = refusal is Refusal.NONE
             self._accepted_s = asyncio.get_running_loop().time() if is_accepted else -inf
         if refusal in _WRONG_PEER and not self.wrong_peer.done():
@@ -706,7 +706,7 @@ class _Peer:
         with suppress(TimeoutError):
             async with asyncio.timeout(PINGS_RETURN_MS / 1_000):
                 while True:
-                    self._asked_s = None
+                    self._request_sent_s = None
                     self.lose_stream(LossReason.PINGS_ENDED)
                     await self._wait_silent()
 
@@ -714,10 +714,10 @@ class _Peer:
         """Return when a fetch has had no response for LEADER_SILENCE_MS."""
         now_s = asyncio.get_running_loop().time
         while True:
-            asked_s = self._asked_s
-            due_s = (now_s() if asked_s is None else asked_s) + LEADER_SILENCE_MS / 1_000
+            sent_s = self._request_sent_s
+            due_s = (now_s() if sent_s is None else sent_s) + LEADER_SILENCE_MS / 1_000
             await asyncio.sleep(due_s - now_s())
-            if asked_s is not None and asked_s == self._asked_s:
+            if sent_s is not None and sent_s == self._request_sent_s:
                 return
 
     def lose_stream(self, reason: LossReason) -> None:
@@ -744,7 +744,7 @@ class _FetchStream:
         self._peer = peer
         self._call = call
         self._post = post
-        self._asked: FetchRequest | None = None
+        self._pending_request: FetchRequest | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._loop = asyncio.get_running_loop()
         self._reading = self._loop.create_task(self._read())
@@ -753,11 +753,11 @@ class _FetchStream:
     @property
     def busy(self) -> bool:
         """Whether a fetch is pending."""
-        return self._asked is not None
+        return self._pending_request is not None
 
     def send(self, request: FetchRequest, wire: pb.FetchRequest, timeout_s: float) -> None:
         assert not self.busy, "one fetch at a time"
-        self._asked = request
+        self._pending_request = request
         self._timer = self._loop.call_later(timeout_s, self.end, LossReason.FETCH_TIMEOUT)
         self._writing = self._loop.create_task(self._write(wire, self._writing))
 
@@ -777,8 +777,8 @@ class _FetchStream:
         self.end(LossReason.CONNECTION_CLOSED)
 
     def _on_answer(self, answer: pb.FetchResponse) -> None:
-        request = self._asked
-        self._asked = None
+        request = self._pending_request
+        self._pending_request = None
         if self._timer is not None:
             self._timer.cancel()
         if self.over or request is None:

@@ -49,9 +49,13 @@ def reachable_controllers(state: RaftState, links: Links, now_ms: int) -> dict[N
     if isinstance(state.role, Leader):
         replicas = (*state.role.progress, *(learner.progress for learner in state.role.learners))
         heard = [
-            row.node_id for row in replicas if is_reachable_from_leader(state, row, links, now_ms)
+            replica.node_id
+            for replica in replicas
+            if is_reachable_from_leader(state, replica, links, now_ms)
         ]
-        return {row.node_id: False for row in state.role.progress} | dict.fromkeys(heard, True)
+        return {replica.node_id: False for replica in state.role.progress} | dict.fromkeys(
+            heard, True
+        )
     known = dict.fromkeys(links.pinged, True)
     if state.leader != NO_NODE:
         known[state.leader] = True

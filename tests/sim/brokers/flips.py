@@ -30,7 +30,7 @@ from typing import NamedTuple
 from unittest import mock
 
 from broker.replica import producer_state, verification
-from broker.replica.context import FetchRow
+from broker.replica.context import PartitionFetchParams
 from broker.replica.disk import log_directory
 from broker.replica.partition import Partition
 from broker.replica.producer_state import Marker
@@ -253,7 +253,9 @@ class Flip(Scenario):
                 kept = found[offset][HEADER_BYTES:] == flipped[offset][HEADER_BYTES:]
                 assert kept, f"the records at offset {offset} are no longer on the disk"
                 if flipped[offset] == batch:
-                    row = FetchRow(fetch_offset=Offset(max(offset, LOG_START)), max_bytes=1)
+                    row = PartitionFetchParams(
+                        fetch_offset=Offset(max(offset, LOG_START)), max_bytes=1
+                    )
                     assert bytes(self.leader.read(row, at_least_one_batch=True).records) == batch
             await self._end(victim)
 

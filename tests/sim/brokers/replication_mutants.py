@@ -6,7 +6,7 @@ from typing import Any
 
 from broker.api import list_offsets, produce
 from broker.replica import follower, leader, producer_state, refused_batches
-from broker.replica.context import Appended, FetchedRow, FetchRow
+from broker.replica.context import Appended, PartitionFetchParams, PartitionFetchResult
 from broker.replica.follower import FollowerState
 from broker.replica.leader import AdvanceHighWatermark, LeaderState, Step
 from broker.replica.manager import ReplicaManager
@@ -92,7 +92,9 @@ def _at_its_start(self: Partition, epoch: Epoch) -> OffsetAndEpoch | None:
     return replace(found, offset=chain.starts[chain.epochs.index(found.epoch)])
 
 
-def _up_to_the_end(self: Partition, row: FetchRow, at_least_one_batch: bool) -> FetchedRow:
+def _up_to_the_end(
+    self: Partition, row: PartitionFetchParams, at_least_one_batch: bool
+) -> PartitionFetchResult:
     state = self.leader
     high_watermark = self.high_watermark
     if state is None or row.replica_id >= 0:
@@ -107,8 +109,8 @@ def _up_to_the_end(self: Partition, row: FetchRow, at_least_one_batch: bool) -> 
 
 
 def _followers_up_to_the_end(
-    self: Partition, row: FetchRow, at_least_one_batch: bool
-) -> FetchedRow:
+    self: Partition, row: PartitionFetchParams, at_least_one_batch: bool
+) -> PartitionFetchResult:
     high_watermark = self.high_watermark
     if self.follower is not None:
         self.high_watermark = self.log.end_offset

@@ -5,7 +5,7 @@ from dataclasses import replace
 
 from broker.quotas.replication import ReplicationQuota
 from broker.replica import leader
-from broker.replica.fetch_plan import FetchPlan, Key
+from broker.replica.fetch_plan import FetchPlan, PartitionKey
 from broker.replica.partition import Partition
 from broker.replica.throttles import LeaderThrottle, Throttle
 from tests.sim.planting import Mutant, Patch, patched
@@ -32,7 +32,7 @@ def _as_if_not_restarted(
     return _on_follower_fetched(replace(state, followers=followers), fetch, now_ms, active)
 
 
-def _unfollow_only(self: FetchPlan, key: Key, now_ms: int) -> None:
+def _unfollow_only(self: FetchPlan, key: PartitionKey, now_ms: int) -> None:
     with patched([(FetchPlan, "_release", lambda *_: None)]):
         _unfollow(self, key, now_ms)
 

@@ -10,7 +10,7 @@ from broker.advanced_clock import AdvancedClock
 from broker.api.served import APIS
 from broker.groups.coordinator import OFFSETS_TOPIC, GroupCoordinator
 from broker.long_work import LongWork
-from broker.replica.context import FetchRow
+from broker.replica.context import PartitionFetchParams
 from broker.replica.manager import ReplicaManager
 from broker.replica.partition import Partition
 from broker.replica.producer_state import ProducerEpoch, last_end
@@ -153,7 +153,7 @@ class Broker:
 
     def follow_to(self, offset: int) -> None:
         """The follower says that it has the records below this offset."""
-        row = FetchRow(
+        row = PartitionFetchParams(
             fetch_offset=Offset(offset),
             max_bytes=1,
             replica_id=TWO,

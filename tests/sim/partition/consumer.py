@@ -6,7 +6,7 @@ from typing import Any
 
 from broker.api import list_offsets
 from broker.long_work import LongWork
-from broker.replica.context import FetchRow
+from broker.replica.context import PartitionFetchParams
 from broker.replica.manager import ReplicaManager
 from broker.replica.partition import Partition
 from klamm.common.ids import Offset
@@ -44,7 +44,7 @@ def consume(
     consumed = Consumed()
     position = max(start, partition.log_start_offset)
     while position < _bound(partition, is_committed_only):
-        row = FetchRow(
+        row = PartitionFetchParams(
             fetch_offset=Offset(position), max_bytes=max_bytes, is_committed_only=is_committed_only
         )
         after = _fetch(partition, row, consumed)
@@ -57,7 +57,7 @@ def _bound(partition: Partition, is_committed_only: bool) -> int:
     return partition.last_stable_offset if is_committed_only else partition.high_watermark
 
 
-def _fetch(partition: Partition, row: FetchRow, consumed: Consumed) -> int:
+def _fetch(partition: Partition, row: PartitionFetchParams, consumed: Consumed) -> int:
     """Returns the next position. Aborted records are left out as in Java's CompletedFetch."""
     fetched = partition.read(row, at_least_one_batch=True)
     assert isinstance(fetched.records, bytes)

@@ -9,7 +9,7 @@ from typing import Any
 from broker.api import list_offsets
 from broker.replica import compaction, partition_log
 from broker.replica.aborted_transactions import Aborted
-from broker.replica.context import FetchRow
+from broker.replica.context import PartitionFetchParams
 from broker.replica.partition import Partition
 from broker.replica.partition_log import PartitionLog
 from broker.replica.producer_state_manager import ProducerStateManager
@@ -37,7 +37,9 @@ def _spans_from_the_first_batch(self: Segment, headers: list[BatchHeader], span_
     return first_ms >= 0 and headers[-1].max_timestamp_ms - first_ms > span_ms
 
 
-def _with_fillers(self: PartitionLog, row: FetchRow, up_to: Offset, at_least_one: bool) -> Filtered:
+def _with_fillers(
+    self: PartitionLog, row: PartitionFetchParams, up_to: Offset, at_least_one: bool
+) -> Filtered:
     return Filtered(self.log.slice(row.fetch_offset, row.max_bytes, up_to, at_least_one), None)
 
 

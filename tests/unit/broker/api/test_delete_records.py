@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from broker.api import delete_records
-from broker.replica.context import FetchRow
+from broker.replica.context import PartitionFetchParams
 from broker.replica.disk.checkpoint_files import HIGH_WATERMARKS, LOG_STARTS
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import NodeId, Offset
@@ -44,7 +44,7 @@ def led(replicas: Replicas, *isr: NodeId, **configs: str) -> None:
 def fetched(replicas: Replicas, offset: int, start: int) -> None:
     """Fetch as the follower, whose log begins at `start`."""
     held = replicas.partition()
-    row = FetchRow(
+    row = PartitionFetchParams(
         fetch_offset=Offset(offset),
         max_bytes=1,
         replica_id=TWO,

@@ -269,7 +269,7 @@ async def test_a_fetch_of_many_partitions_waits_in_pieces(
         await asyncio.sleep(0)
     replicas.publish(partition_image(leader=TWO, leader_epoch=2, replicas=(ME, TWO), isr=(TWO,)))
     assert fetched_row(await moved).error_code == ErrorCode.NOT_LEADER_OR_FOLLOWER
-    assert (purgatory.fetches, purgatory.rows) == (0, 0)
+    assert (purgatory.fetches, purgatory.partition_count) == (0, 0)
     assert bool(replicas.partition().watchers) == bool(kept_rows_max)
 
 

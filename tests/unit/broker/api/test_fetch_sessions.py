@@ -11,7 +11,7 @@ import pytest
 from broker.api import fetch
 from broker.fetch import caches
 from broker.fetch.caches import EVICTION_MS, FetchSessions
-from broker.replica.context import FetchRow
+from broker.replica.context import PartitionFetchParams
 from broker.replica.partition import Partition
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import Epoch, NodeId, Offset
@@ -165,7 +165,7 @@ class LeaderWithClient:
         if not self.leads:
             return
         it = self.replicas.partition(index)
-        row = FetchRow(
+        row = PartitionFetchParams(
             fetch_offset=it.log.end_offset,
             max_bytes=0,
             replica_id=TWO,

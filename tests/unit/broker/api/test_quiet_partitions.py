@@ -15,7 +15,7 @@ from broker.api import fetch
 from broker.api.context import ConnectionState
 from broker.fetch import caches
 from broker.replica import purgatory
-from broker.replica.context import FetchRow
+from broker.replica.context import PartitionFetchParams
 from broker.replica.partition import Partition
 from broker.replica.producer_state import Marker, last_end
 from klamm.common.errors import ErrorCode
@@ -105,7 +105,7 @@ class Broker(Replicas):
 
     def replicate(self, index: int) -> None:
         partition = self.partition(index)
-        row = FetchRow(
+        row = PartitionFetchParams(
             fetch_offset=partition.log.end_offset,
             max_bytes=0,
             replica_id=TWO,
@@ -126,7 +126,7 @@ def reads(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     found: list[int] = []
     read = Partition.read
 
-    def counted(partition: Partition, row: FetchRow, at_least_one_batch: bool) -> Any:
+    def counted(partition: Partition, row: PartitionFetchParams, at_least_one_batch: bool) -> Any:
         if row.replica_id < 0:
             found.append(partition.name.partition)
         return read(partition, row, at_least_one_batch)
@@ -277,7 +277,7 @@ async def test_beyond_the_limit_a_fetch_still_waits_and_leaves_nothing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(caches, "CONNECTION_PARTITIONS_MAX", 1)
-    monkeypatch.setattr(purgatory, "PARKED_ROWS_MAX", PARTITIONS)
+    monkeypatch.setattr(purgatory, "PARKED_PARTITIONS_MAX", PARTITIONS)
     broker = Broker(tmp_path)
     broker.fetch(None, {0: 0})
     waiting = broker.fetch(None, AT_START, max_wait_ms=DEADLINE_MS)

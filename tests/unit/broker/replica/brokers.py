@@ -9,7 +9,7 @@ from uuid import UUID
 
 from broker.api import fetch
 from broker.replica import leader
-from broker.replica.context import FetchRow
+from broker.replica.context import PartitionFetchParams
 from broker.replica.follower import FetchAnswer
 from broker.replica.leader import LeaderState
 from broker.replica.link import Link
@@ -69,7 +69,7 @@ def response_to_fetch(
     `on_fetch_answered`."""
     position = follower.fetch_position()
     assert position is not None, f"broker {broker_id} does not fetch: {follower.offline}"
-    row = FetchRow(
+    row = PartitionFetchParams(
         fetch_offset=position.fetch_offset,
         max_bytes=max_bytes,
         current_leader_epoch=position.current_leader_epoch,

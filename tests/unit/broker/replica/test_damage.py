@@ -10,7 +10,7 @@ from unittest.mock import Mock
 import pytest
 
 from broker.replica import verification
-from broker.replica.context import FetchRow
+from broker.replica.context import PartitionFetchParams
 from broker.replica.disk.checkpoint_files import HIGH_WATERMARKS
 from broker.replica.follower import FetchAnswer
 from klamm.common.errors import ApiError, ErrorCode, StorageError
@@ -197,7 +197,7 @@ class TestDamage:
         return again
 
     def read(self, replicas: Replicas, offset: int, by: NodeId = NO_NODE) -> bytes:
-        row = FetchRow(fetch_offset=Offset(offset), max_bytes=1, replica_id=by)
+        row = PartitionFetchParams(fetch_offset=Offset(offset), max_bytes=1, replica_id=by)
         return bytes(replicas.partition().read(row, at_least_one_batch=True).records)
 
     async def test_consumers_do_not_skip_what_an_eligible_replica_has(

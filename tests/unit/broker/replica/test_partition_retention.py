@@ -12,7 +12,7 @@ from uuid import UUID
 import pytest
 
 from broker.replica import expiry
-from broker.replica.context import FetchRow
+from broker.replica.context import PartitionFetchParams
 from broker.replica.follower import FetchAnswer
 from broker.replica.partition import Partition
 from broker.replica.retention import SegmentSummary, expired_before
@@ -99,7 +99,7 @@ async def test_the_log_start_after_retention_is_kept_over_a_restart(replicas: Re
     expire(held)
     assert (held.log_start_offset, files(replicas)) == (2, [2])
     with pytest.raises(ApiError) as raised:
-        held.read(FetchRow(fetch_offset=Offset(1), max_bytes=100), True)
+        held.read(PartitionFetchParams(fetch_offset=Offset(1), max_bytes=100), True)
     assert raised.value.code is ErrorCode.OFFSET_OUT_OF_RANGE
     replicas.clock.now_ms += 5_000
     expire(held)
@@ -261,7 +261,7 @@ def test_which_follower_has_to_begin_at_the_leaders_start(
     held = replicas.partition()
 
     def fetch(offset: int) -> None:
-        row = FetchRow(
+        row = PartitionFetchParams(
             fetch_offset=Offset(offset),
             max_bytes=1_000,
             replica_id=TWO,

@@ -13,7 +13,7 @@ import pytest
 
 from broker.api.list_offsets import read_log
 from broker.replica import expiry, maintenance, recovery_points, verification
-from broker.replica.context import NO_ROOM_MS, FetchRow
+from broker.replica.context import NO_ROOM_MS, PartitionFetchParams
 from broker.replica.disk.checkpoint_files import HIGH_WATERMARKS
 from broker.replica.disk.checkpoints import offsets_of
 from broker.replica.disk.log_directory import PARTITION_METADATA, PRODUCERS_SNAPSHOT
@@ -234,7 +234,7 @@ async def test_files_that_cannot_be_opened_yet_do_not_take_a_partition_offline(
         short.setattr(os, "open", refused)
         for use in (
             lambda: append(again, b"3"),
-            lambda: held.read(FetchRow(fetch_offset=Offset(0), max_bytes=1), True),
+            lambda: held.read(PartitionFetchParams(fetch_offset=Offset(0), max_bytes=1), True),
         ):
             with pytest.raises(ApiError, match="too many open files"):
                 use()

@@ -6,7 +6,7 @@ import pytest
 
 from broker.replica.purgatory import (
     DEAD_WAITS_MAX,
-    PARKED_ROWS_MAX,
+    PARKED_PARTITIONS_MAX,
     OffsetWait,
     OffsetWaits,
     ParkedFetch,
@@ -120,6 +120,6 @@ def test_the_number_of_delayed_requests_is_limited() -> None:
     assert not purgatory.has_room_for_produce()
     assert not purgatory.has_room_for_fetch()
     purgatory.fetches = 0
-    assert purgatory.has_room_for_fetch(PARKED_ROWS_MAX)
-    purgatory.rows = 1
-    assert not purgatory.has_room_for_fetch(PARKED_ROWS_MAX)
+    assert purgatory.has_room_for_fetch(PARKED_PARTITIONS_MAX)
+    purgatory.partition_count = 1
+    assert not purgatory.has_room_for_fetch(PARKED_PARTITIONS_MAX)
