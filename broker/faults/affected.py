@@ -9,7 +9,7 @@ from typing import Any
 
 from broker.api.context import BrokerServices, RequestContext
 from klamm.common.ids import TopicId
-from klamm.faults.matching import Place
+from klamm.faults.matching import SelectorValues
 from klamm.faults.recorded import AffectedPartition
 from klamm.protocol.api import ApiKey
 from klamm.protocol.messages.fetch import FetchResponse
@@ -53,7 +53,7 @@ def affected_partitions(
     ]
 
 
-def fetched_places(services: BrokerServices, response: FetchResponse) -> list[Place]:
+def fetched_places(services: BrokerServices, response: FetchResponse) -> list[SelectorValues]:
     """The topics and partitions of the records in a response."""
     return [
         {"topic": name, "partition": partition_data.partition_index}

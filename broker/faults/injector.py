@@ -41,7 +41,7 @@ from klamm.faults.fault import (
     RESPONSE_LOST,
     Fault,
 )
-from klamm.faults.matching import SELECTORS, Affects, Place, divided
+from klamm.faults.matching import SELECTORS, Affects, SelectorValues, divided
 from klamm.faults.messages import SetFaults
 from klamm.faults.recorded import AffectedPartition, RecordedRequest
 from klamm.protocol.api import ApiKey
@@ -127,7 +127,7 @@ class Faults:
         self,
         services: BrokerServices,
         context: RequestContext,
-        places: list[Place],
+        places: list[SelectorValues],
         response: AnyResponse | Awaitable[AnyResponse],
     ) -> AnyResponse:
         response = await _wait_for_response(response)
@@ -208,7 +208,7 @@ class _FaultyApi:
         not rejected."""
         refused: list[Any] = []
         causes: list[tuple[Any, ErrorCode]] = []
-        marked: list[Place] = []
+        marked: list[SelectorValues] = []
         for number, fault in self._of_requests.items():
             affected, rest = self._divided(services, context, request, fault)
             if affected is None:
@@ -307,7 +307,7 @@ class _FaultyApi:
         if fault.client_id not in (None, context.client_id):
             return None, request
 
-        def is_affected(place: Place) -> bool:
+        def is_affected(place: SelectorValues) -> bool:
             return _selects(fault, place) and _is_here(services, self._api.role, place)
 
         return _divided(services, context, request, is_affected)
@@ -347,7 +347,7 @@ def _keep_from_being_overtaken(
                     context.connection.in_flight.on_refused(name, partition_data.index)
 
 
-def _selects(fault: Fault, place: Place) -> bool:
+def _selects(fault: Fault, place: SelectorValues) -> bool:
     return all(getattr(fault, name) in (None, place.get(name)) for name in SELECTORS)
 
 
@@ -366,11 +366,11 @@ def _without_session(request: FetchRequest) -> FetchResponse | None:
 
 def _places(
     services: BrokerServices, context: RequestContext, role: Role, request: Any
-) -> list[Place]:
+) -> list[SelectorValues]:
     """A request's partitions, groups and transactional ids for which this broker has `role`."""
-    places: list[Place] = []
+    places: list[SelectorValues] = []
 
-    def note(place: Place) -> bool:
+    def note(place: SelectorValues) -> bool:
         if _is_here(services, role, place):
             places.append(place)
         return False
@@ -390,7 +390,7 @@ def _divided(
     """Like `matching.divided`, but `affects` gets topic names even if the request uses topic
     ids."""
 
-    def named(place: Place) -> bool:
+    def named(place: SelectorValues) -> bool:
         topic = place.get("topic")
         if isinstance(topic, UUID):
             known = services.image.topics.by_id.get(TopicId(topic))
@@ -404,7 +404,7 @@ async def _wait_for_response(response: AnyResponse | Awaitable[AnyResponse]) -> 
     return await response if isinstance(response, Awaitable) else response
 
 
-def _is_here(services: BrokerServices, role: Role, place: Place) -> bool:
+def _is_here(services: BrokerServices, role: Role, place: SelectorValues) -> bool:
     """Whether this broker has `role` for the partition, group or transactional id in `place`."""
     try:
         match role:

@@ -28,7 +28,7 @@ from klamm.faults.fault import (
     TOMBSTONE,
     UNDECODABLE,
 )
-from klamm.faults.matching import Place
+from klamm.faults.matching import SelectorValues
 from klamm.protocol.api import ApiKey
 from klamm.storage.record_batch import build_batch, empty_batch, peek_header, read_records
 from klamm.storage.records import CorruptBatchError, NewRecord
@@ -61,9 +61,9 @@ async def change(
     services: BrokerServices,
     context: RequestContext,
     request: Any,
-    places: Iterable[Place],
+    places: Iterable[SelectorValues],
     then: str,
-) -> list[Place]:
+) -> list[SelectorValues]:
     """Apply one of `fault.OF_LOGS` before a request is handled. The records of a Produce may be
     replaced in `request`.
 
@@ -74,11 +74,11 @@ async def change(
         for partition in _led(services, places):
             with suppress(ApiError, TimeoutError):
                 await _begin_at_large_offset(partition)
-    marked: list[Place] = []
+    marked: list[SelectorValues] = []
     for topic in request.topic_data if context.api_key is ApiKey.PRODUCE else ():
         name = topic_name(services, topic.name, topic.topic_id)
         for partition_data in topic.partition_data:
-            place: Place = {"topic": name, "partition": partition_data.index}
+            place: SelectorValues = {"topic": name, "partition": partition_data.index}
             for partition in _led(services, [place]):
                 with suppress(ApiError, CorruptBatchError):
                     if 0 < len(partition_data.records or b"") <= BATCH_BYTES_MAX:
@@ -91,7 +91,7 @@ async def change(
     return marked
 
 
-def append_markers(services: BrokerServices, places: Iterable[Place]) -> None:
+def append_markers(services: BrokerServices, places: Iterable[SelectorValues]) -> None:
     """Append an abort marker and a commit marker to each of these partitions. The aborted
     transaction has no records, because read_uncommitted consumers would receive them."""
     for partition in _led(services, places):
@@ -100,7 +100,7 @@ def append_markers(services: BrokerServices, places: Iterable[Place]) -> None:
             partition.end_transaction(MARKER)
 
 
-def _led(services: BrokerServices, places: Iterable[Place]) -> Iterator[Partition]:
+def _led(services: BrokerServices, places: Iterable[SelectorValues]) -> Iterator[Partition]:
     """Yield the partitions that this broker leads, except those of internal topics."""
     for place in places:
         if "partition" in place and not (place["topic"] or "__").startswith("__"):

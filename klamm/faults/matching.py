@@ -33,10 +33,10 @@ _FIELDS = {
     "v3_and_below_transactional_id": "transactional_id",
 }
 
-Place = Mapping[str, Any]
+SelectorValues = Mapping[str, Any]
 """Some of SELECTORS, with their values in a request. A topic may be identified by its id."""
 
-Affects = Callable[[Place], bool]
+Affects = Callable[[SelectorValues], bool]
 
 
 def _selector(field: str, array: str) -> str | None:
@@ -67,19 +67,19 @@ def selectors(api: ApiKey) -> frozenset[str]:
 def divided(results: Results | None, request: Any, affects: Affects) -> tuple[Any, Any]:
     """Divide a request into the part that `affects` selects, and the rest. None stands for an empty
     part. `results` describes the arrays of the request's API."""
-    return _divided(results, request, _place(request, ""), affects)
+    return _divided(results, request, _selector_values(request, ""), affects)
 
 
 def _divided(
-    results: Results | None, message: Any, place: Place, affects: Affects
+    results: Results | None, message: Any, values: SelectorValues, affects: Affects
 ) -> tuple[Any, Any]:
     elements = getattr(message, results.elements) if results else None
     if results is None or not elements:
-        return (message, None) if affects(place) else (None, message)
+        return (message, None) if affects(values) else (None, message)
     affected = []
     rest = []
     for element in elements:
-        inner = {**place, **_place(element, results.elements)}
+        inner = {**values, **_selector_values(element, results.elements)}
         part, other = _divided(results.inner, element, inner, affects)
         affected += [] if part is None else [part]
         rest += [] if other is None else [other]
@@ -89,7 +89,7 @@ def _divided(
     return replace(message, **{name: affected}), replace(message, **{name: rest})
 
 
-def _place(message: Any, array: str) -> Place:
+def _selector_values(message: Any, array: str) -> SelectorValues:
     """The selectors' values in the fields of a request, or of an element of `array`."""
     if not is_dataclass(message):
         values = {"": message}

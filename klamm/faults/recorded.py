@@ -11,12 +11,12 @@ class RecordedRequest:
     api: str
     """Kafka's name of the API."""
     client_id: str
-    places: Sequence[Mapping[str, object]]
+    selectors: Sequence[Mapping[str, object]]
     """The request's partitions, groups and transactional ids that this broker leads or coordinates
-    (see `matching.Place`). Topics are identified by name."""
+    (see `matching.SelectorValues`). Topics are identified by name."""
     is_done: bool
     """Whether the response had no error. For Fetch, whether it contained records, in which case
-    `places` lists only the partitions of those records."""
+    `selectors` lists only the partitions of those records."""
 
 
 @dataclass(frozen=True, slots=True)

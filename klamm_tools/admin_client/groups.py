@@ -10,6 +10,7 @@ from collections.abc import Callable, Collection, Container, Iterable, Mapping
 from typing import NamedTuple
 
 from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.ids import TopicPartition
 from klamm.protocol import consumer_protocol
 from klamm.protocol.api import Request, Response
 from klamm.protocol.messages import consumer_group_describe, describe_groups
@@ -41,9 +42,8 @@ from klamm_tools.admin_client.kafka_client import (
     CoordinatorType,
     KafkaClient,
     Part,
-    Place,
     Result,
-    by_place,
+    by_partition,
     by_topic,
     check,
     error_of,
@@ -72,8 +72,8 @@ class Member(NamedTuple):
     instance_id: str | None
     client_id: str
     host: str
-    partitions: list[Place]
-    target: list[Place]
+    partitions: list[TopicPartition]
+    target: list[TopicPartition]
     """The partitions that the member will have. Only in the consumer protocol."""
     epoch: int | None = None
     """None in the classic protocol."""
@@ -205,9 +205,9 @@ async def _describe_classic(client: KafkaClient, name: str) -> Group:
 
 
 def _member(row: consumer_group_describe.Member) -> Member:
-    def places(assignment: consumer_group_describe.Assignment) -> list[Place]:
+    def partitions_of(assignment: consumer_group_describe.Assignment) -> list[TopicPartition]:
         return [
-            (topic.topic_name, partition)
+            TopicPartition(topic.topic_name, partition)
             for topic in assignment.topic_partitions
             for partition in topic.partitions
         ]
@@ -217,8 +217,8 @@ def _member(row: consumer_group_describe.Member) -> Member:
         row.instance_id,
         row.client_id,
         row.client_host,
-        places(row.assignment),
-        places(row.target_assignment),
+        partitions_of(row.assignment),
+        partitions_of(row.target_assignment),
         row.member_epoch,
         None if row.member_type < 0 else row.member_type == _UPGRADED,
         tuple(row.subscribed_topic_names),
@@ -228,15 +228,19 @@ def _member(row: consumer_group_describe.Member) -> Member:
 
 def _classic_member(row: describe_groups.DescribedGroupMember) -> Member:
     assigned = consumer_protocol.assignment(bytes(row.member_assignment))
-    places = [(topic.topic, partition) for topic in assigned for partition in topic.partitions]
+    partitions = [
+        TopicPartition(topic.topic, partition)
+        for topic in assigned
+        for partition in topic.partitions
+    ]
     member = Member(
-        row.member_id, row.group_instance_id, row.client_id, row.client_host, places, []
+        row.member_id, row.group_instance_id, row.client_id, row.client_host, partitions, []
     )
     subscription = consumer_protocol.subscription(bytes(row.member_metadata))
     return member._replace(topics=tuple(subscription.topics if subscription else ()))
 
 
-async def fetch_offsets(client: KafkaClient, name: str) -> dict[Place, Committed]:
+async def fetch_offsets(client: KafkaClient, name: str) -> dict[TopicPartition, Committed]:
     """The committed offsets of a group; none if there is no such group."""
     request = OffsetFetchRequest(group_id=name, groups=[OffsetFetchRequestGroup(group_id=name)])
     row = await _send(client, name, request, _offsets_of_group)
@@ -246,8 +250,10 @@ async def fetch_offsets(client: KafkaClient, name: str) -> dict[Place, Committed
             check(partition)
             if partition.committed_offset >= 0:
                 epoch = partition.committed_leader_epoch
-                place = (topic.name, partition.partition_index)
-                found[place] = Committed(partition.committed_offset, None if epoch < 0 else epoch)
+                topic_partition = TopicPartition(topic.name, partition.partition_index)
+                found[topic_partition] = Committed(
+                    partition.committed_offset, None if epoch < 0 else epoch
+                )
     return found
 
 
@@ -265,35 +271,42 @@ async def progress(
     offset_of = await fetch_offsets(client, name)
     if group.state == DEAD and not offset_of:  # Brokers before Kafka 4.0 describe every group.
         raise error_of(ErrorCode.GROUP_ID_NOT_FOUND, f"Group {name} not found.")
-    owners = {place: member for member in group.members for place in member.partitions}
-    places = sorted({*offset_of, *owners})
-    existing = await _existing(client, places)
+    owners = {partition: member for member in group.members for partition in member.partitions}
+    partitions = sorted({*offset_of, *owners})
+    existing = await _existing(client, partitions)
     starts = await offsets.find(client, existing, Timestamp.EARLIEST, waits=waits)
     ends = await offsets.find(client, existing, Timestamp.LATEST, waits=waits)
     positions = []
-    for place in places:
-        offset, epoch = offset_of.get(place, (None, None))
+    for partition in partitions:
+        offset, epoch = offset_of.get(partition, (None, None))
         position = Position(
-            *place, offset, epoch, starts.get(place), ends.get(place), owners.get(place)
+            *partition,
+            offset,
+            epoch,
+            starts.get(partition),
+            ends.get(partition),
+            owners.get(partition),
         )
         positions.append(position)
     return group, positions
 
 
-async def _existing(client: KafkaClient, places: Collection[Place]) -> set[Place]:
+async def _existing(
+    client: KafkaClient, partitions: Collection[TopicPartition]
+) -> set[TopicPartition]:
     """Return those of these partitions that exist. The leader of a classic group can assign
     anything, and the assignment stays for a while after a topic is deleted.
 
     Raises:
         ApiError: A topic cannot be described for another reason.
     """
-    if not places:
+    if not partitions:
         return set()
-    topics = (await client.metadata(by_topic(places))).topics
+    topics = (await client.metadata(by_topic(partitions))).topics
     for topic in topics:
         if topic.error_code not in _NO_SUCH_TOPIC:
             check(topic)
-    return by_place(topics).keys() & places
+    return by_partition(topics).keys() & partitions
 
 
 async def backlog(client: KafkaClient, name: str) -> tuple[Group, int]:
@@ -306,12 +319,12 @@ async def backlog(client: KafkaClient, name: str) -> tuple[Group, int]:
         committed={position.topic for position in positions if position.committed is not None},
         existing={str(topic.name) for topic in topics},
     )
-    others = by_place(topic for topic in topics if topic.name in wanted).keys() - {
+    others = by_partition(topic for topic in topics if topic.name in wanted).keys() - {
         (position.topic, position.partition) for position in positions
     }
     starts = await offsets.find(client, others, Timestamp.EARLIEST)
     ends = await offsets.find(client, others, Timestamp.LATEST)
-    unread = sum(ends[place] - starts[place] for place in others)
+    unread = sum(ends[partition] - starts[partition] for partition in others)
     for position in positions:
         unread += 0 if await _has_only_markers(client, position) else position.unread
     return group, unread
@@ -349,7 +362,7 @@ def topics_to_read(group: Group, *, committed: set[str], existing: set[str]) -> 
     return names & existing
 
 
-async def commit(client: KafkaClient, name: str, to: Mapping[Place, int]) -> None:
+async def commit(client: KafkaClient, name: str, to: Mapping[TopicPartition, int]) -> None:
     """Commit these offsets for a group, which must have no members. It need not exist."""
     topics = [
         OffsetCommitRequestTopic(
@@ -357,7 +370,7 @@ async def commit(client: KafkaClient, name: str, to: Mapping[Place, int]) -> Non
             partitions=[
                 OffsetCommitRequestPartition(
                     partition_index=partition,
-                    committed_offset=to[topic, partition],
+                    committed_offset=to[TopicPartition(topic, partition)],
                     committed_metadata="",
                 )
                 for partition in partitions
@@ -377,21 +390,21 @@ async def delete(client: KafkaClient, name: str) -> None:
 
 
 async def delete_offsets(
-    client: KafkaClient, name: str, places: Collection[Place]
-) -> dict[Place, ApiError | None]:
+    client: KafkaClient, name: str, partitions: Collection[TopicPartition]
+) -> dict[TopicPartition, ApiError | None]:
     """Delete committed offsets, and return the error of each partition that has one."""
     topics = [
         OffsetDeleteRequestTopic(
             name=topic,
             partitions=[OffsetDeleteRequestPartition(partition_index=index) for index in indexes],
         )
-        for topic, indexes in by_topic(places).items()
+        for topic, indexes in by_topic(partitions).items()
     ]
     request = OffsetDeleteRequest(group_id=name, topics=topics)
     result = await _send(client, name, request, lambda response: response)
     return {
-        place: error_of(row.error_code) if row.error_code else None
-        for place, row in by_place(result.topics).items()
+        partition: error_of(row.error_code) if row.error_code else None
+        for partition, row in by_partition(result.topics).items()
     }
 
 
@@ -414,5 +427,5 @@ def _offsets_of_group(
 
 def _worst_partition(response: OffsetCommitResponse) -> Result:
     """Return a partition with an error, if there is one."""
-    rows = list(by_place(response.topics).values())
+    rows = list(by_partition(response.topics).values())
     return next((row for row in rows if row.error_code), rows[0])

@@ -34,7 +34,7 @@ from klamm.common.errors import (
     timeout_causes,
 )
 from klamm.common.identity import ANY_CLUSTER, Identity
-from klamm.common.ids import format_uuid
+from klamm.common.ids import TopicPartition, format_uuid
 from klamm.common.prose import listed
 from klamm.config.client import bootstrap_addresses
 from klamm.config.listeners import format_address
@@ -76,9 +76,6 @@ DESCRIBE_QUORUM = DescribeQuorumRequest(
 )
 
 Address = tuple[str, int]
-
-Place = tuple[str, int]
-"""A topic and one of its partitions."""
 
 Topics = dict[str, list[int]]
 """Topics with some of their partitions."""
@@ -377,36 +374,36 @@ class KafkaClient:
         request = MetadataRequest(topics=named, allow_auto_topic_creation=False)
         return await self.any(request)
 
-    async def partitions(self, *topics: str) -> list[Place]:
+    async def partitions(self, *topics: str) -> list[TopicPartition]:
         """Return all partitions of these topics. Raises the errors of `any`, and ApiError if a
         topic does not exist."""
         response = await self.metadata(topics)
         for topic in response.topics:
             check(topic)
-        return sorted(by_place(response.topics))
+        return sorted(by_partition(response.topics))
 
     async def send_to_leaders(
         self,
-        partitions: Iterable[Place],
+        partitions: Iterable[TopicPartition],
         request: Callable[[Topics], Request[Response]],
-        rows_of: Callable[[Response], Mapping[Place, Row]],
+        rows_of: Callable[[Response], Mapping[TopicPartition, Row]],
         *,
         waits: bool = True,
         version_max: int = VERSION_MAX,
-    ) -> dict[Place, Row]:
+    ) -> dict[TopicPartition, Row]:
         """Send a request to the leaders of these partitions. Returns each partition's row of the
         response, which may have an error code.
 
         Args:
             partitions: The partitions, which may belong to any topics.
             request: Builds the request for one leader's partitions.
-            rows_of: Finds each partition's row in a response, usually with `by_place`.
+            rows_of: Finds each partition's row in a response, usually with `by_partition`.
             waits: Whether to retry while partitions have no leader. Otherwise they are omitted.
             version_max: The highest version of the request that may be used.
 
         Raises the errors of `any`, and ApiError if a topic or partition does not exist.
         """
-        found: dict[Place, Row] = {}
+        found: dict[TopicPartition, Row] = {}
         left = set(partitions)
         began_s = time.monotonic()
         while left:
@@ -421,8 +418,8 @@ class KafkaClient:
                     is_slow |= isinstance(error, _SlowBrokerError)
                     continue
                 found |= {
-                    place: row
-                    for place, row in rows_of(response).items()
+                    partition: row
+                    for partition, row in rows_of(response).items()
                     if row.error_code not in _LEADER_CHANGES
                 }
             left -= found.keys()
@@ -434,22 +431,22 @@ class KafkaClient:
                 await self._wait_to_retry(began_s)
         return found
 
-    async def _by_leader(self, partitions: Collection[Place]) -> dict[Address, Topics]:
+    async def _by_leader(self, partitions: Collection[TopicPartition]) -> dict[Address, Topics]:
         """The partitions of each leader. Those without a leader are omitted."""
         response = await self.metadata(sorted({topic for topic, _ in partitions}))
         addresses = {broker.node_id: (broker.host, broker.port) for broker in response.brokers}
         for topic in response.topics:
             check(topic)
-        rows = by_place(response.topics)
+        rows = by_partition(response.topics)
         if missing := ",".join(f"{name}-{index}" for name, index in set(partitions) - rows.keys()):
             why = f'The partitions "{missing}" do not exist'
             raise ApiError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, why)
-        led: dict[int, list[Place]] = {}
-        for place in partitions:
-            led.setdefault(rows[place].leader_id, []).append(place)
+        led: dict[int, list[TopicPartition]] = {}
+        for partition in partitions:
+            led.setdefault(rows[partition].leader_id, []).append(partition)
         return {
-            addresses[leader]: by_topic(places)
-            for leader, places in led.items()
+            addresses[leader]: by_topic(partitions)
+            for leader, partitions in led.items()
             if leader in addresses
         }
 
@@ -622,18 +619,20 @@ class KafkaClient:
             self.identity = self.identity.completed_by(shown)
 
 
-def by_topic(places: Iterable[Place]) -> Topics:
+def by_topic(partitions: Iterable[TopicPartition]) -> Topics:
     """The partitions of each topic, in order."""
     topics: Topics = {}
-    for topic, partition in sorted(places):
+    for topic, partition in sorted(partitions):
         topics.setdefault(topic, []).append(partition)
     return topics
 
 
-def by_place(topics: Iterable[TopicResult[Row]]) -> dict[Place, Row]:
+def by_partition(topics: Iterable[TopicResult[Row]]) -> dict[TopicPartition, Row]:
     """The rows for partitions in the topics of a response."""
     return {
-        (topic.name or "", row.partition_index): row for topic in topics for row in topic.partitions
+        TopicPartition(topic.name or "", row.partition_index): row
+        for topic in topics
+        for row in topic.partitions
     }
 
 

@@ -7,6 +7,7 @@ from collections.abc import Collection, Iterable, Mapping
 from enum import IntEnum
 
 from klamm.common.errors import ApiError
+from klamm.common.ids import TopicPartition
 from klamm.protocol.messages.delete_records import (
     DeleteRecordsPartition,
     DeleteRecordsRequest,
@@ -17,7 +18,7 @@ from klamm.protocol.messages.list_offsets import (
     ListOffsetsRequest,
     ListOffsetsTopic,
 )
-from klamm_tools.admin_client.kafka_client import KafkaClient, Place, Topics, by_place, error_of
+from klamm_tools.admin_client.kafka_client import KafkaClient, Topics, by_partition, error_of
 
 TIMEOUT_MS = 30_000
 """How long a leader may wait for its followers."""
@@ -37,8 +38,8 @@ class Timestamp(IntEnum):
 
 
 async def find_with_errors(
-    client: KafkaClient, partitions: Iterable[Place], timestamp: int, *, waits: bool = True
-) -> dict[Place, int | ApiError]:
+    client: KafkaClient, partitions: Iterable[TopicPartition], timestamp: int, *, waits: bool = True
+) -> dict[TopicPartition, int | ApiError]:
     """Find the offset of each partition's first record at or after a timestamp.
 
     Args:
@@ -69,18 +70,18 @@ async def find_with_errors(
         )
 
     rows = await client.send_to_leaders(
-        partitions, request, lambda response: by_place(response.topics), waits=waits
+        partitions, request, lambda response: by_partition(response.topics), waits=waits
     )
     return {
-        place: error_of(row.error_code) if row.error_code else row.offset
-        for place, row in sorted(rows.items())
+        partition: error_of(row.error_code) if row.error_code else row.offset
+        for partition, row in sorted(rows.items())
         if row.error_code or row.offset >= 0
     }
 
 
 async def find(
-    client: KafkaClient, partitions: Iterable[Place], timestamp: int, *, waits: bool = True
-) -> dict[Place, int]:
+    client: KafkaClient, partitions: Iterable[TopicPartition], timestamp: int, *, waits: bool = True
+) -> dict[TopicPartition, int]:
     """As `find_with_errors`.
 
     Raises:
@@ -90,12 +91,12 @@ async def find(
     for offset in found.values():
         if isinstance(offset, ApiError):
             raise offset
-    return {place: offset for place, offset in found.items() if isinstance(offset, int)}
+    return {partition: offset for partition, offset in found.items() if isinstance(offset, int)}
 
 
 async def delete_records(
-    client: KafkaClient, offsets: Mapping[Place, int]
-) -> dict[Place, int | ApiError]:
+    client: KafkaClient, offsets: Mapping[TopicPartition, int]
+) -> dict[TopicPartition, int | ApiError]:
     """Delete the records before these offsets; -1 stands for the high watermark.
 
     Returns:
@@ -109,7 +110,8 @@ async def delete_records(
                     name=name,
                     partitions=[
                         DeleteRecordsPartition(
-                            partition_index=partition, offset=offsets[name, partition]
+                            partition_index=partition,
+                            offset=offsets[TopicPartition(name, partition)],
                         )
                         for partition in partitions
                     ],
@@ -120,24 +122,29 @@ async def delete_records(
         )
 
     rows = await client.send_to_leaders(
-        offsets, request, lambda response: by_place(response.topics)
+        offsets, request, lambda response: by_partition(response.topics)
     )
     return {
-        place: error_of(row.error_code) if row.error_code else row.low_watermark
-        for place, row in sorted(rows.items())
+        partition: error_of(row.error_code) if row.error_code else row.low_watermark
+        for partition, row in sorted(rows.items())
     }
 
 
-async def clamp(client: KafkaClient, wanted: Mapping[Place, int]) -> dict[Place, int]:
+async def clamp(
+    client: KafkaClient, wanted: Mapping[TopicPartition, int]
+) -> dict[TopicPartition, int]:
     """Clamp these offsets to the range of each partition's log."""
     starts = await find(client, wanted, Timestamp.EARLIEST)
     ends = await find(client, wanted, Timestamp.LATEST)
-    return {place: min(max(offset, starts[place]), ends[place]) for place, offset in wanted.items()}
+    return {
+        partition: min(max(offset, starts[partition]), ends[partition])
+        for partition, offset in wanted.items()
+    }
 
 
 async def at_time(
-    client: KafkaClient, partitions: Collection[Place], time_ms: int
-) -> tuple[dict[Place, int], list[Place]]:
+    client: KafkaClient, partitions: Collection[TopicPartition], time_ms: int
+) -> tuple[dict[TopicPartition, int], list[TopicPartition]]:
     """Return the offset of each partition's first record at or after a time, or else its log end
     offset, along with the partitions that have no such record."""
     found = await find(client, partitions, time_ms)

@@ -8,6 +8,7 @@ from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
 from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.ids import TopicPartition
 from klamm.protocol.messages.fetch import (
     AbortedTransaction,
     FetchPartition,
@@ -19,7 +20,7 @@ from klamm.protocol.messages.fetch import (
 from klamm.storage.record_batch import iter_batches, walk_records
 from klamm.storage.records import Record
 from klamm_tools.admin_client import offsets
-from klamm_tools.admin_client.kafka_client import KafkaClient, Place, Topics, check
+from klamm_tools.admin_client.kafka_client import KafkaClient, Topics, check
 from klamm_tools.admin_client.offsets import Timestamp
 
 PARTITION_BYTES_MAX = 1024 * 1024
@@ -56,9 +57,9 @@ async def positions_at(client: KafkaClient, topic: str, timestamp: int) -> Posit
         topic: The topic's name.
         timestamp: In milliseconds since the Unix epoch, or a `Timestamp`.
     """
-    places = [(topic, index) for index in await _partitions(client, topic)]
-    ends = await offsets.find(client, places, Timestamp.LATEST, waits=False)
-    found = ends | await offsets.find(client, places, timestamp, waits=False)
+    partitions = [TopicPartition(topic, index) for index in await _partitions(client, topic)]
+    ends = await offsets.find(client, partitions, Timestamp.LATEST, waits=False)
+    found = ends | await offsets.find(client, partitions, timestamp, waits=False)
     return {index: offset for (_, index), offset in found.items()}
 
 
@@ -129,34 +130,34 @@ async def _fetch_rows(
         ]
         return FetchRequest(topics=[FetchTopic(topic=topic, partitions=partitions)])
 
-    def rows_of(response: FetchResponse) -> dict[Place, PartitionData]:
+    def rows_of(response: FetchResponse) -> dict[TopicPartition, PartitionData]:
         check(response)
         return {
-            (fetched.topic, row.partition_index): row
+            TopicPartition(fetched.topic, row.partition_index): row
             for fetched in response.responses
             for row in fetched.partitions
         }
 
     rows: dict[int, PartitionData] = {}
     size_bytes = 0
-    places = [(topic, index) for index in positions]
-    while places and size_bytes < FETCHED_BYTES_MAX:
+    topic_partitions = [TopicPartition(topic, index) for index in positions]
+    while topic_partitions and size_bytes < FETCHED_BYTES_MAX:
         responses = await client.send_to_leaders(
-            places, request, rows_of, waits=False, version_max=LEADERS_VERSION
+            topic_partitions, request, rows_of, waits=False, version_max=LEADERS_VERSION
         )
         left_out = []
         for (_, index), row in responses.items():
             rows[index] = row
             size_bytes += len(row.records or b"")
             if not (row.error_code or row.records) and positions[index] < row.high_watermark:
-                left_out.append((topic, index))
-        if len(left_out) == len(places):
+                left_out.append(TopicPartition(topic, index))
+        if len(left_out) == len(topic_partitions):
             raise ApiError(
                 ErrorCode.REQUEST_TIMED_OUT,
-                f"the leader of {topic}-{places[0][1]} did not load the records from disk in time. "
+                f"the leader of {topic_partitions[0]} did not load the records from disk in time. "
                 "Try again",
             )
-        places = left_out
+        topic_partitions = left_out
     return rows
 
 

@@ -9,6 +9,7 @@ from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
 from klamm.common.errors import ApiError
+from klamm.common.ids import TopicPartition
 from klamm.protocol.messages import share_group_describe
 from klamm.protocol.messages.alter_share_group_offsets import (
     AlterShareGroupOffsetsRequest,
@@ -30,7 +31,6 @@ from klamm_tools.admin_client.groups import Group, Member
 from klamm_tools.admin_client.kafka_client import (
     CoordinatorType,
     KafkaClient,
-    Place,
     by_topic,
     check,
     error_of,
@@ -76,17 +76,23 @@ async def describe(client: KafkaClient, name: str) -> Group:
 
 
 def _member(row: share_group_describe.Member) -> Member:
-    places = [
-        (topic.topic_name, partition)
+    partitions = [
+        TopicPartition(topic.topic_name, partition)
         for topic in row.assignment.topic_partitions
         for partition in topic.partitions
     ]
     return Member(
-        row.member_id, None, row.client_id, row.client_host, places, places, row.member_epoch
+        row.member_id,
+        None,
+        row.client_id,
+        row.client_host,
+        partitions,
+        partitions,
+        row.member_epoch,
     )
 
 
-async def offsets(client: KafkaClient, name: str) -> dict[Place, Start | None]:
+async def offsets(client: KafkaClient, name: str) -> dict[TopicPartition, Start | None]:
     """The start offset in each partition of the group; None if no record was fetched there yet."""
     request = DescribeShareGroupOffsetsRequest(
         groups=[DescribeShareGroupOffsetsRequestGroup(group_id=name, topics=None)]
@@ -94,18 +100,18 @@ async def offsets(client: KafkaClient, name: str) -> dict[Place, Start | None]:
     row = await client.send_to_coordinator(
         CoordinatorType.GROUP, name, request, lambda response: response.groups[0]
     )
-    found: dict[Place, Start | None] = {}
+    found: dict[TopicPartition, Start | None] = {}
     for topic in row.topics:
         for partition in topic.partitions:
             check(partition)
             lag = None if partition.lag < 0 else partition.lag
             start = Start(partition.start_offset, partition.leader_epoch, lag)
-            place = topic.topic_name, partition.partition_index
-            found[place] = None if partition.start_offset < 0 else start
+            topic_partition = TopicPartition(topic.topic_name, partition.partition_index)
+            found[topic_partition] = None if partition.start_offset < 0 else start
     return dict(sorted(found.items()))
 
 
-async def reset(client: KafkaClient, name: str, to: Mapping[Place, int]) -> None:
+async def reset(client: KafkaClient, name: str, to: Mapping[TopicPartition, int]) -> None:
     """Make the group start at these offsets. It must have no members, and is created if it does not
     exist.
 
@@ -117,7 +123,7 @@ async def reset(client: KafkaClient, name: str, to: Mapping[Place, int]) -> None
             topic_name=topic,
             partitions=[
                 AlterShareGroupOffsetsRequestPartition(
-                    partition_index=partition, start_offset=to[topic, partition]
+                    partition_index=partition, start_offset=to[TopicPartition(topic, partition)]
                 )
                 for partition in partitions
             ],

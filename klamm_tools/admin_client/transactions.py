@@ -8,6 +8,7 @@ from collections.abc import Collection, Iterable
 from typing import NamedTuple
 
 from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.ids import TopicPartition
 from klamm.protocol.messages.describe_producers import (
     DescribeProducersRequest,
     ProducerState,
@@ -28,9 +29,8 @@ from klamm_tools.admin_client.kafka_client import (
     Address,
     CoordinatorType,
     KafkaClient,
-    Place,
     Topics,
-    by_place,
+    by_partition,
     by_topic,
     check,
     error_of,
@@ -50,7 +50,7 @@ class Listed(NamedTuple):
 class Hanging(NamedTuple):
     """An open transaction that no coordinator knows about."""
 
-    place: Place
+    partition: TopicPartition
     producer: ProducerState
 
 
@@ -125,8 +125,8 @@ async def terminate(client: KafkaClient, transactional_id: str) -> None:
 
 
 async def producers(
-    client: KafkaClient, partitions: Collection[Place], broker: Address | None = None
-) -> dict[Place, list[ProducerState]]:
+    client: KafkaClient, partitions: Collection[TopicPartition], broker: Address | None = None
+) -> dict[TopicPartition, list[ProducerState]]:
     """Return the producers that each partition remembers.
 
     Args:
@@ -145,34 +145,36 @@ async def producers(
 
     if broker is None:
         rows = await client.send_to_leaders(
-            partitions, request, lambda response: by_place(response.topics)
+            partitions, request, lambda response: by_partition(response.topics)
         )
     else:
         topics = by_topic(partitions)
         result = await client.send(broker, request(topics))
-        rows = by_place(result.topics)
+        rows = by_partition(result.topics)
     for row in rows.values():
         check(row)
-    return {place: row.active_producers for place, row in rows.items()}
+    return {partition: row.active_producers for partition, row in rows.items()}
 
 
-async def producer_at(client: KafkaClient, place: Place, start_offset: int) -> ProducerState:
+async def producer_at(
+    client: KafkaClient, partition: TopicPartition, start_offset: int
+) -> ProducerState:
     """The producer whose transaction begins at this offset.
 
     Raises:
         ApiError: There is none.
     """
-    for producer in (await producers(client, [place]))[place]:
+    for producer in (await producers(client, [partition]))[partition]:
         if producer.current_txn_start_offset == start_offset >= 0:
             return producer
     raise ApiError(
         ErrorCode.INVALID_TXN_STATE,
         f"Could not find any open transactions starting at offset {start_offset} on partition "
-        f"{place[0]}-{place[1]}",
+        f"{partition}",
     )
 
 
-async def abort_at(client: KafkaClient, place: Place, producer: ProducerState) -> None:
+async def abort_at(client: KafkaClient, partition: TopicPartition, producer: ProducerState) -> None:
     """Abort a producer's transaction in this partition only, because its coordinator does not know
     it."""
 
@@ -189,14 +191,14 @@ async def abort_at(client: KafkaClient, place: Place, producer: ProducerState) -
         return WriteTxnMarkersRequest(markers=[marker])
 
     rows = await client.send_to_leaders(
-        [place], request, lambda response: by_place(response.markers[0].topics)
+        [partition], request, lambda response: by_partition(response.markers[0].topics)
     )
-    check(rows[place])
+    check(rows[partition])
 
 
 async def hanging(
     client: KafkaClient,
-    partitions: Collection[Place],
+    partitions: Collection[TopicPartition],
     before_ms: int,
     broker: Address | None = None,
 ) -> list[Hanging]:
@@ -210,8 +212,8 @@ async def hanging(
         broker: The replica to ask; by default, the leader.
     """
     old = [
-        Hanging(place, producer)
-        for place, found in (await producers(client, partitions, broker)).items()
+        Hanging(partition, producer)
+        for partition, found in (await producers(client, partitions, broker)).items()
         for producer in found
         if producer.current_txn_start_offset >= 0 and producer.last_timestamp < before_ms
     ]
@@ -231,5 +233,5 @@ async def hanging(
     return [
         transaction
         for transaction in old
-        if (transaction.producer.producer_id, *transaction.place) not in known
+        if (transaction.producer.producer_id, *transaction.partition) not in known
     ]

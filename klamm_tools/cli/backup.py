@@ -82,18 +82,18 @@ async def receive(
 
     size_bytes = 0
     async with aiofiles.open(part, "wb") as file:
-        async for chunk in controllers.backup(timeout_ms=timeout_ms):
-            if chunk.position == 0:  # Another controller starts the backup again.
+        async for reply in controllers.backup(timeout_ms=timeout_ms):
+            if reply.position == 0:  # Another controller starts the backup again.
                 await file.seek(0)
                 await file.truncate()
                 size_bytes = 0
-            if chunk.position != size_bytes:
+            if reply.position != size_bytes:
                 raise CommandError(
-                    f"A controller sent data at byte {chunk.position}, expected byte {size_bytes}."
+                    f"A controller sent data at byte {reply.position}, expected byte {size_bytes}."
                 )
-            await file.write(chunk.chunk)
-            size_bytes += len(chunk.chunk)
-            progress(chunk.record_count, size_bytes)
+            await file.write(reply.chunk)
+            size_bytes += len(reply.chunk)
+            progress(reply.record_count, size_bytes)
 
 
 def keep(files: Files, part: Path, path: Path) -> "Backup":

@@ -5,6 +5,7 @@ from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING
 
 from klamm.common.errors import ApiError, ErrorCode, KlammError
+from klamm.common.ids import TopicPartition
 from klamm_tools.kafka_cli import command, group_options
 from klamm_tools.kafka_cli.command import ToolError, UsageError
 from klamm_tools.kafka_cli.options import ToolParser, is_set
@@ -12,7 +13,7 @@ from klamm_tools.kafka_cli.output import WIDTH, print_error, print_rows
 
 if TYPE_CHECKING:
     from klamm_tools.admin_client.groups import Group, Position
-    from klamm_tools.admin_client.kafka_client import KafkaClient, Place
+    from klamm_tools.admin_client.kafka_client import KafkaClient
 
 ACTIONS = ("list", "describe", "delete", "reset-offsets", "delete-offsets", "validate-regex")
 
@@ -326,10 +327,10 @@ def _print_members(group: "Group", *, is_verbose: bool) -> None:
     print_rows(titles, rows)
 
 
-def _assignment(places: "Iterable[Place]") -> str | None:
+def _assignment(partitions: "Iterable[TopicPartition]") -> str | None:
     from klamm_tools.admin_client.kafka_client import by_topic
 
-    topics = by_topic(places).items()
+    topics = by_topic(partitions).items()
     return ";".join(f"{name}:{','.join(map(str, indexes))}" for name, indexes in topics) or None
 
 
@@ -388,17 +389,17 @@ async def _delete_offsets(client: "KafkaClient", options: Namespace) -> None:
     from klamm_tools.kafka_cli import reset_offsets
 
     name = options.group[-1]
-    places: list[Place] = []
+    partitions: list[TopicPartition] = []
     rows: list[tuple[str, int | None, ApiError | None]] = []
     for text in options.topic:
         try:
-            places += await reset_offsets.places_of(client, text)
+            partitions += await reset_offsets.partitions_of(client, text)
         except ApiError as error:
             rows.append((text, None, error))
     try:
-        results = await groups.delete_offsets(client, name, places)
+        results = await groups.delete_offsets(client, name, partitions)
     except ApiError as error:
-        results = dict.fromkeys(places, error)
+        results = dict.fromkeys(partitions, error)
     errors = [error for error in results.values() if error is not None]
     if not errors:
         print(f"Request succeeded for deleting offsets from group {name}.")
@@ -406,7 +407,7 @@ async def _delete_offsets(client: "KafkaClient", options: Namespace) -> None:
         print_error(errors[0].message)
     else:
         print_error("Encountered some partition-level error, see the follow-up details.")
-    rows += [(*place, error) for place, error in results.items()]
+    rows += [(*partition, error) for partition, error in results.items()]
     print_rows(
         ("TOPIC", "PARTITION", "STATUS"),
         [

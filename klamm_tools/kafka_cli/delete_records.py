@@ -6,12 +6,13 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
 from klamm.common.errors import ApiError
+from klamm.common.ids import TopicPartition
 from klamm_tools.kafka_cli import command
 from klamm_tools.kafka_cli.command import ToolError
 from klamm_tools.kafka_cli.options import ToolParser
 
 if TYPE_CHECKING:
-    from klamm_tools.admin_client.kafka_client import KafkaClient, Place
+    from klamm_tools.admin_client.kafka_client import KafkaClient
 
 VERSION = 1
 """The version of the file's format."""
@@ -48,7 +49,7 @@ def _parse(arguments: Sequence[str]) -> Namespace:
     return options
 
 
-def _offsets(path: str) -> "dict[Place, int]":
+def _offsets(path: str) -> "dict[TopicPartition, int]":
     try:
         with open(path, encoding="utf-8") as file:
             content = json.load(file)
@@ -62,19 +63,17 @@ def _offsets(path: str) -> "dict[Place, int]":
     if "partitions" not in content:
         raise ToolError("Missing partitions field")
     _expect(content["partitions"], list, "JSON array")
-    offsets: dict[Place, int] = {}
+    offsets: dict[TopicPartition, int] = {}
     for row in content["partitions"]:
         _expect(row, dict, "JSON object")
         for field, (kind, name) in _TYPES.items():
             if field not in row:
                 raise ToolError(f"No such field exists: `{field}`")
             _expect(row[field], kind, f"`{name}` value")
-        place = (row["topic"], row["partition"])
-        if place in offsets:
-            raise ToolError(
-                f"Offset json file contains duplicate topic partitions: {place[0]}-{place[1]}"
-            )
-        offsets[place] = row["offset"]
+        partition = TopicPartition(row["topic"], row["partition"])
+        if partition in offsets:
+            raise ToolError(f"Offset json file contains duplicate topic partitions: {partition}")
+        offsets[partition] = row["offset"]
     return offsets
 
 
@@ -83,7 +82,7 @@ def _expect(value: object, kind: type[Any], name: str) -> None:
         raise ToolError(f"Expected {name}, received {json.dumps(value)}")
 
 
-async def _delete(client: "KafkaClient", to: "dict[Place, int]") -> None:
+async def _delete(client: "KafkaClient", to: "dict[TopicPartition, int]") -> None:
     from klamm_tools.admin_client import offsets
     from klamm_tools.admin_client.error_descriptions import java_text
 

@@ -6,12 +6,13 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
 from klamm.common.errors import ApiError, KlammError
+from klamm.common.ids import TopicPartition
 from klamm_tools.kafka_cli import command
 from klamm_tools.kafka_cli.command import ToolError
 from klamm_tools.kafka_cli.options import ToolParser, is_set, topic_pattern
 
 if TYPE_CHECKING:
-    from klamm_tools.admin_client.kafka_client import KafkaClient, Place
+    from klamm_tools.admin_client.kafka_client import KafkaClient
 
 TIMES = {
     "latest": -1,
@@ -123,8 +124,8 @@ async def _print(
     from klamm_tools.admin_client import offsets
     from klamm_tools.admin_client.error_descriptions import java_text
 
-    partitions: list[Place] = [
-        (str(topic.name), partition.partition_index)
+    partitions: list[TopicPartition] = [
+        TopicPartition(str(topic.name), partition.partition_index)
         for topic in (await client.metadata()).topics
         if not (options.exclude_internal_topics and topic.is_internal)
         for partition in topic.partitions
@@ -133,8 +134,8 @@ async def _print(
     if not partitions:
         raise ToolError("Could not match any topic-partitions with the specified filters")
     found = await offsets.find_with_errors(client, partitions, timestamp)
-    for topic, index in sorted(found, key=lambda place: f"{place[0]}-{place[1]}"):
-        offset = found[topic, index]
+    for topic, index in sorted(found, key=str):
+        offset = found[TopicPartition(topic, index)]
         if isinstance(offset, ApiError):
             command.say(
                 f"Skip getting offsets for topic-partition {topic}-{index} due to error: "

@@ -55,11 +55,11 @@ def line_of(message: Message) -> bytes:
     if not key or _version(key) not in KEY_TYPES:
         return b""
     try:
-        place = _KEYS.read(key)
+        parsed = _KEYS.read(key)
         commit = None if value is None else {"version": _version(value), "data": _fields(value)}
     except MalformedFrameError as error:
         raise ToolError(f"Could not read record at offset {message.offset()}: {error}") from error
-    fields = {"group": place.group, "topic": place.topic, "partition": place.partition}
+    fields = {"group": parsed.group, "topic": parsed.topic, "partition": parsed.partition}
     row = {"key": {"type": _version(key), "data": fields}, "value": commit}
     return json.dumps(row, separators=(",", ":"), ensure_ascii=False).encode() + b"\n"
 

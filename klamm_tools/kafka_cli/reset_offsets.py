@@ -9,12 +9,13 @@ from datetime import datetime
 from typing import TYPE_CHECKING
 
 from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.ids import TopicPartition
 from klamm.config.durations import duration_ms
 from klamm_tools.kafka_cli.command import ToolError, UsageError, log
 from klamm_tools.kafka_cli.output import print_error, print_rows
 
 if TYPE_CHECKING:
-    from klamm_tools.admin_client.kafka_client import KafkaClient, Place
+    from klamm_tools.admin_client.kafka_client import KafkaClient
 
 _ZONE = re.compile(r"(?:Z|[+-]\d\d:?\d\d)$")
 
@@ -26,12 +27,12 @@ async def run(client: "KafkaClient", options: Namespace, names: Iterable[str]) -
     """
     from klamm_tools.admin_client import groups
 
-    found: dict[str, dict[Place, int]] = {}
+    found: dict[str, dict[TopicPartition, int]] = {}
     for name in names:
         state = await _state(client, name)
         if state in ("Empty", "Dead"):
             committed = await groups.fetch_offsets(client, name)
-            before = {place: offset for place, (offset, _) in committed.items()}
+            before = {partition: offset for partition, (offset, _) in committed.items()}
             found[name] = await new_offsets(client, options, name, before)
             if options.execute:
                 await groups.commit(client, name, found[name])
@@ -44,7 +45,7 @@ async def run(client: "KafkaClient", options: Namespace, names: Iterable[str]) -
     print_offsets(options, found)
 
 
-def print_offsets(options: Namespace, found: "Mapping[str, Mapping[Place, int]]") -> None:
+def print_offsets(options: Namespace, found: "Mapping[str, Mapping[TopicPartition, int]]") -> None:
     """Print the new offsets of groups as a table, or with --export as CSV."""
     rows = [
         (name, topic, partition, offset)
@@ -75,8 +76,8 @@ async def new_offsets(
     client: "KafkaClient",
     options: Namespace,
     name: str,
-    before: "Mapping[Place, int | None]",
-) -> "dict[Place, int]":
+    before: "Mapping[TopicPartition, int | None]",
+) -> "dict[TopicPartition, int]":
     """The offsets that the options want for a group.
 
     Args:
@@ -97,24 +98,26 @@ async def new_offsets(
             print_error(f"No reset plan for group {name} found.")
         return await _clamp(client, plan or {})
     time_ms = _time_ms(options)
-    committed = {place: offset for place, offset in before.items() if offset is not None}
+    committed = {partition: offset for partition, offset in before.items() if offset is not None}
     if options.all_topics:
-        places = list(before)
+        partitions = list(before)
     else:
-        places = [place for text in options.topic for place in await places_of(client, text)]
+        partitions = [
+            partition for text in options.topic for partition in await partitions_of(client, text)
+        ]
     if options.to_offset is not None:
-        return await _clamp(client, dict.fromkeys(places, options.to_offset))
+        return await _clamp(client, dict.fromkeys(partitions, options.to_offset))
     if options.shift_by is not None:
-        for topic, partition in places:
+        for topic, partition in partitions:
             if (topic, partition) not in committed:
                 raise UsageError(
                     f"Cannot shift offset for partition {topic}-{partition} since there is no "
                     "current committed offset"
                 )
-        shifted = {place: committed[place] + options.shift_by for place in places}
+        shifted = {partition: committed[partition] + options.shift_by for partition in partitions}
         return await _clamp(client, shifted)
     if time_ms is not None:
-        found, without = await offsets.at_time(client, places, time_ms)
+        found, without = await offsets.at_time(client, partitions, time_ms)
         for topic, partition in without:
             print(
                 f"\nWarn: Partition {partition} from topic {topic} is empty. Falling back to "
@@ -122,19 +125,21 @@ async def new_offsets(
             )
         return found
     if options.to_earliest:
-        return await offsets.find(client, places, Timestamp.EARLIEST)
+        return await offsets.find(client, partitions, Timestamp.EARLIEST)
     known = committed if options.to_current else {}
-    ends = await offsets.find(client, set(places) - known.keys(), Timestamp.LATEST)
-    return ends | {place: known[place] for place in places if place in known}
+    ends = await offsets.find(client, set(partitions) - known.keys(), Timestamp.LATEST)
+    return ends | {partition: known[partition] for partition in partitions if partition in known}
 
 
-async def _clamp(client: "KafkaClient", wanted: "dict[Place, int]") -> "dict[Place, int]":
+async def _clamp(
+    client: "KafkaClient", wanted: "dict[TopicPartition, int]"
+) -> "dict[TopicPartition, int]":
     """These offsets, or the nearest ones in the log, with a warning."""
     from klamm_tools.admin_client import offsets
 
     found = await offsets.clamp(client, wanted)
     for (topic, partition), offset in found.items():
-        old = wanted[topic, partition]
+        old = wanted[TopicPartition(topic, partition)]
         if old != offset:
             where = "higher than latest" if old > offset else "lower than earliest"
             log(
@@ -145,7 +150,7 @@ async def _clamp(client: "KafkaClient", wanted: "dict[Place, int]") -> "dict[Pla
     return found
 
 
-async def places_of(client: "KafkaClient", text: str) -> "list[Place]":
+async def partitions_of(client: "KafkaClient", text: str) -> "list[TopicPartition]":
     """The partitions for a value of --topic, such as `orders` or `orders:0,1`.
 
     Raises:
@@ -161,20 +166,20 @@ async def places_of(client: "KafkaClient", text: str) -> "list[Place]":
     for index in indexes:
         if not index.isdecimal():
             raise UsageError(f"Invalid partition '{index}' specified in topic arg '{text}''")
-    return [(topic, int(index)) for index in indexes]
+    return [TopicPartition(topic, int(index)) for index in indexes]
 
 
-def _plans(options: Namespace) -> "Mapping[str, dict[Place, int]]":
+def _plans(options: Namespace) -> "Mapping[str, dict[TopicPartition, int]]":
     """The offsets for each group in --from-file. Each row has the group, topic, partition and
     offset. The group may be left out if there is only one."""
-    plans: dict[str, dict[Place, int]] = {}
+    plans: dict[str, dict[TopicPartition, int]] = {}
     try:
         with open(options.from_file, encoding="utf-8", newline="") as file:
             for row in filter(None, csv.reader(file)):
                 if len(row) == 3 and len(options.group or ()) == 1:
                     row.insert(0, options.group[0])
                 group, topic, partition, offset = row
-                plans.setdefault(group, {})[topic, int(partition)] = int(offset)
+                plans.setdefault(group, {})[TopicPartition(topic, int(partition))] = int(offset)
     except OSError as error:
         raise ToolError(f"Unable to read file {options.from_file}") from error
     except ValueError as error:

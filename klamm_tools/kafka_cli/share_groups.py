@@ -5,6 +5,7 @@ from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING
 
 from klamm.common.errors import ApiError, ErrorCode, KlammError
+from klamm.common.ids import TopicPartition
 from klamm_tools.kafka_cli import command, group_options
 from klamm_tools.kafka_cli.command import ToolError, UsageError
 from klamm_tools.kafka_cli.options import ToolParser, is_set
@@ -299,12 +300,12 @@ async def _reset(client: "KafkaClient", options: Namespace) -> None:
     from klamm_tools.kafka_cli import reset_offsets
 
     (name,) = options.group
-    before: dict[tuple[str, int], int | None] = {}
+    before: dict[TopicPartition, int | None] = {}
     try:
         if (await share_groups.describe(client, name)).members:
             raise _NotEmptyError(f"Share group '{name}' is not empty.")
         starts = await share_groups.offsets(client, name)
-        before = {place: start and start.offset for place, start in starts.items()}
+        before = {partition: start and start.offset for partition, start in starts.items()}
     except ApiError as error:
         if error.code is not ErrorCode.GROUP_ID_NOT_FOUND:
             raise

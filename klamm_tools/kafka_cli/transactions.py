@@ -6,13 +6,14 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import TYPE_CHECKING
 
 from klamm.common.errors import ApiError, ErrorCode, KlammError
+from klamm.common.ids import TopicPartition
 from klamm_tools.kafka_cli import command
 from klamm_tools.kafka_cli.command import ToolError
 from klamm_tools.kafka_cli.options import KAFKA_VERSION, SubcommandParser, is_set
 from klamm_tools.kafka_cli.output import table
 
 if TYPE_CHECKING:
-    from klamm_tools.admin_client.kafka_client import Address, KafkaClient, Place
+    from klamm_tools.admin_client.kafka_client import Address, KafkaClient
 
 PRODUCERS = (
     "ProducerId",
@@ -181,7 +182,7 @@ async def _describe(client: "KafkaClient", options: Namespace) -> None:
     times: tuple[object, object] = ("None", "None")
     if began_ms >= 0:
         times = (began_ms, _now_ms() - began_ms)
-    places = [f"{topic.topic}-{index}" for topic in state.topics for index in topic.partitions]
+    partitions = [f"{topic.topic}-{index}" for topic in state.topics for index in topic.partitions]
     row = (
         coordinator.broker_id,
         name,
@@ -190,7 +191,7 @@ async def _describe(client: "KafkaClient", options: Namespace) -> None:
         state.transaction_state,
         state.transaction_timeout_ms,
         *times,
-        ",".join(places),
+        ",".join(partitions),
     )
     print(table(TRANSACTION, [row]))
 
@@ -198,9 +199,9 @@ async def _describe(client: "KafkaClient", options: Namespace) -> None:
 async def _describe_producers(client: "KafkaClient", options: Namespace) -> None:
     from klamm_tools.admin_client import transactions
 
-    place = (options.topic, options.partition)
+    partition = TopicPartition(options.topic, options.partition)
     broker = await _broker(client, options.broker_id)
-    found = (await transactions.producers(client, [place], broker))[place]
+    found = (await transactions.producers(client, [partition], broker))[partition]
     rows = [
         (
             producer.producer_id,
@@ -219,7 +220,7 @@ async def _abort(client: "KafkaClient", options: Namespace) -> None:
     from klamm.protocol.messages.describe_producers import ProducerState
     from klamm_tools.admin_client import transactions
 
-    place = (options.topic, options.partition)
+    partition = TopicPartition(options.topic, options.partition)
     if options.start_offset is None:
         producer = ProducerState(
             producer_id=options.producer_id,
@@ -228,12 +229,12 @@ async def _abort(client: "KafkaClient", options: Namespace) -> None:
         )
     else:
         try:
-            producer = await transactions.producer_at(client, place, options.start_offset)
+            producer = await transactions.producer_at(client, partition, options.start_offset)
         except ApiError as error:
             if error.code is ErrorCode.INVALID_TXN_STATE:
                 raise ToolError(error.message) from error
             raise
-    await transactions.abort_at(client, place, producer)
+    await transactions.abort_at(client, partition, producer)
 
 
 async def _find_hanging(client: "KafkaClient", options: Namespace) -> None:
@@ -243,13 +244,13 @@ async def _find_hanging(client: "KafkaClient", options: Namespace) -> None:
     now_ms = _now_ms()
     found = await transactions.hanging(
         client,
-        await _places(client, options),
+        await _partitions(client, options),
         now_ms - options.max_transaction_timeout * MS_A_MINUTE,
         broker,
     )
     rows = [
         (
-            *transaction.place,
+            *transaction.partition,
             transaction.producer.producer_id,
             transaction.producer.producer_epoch,
             transaction.producer.coordinator_epoch,
@@ -262,17 +263,17 @@ async def _find_hanging(client: "KafkaClient", options: Namespace) -> None:
     print(table(HANGING, rows))
 
 
-async def _places(client: "KafkaClient", options: Namespace) -> "list[Place]":
+async def _partitions(client: "KafkaClient", options: Namespace) -> "list[TopicPartition]":
     """The partitions to search."""
     from klamm_tools.admin_client.kafka_client import check
 
     if options.partition is not None:
-        return [(options.topic, options.partition)]
+        return [TopicPartition(options.topic, options.partition)]
     topics = (await client.metadata(options.topic and [options.topic])).topics
     for topic in topics:
         check(topic)
     return [
-        (str(topic.name), partition.partition_index)
+        TopicPartition(str(topic.name), partition.partition_index)
         for topic in topics
         for partition in topic.partitions
         if options.broker_id is None or options.broker_id in partition.replica_nodes

@@ -19,6 +19,7 @@ from itertools import chain
 from typing import Any
 
 from klamm.common.errors import ApiError, ErrorCode, KlammError, NoMajorityError
+from klamm.common.ids import TopicPartition
 from klamm.config.listeners import parse_address
 from klamm.faults.fault import OBSERVER
 from klamm.protocol.messages.fetch import (
@@ -36,7 +37,7 @@ from klamm.protocol.messages.list_transactions import ListTransactionsRequest
 from klamm.protocol.messages.metadata import MetadataResponseTopic
 from klamm.v1 import metadata_pb2
 from klamm_tools.admin_client import offsets, transactions
-from klamm_tools.admin_client.kafka_client import RETRY_PAUSE_S, Address, KafkaClient, Place, check
+from klamm_tools.admin_client.kafka_client import RETRY_PAUSE_S, Address, KafkaClient, check
 from klamm_tools.admin_client.offsets import CLIENT_REPLICA_ID, Timestamp
 from klamm_tools.admin_client.records import PARTITION_BYTES_MAX, StoredRecord, decode_batches
 from klamm_tools.local_cluster import majority, status
@@ -195,26 +196,28 @@ def _latest_leaders(views: Mapping[int, MetadataResponseTopic]) -> list[metadata
     ]
 
 
-async def empty_partitions(harness: Harness) -> set[Place]:
+async def empty_partitions(harness: Harness) -> set[TopicPartition]:
     """The partitions without records, except those of internal topics."""
-    places = [
-        (topic.name, row.partition)
+    partitions = [
+        TopicPartition(topic.name, row.partition)
         for topic in await status.topics(harness)
         for row in topic.partitions
         if not topic.name.startswith("__")
     ]
 
-    async def find(client: KafkaClient) -> set[Place]:
-        starts = await offsets.find(client, places, Timestamp.EARLIEST)
-        ends = await offsets.find(client, places, Timestamp.LATEST)
-        return {place for place in starts if starts[place] == ends.get(place)}
+    async def find(client: KafkaClient) -> set[TopicPartition]:
+        starts = await offsets.find(client, partitions, Timestamp.EARLIEST)
+        ends = await offsets.find(client, partitions, Timestamp.LATEST)
+        return {partition for partition in starts if starts[partition] == ends.get(partition)}
 
     return await observe(harness, find)
 
 
-async def delete_records(harness: Harness, places: Iterable[Place]) -> None:
+async def delete_records(harness: Harness, partitions: Iterable[TopicPartition]) -> None:
     """Delete all records of these partitions, except where the topic is compacted."""
-    await observe(harness, lambda client: offsets.delete_records(client, dict.fromkeys(places, -1)))
+    await observe(
+        harness, lambda client: offsets.delete_records(client, dict.fromkeys(partitions, -1))
+    )
 
 
 async def _read_topic(
@@ -333,8 +336,10 @@ class _Leader:
 
     async def _is_open_at(self, offset: int) -> bool:
         """Whether a coordinator confirms that the transaction at this offset is not ending."""
-        place = (self._topic, self._partition.partition)
-        producers = (await transactions.producers(self._client, [place], self._address))[place]
+        partition = TopicPartition(self._topic, self._partition.partition)
+        producers = (await transactions.producers(self._client, [partition], self._address))[
+            partition
+        ]
         ids = [it.producer_id for it in producers if 0 <= it.current_txn_start_offset <= offset]
         if not ids:  # The marker is written, but not committed.
             return False

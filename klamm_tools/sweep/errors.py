@@ -87,11 +87,11 @@ class Error:
 
 def of_exception(error: BaseException, root: PurePath) -> Error:
     """The error of a test in this process. Files below `root` are named relative to it."""
-    place = ""
+    location = ""
     for frame, number in traceback.walk_tb(error.__traceback__):
         if str(frame.f_globals.get("__name__")).partition(".")[0] not in _HELPERS | _CLIENTS:
             file = PurePath(frame.f_code.co_filename.rpartition("/site-packages/")[2])
-            place = f"{file.relative_to(root) if file.is_relative_to(root) else file}:{number}: "
+            location = f"{file.relative_to(root) if file.is_relative_to(root) else file}:{number}: "
     reasons = [
         _line(one)
         for one in _with_causes(error)
@@ -99,7 +99,7 @@ def of_exception(error: BaseException, root: PurePath) -> Error:
         # test's own words.
         if isinstance(one, Exception) and not isinstance(one, AssertionError | TimeoutError)
     ]
-    return Error(place + _line(error), "\n".join(reasons))
+    return Error(location + _line(error), "\n".join(reasons))
 
 
 def of_command(output: str, how: str) -> Error:

@@ -28,14 +28,14 @@ def read_logs(
     unread: dict[TopicPartition, str] = {}
     for topic in topics:
         for partition in topic.partitions:
-            place = TopicPartition(topic.name, partition.partition)
+            topic_partition = TopicPartition(topic.name, partition.partition)
             # Without a leader, the last one that was in sync has all records.
             leader = partition.leader_id if partition.leader_id >= 0 else [*partition.isr, -1][0]
             try:
-                found = directory / f"broker-{leader}" / "data" / str(place)
-                logs[place] = list(_batches(found, deadline_s))
+                found = directory / f"broker-{leader}" / "data" / str(topic_partition)
+                logs[topic_partition] = list(_batches(found, deadline_s))
             except (OSError, ValueError, CorruptBatchError, TimeoutError) as error:
-                unread[place] = str(error)
+                unread[topic_partition] = str(error)
     return logs, unread
 
 

@@ -63,7 +63,9 @@ def is_of_code(request: RecordedRequest) -> bool:
 
 def topics_of(request: RecordedRequest) -> list[str]:
     """The names of a request's topics."""
-    return [*dict.fromkeys(str(place["topic"]) for place in request.places if "topic" in place)]
+    return [
+        *dict.fromkeys(str(values["topic"]) for values in request.selectors if "topic" in values)
+    ]
 
 
 def inputs(requests: Sequence[RecordedRequest]) -> set[str]:

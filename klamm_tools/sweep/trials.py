@@ -105,11 +105,11 @@ retry them."""
 CHOICES = tuple(dict.fromkeys(name for kind in KINDS for name in kind[:2] if name))
 """The APIs and outcomes to which a sweep can be limited."""
 
-Name = tuple[str, str]
+NamedSelector = tuple[str, str]
 """A kind, which is a field of `Fault`, and the name of a client, topic, group or transactional
 id."""
 
-Subject = tuple[str, tuple[Name, ...]]
+Subject = tuple[str, tuple[NamedSelector, ...]]
 """An API, and the names that one of its requests is about."""
 
 
@@ -286,7 +286,7 @@ class _Plan:
         about = " and ".join(dict.fromkeys(shown))
         return f"{api} for {about}" if about else api
 
-    def _name(self, name: Name) -> str:
+    def _name(self, name: NamedSelector) -> str:
         """A short name that is valid in every run."""
         text = name[1]
         others = [other for kind, other in self._names_of_second if kind == name[0]]
@@ -310,8 +310,8 @@ def _needs_success(kind: Kind) -> bool:
 
 def _partitions(requests: Sequence[RecordedRequest], topic: str) -> set[int]:
     """The partitions of a topic that received records."""
-    places = (place for one in requests if one.api == "Produce" for place in one.places)
-    return {int(str(place["partition"])) for place in places if place["topic"] == topic}
+    produced = (values for one in requests if one.api == "Produce" for values in one.selectors)
+    return {int(str(values["partition"])) for values in produced if values["topic"] == topic}
 
 
 def _subjects(request: RecordedRequest) -> Iterator[Subject]:
@@ -321,13 +321,13 @@ def _subjects(request: RecordedRequest) -> Iterator[Subject]:
         return
     client = ("client_id", request.client_id)
     for named in dict.fromkeys(
-        tuple((kind, str(name)) for kind, name in sorted(place.items()) if kind != "partition")
-        for place in request.places
+        tuple((kind, str(name)) for kind, name in sorted(values.items()) if kind != "partition")
+        for values in request.selectors
     ):
         yield request.api, (client, *named)
 
 
-def _names(requests: Sequence[RecordedRequest]) -> set[Name]:
+def _names(requests: Sequence[RecordedRequest]) -> set[NamedSelector]:
     return {name for request in requests for _, names in _subjects(request) for name in names}
 
 
@@ -335,10 +335,10 @@ Similar = dict[Subject, list[tuple[int, Subject]]]
 """The indexes of similar requests, each with its real names."""
 
 
-def _similar(requests: Sequence[RecordedRequest], lasting: Collection[Name]) -> Similar:
+def _similar(requests: Sequence[RecordedRequest], lasting: Collection[NamedSelector]) -> Similar:
     """Group the requests that have the same subject. Names that change in each run are replaced by
     their number in order of appearance."""
-    new: dict[Name, str] = {}
+    new: dict[NamedSelector, str] = {}
     counts: Counter[str] = Counter()
     similar: Similar = defaultdict(list)
     for index, request in enumerate(requests):
@@ -367,8 +367,8 @@ def _fault(
             and (request.is_done or not _needs_success(kind))
             and by.get("client_id", request.client_id) == request.client_id
             and any(
-                all(place.get(field) == name for field, name in by.items() if field != "client_id")
-                for place in request.places
+                all(values.get(field) == name for field, name in by.items() if field != "client_id")
+                for values in request.selectors
             )
         ]
 

@@ -140,8 +140,12 @@ def facts(evidence: Evidence) -> list[Fact]:
     if len(found) > LINES_MAX:
         found[LINES_MAX:] = [Fact(FactKind.OTHER, f"… and {len(found) - LINES_MAX} more")]
     for why in dict.fromkeys(evidence.unread.values()):
-        places = [str(place) for place, reason in evidence.unread.items() if reason == why]
-        found.append(Fact(FactKind.UNCHECKED, f"{NOT_LOOKED_AT} {some(places)}, because {why}."))
+        partitions = [
+            str(partition) for partition, reason in evidence.unread.items() if reason == why
+        ]
+        found.append(
+            Fact(FactKind.UNCHECKED, f"{NOT_LOOKED_AT} {some(partitions)}, because {why}.")
+        )
     return found
 
 
@@ -149,21 +153,22 @@ def contents(evidence: Evidence) -> dict[str, TopicContents]:
     """The topics' contents, excluding internal topics and any that could not be read completely."""
     topics = _topics(evidence)
     ends = Counter[TopicPartition]()
-    for (_, place), offset in _committed(topics).items():
-        ends[place] = max(ends[place], offset)
-    unread = {place.topic for place in evidence.unread}
+    for (_, partition), offset in _committed(topics).items():
+        ends[partition] = max(ends[partition], offset)
+    unread = {partition.topic for partition in evidence.unread}
     found = {}
     for name, topic in topics.items():
         stored = [
             one
             for log in topic.logs.values()
             for one in log
-            if one.record.offset < topic.open.get(one.header.producer_id, {}).get(one.place, inf)
+            if one.record.offset
+            < topic.open.get(one.header.producer_id, {}).get(one.partition, inf)
         ]
         if not _is_internal(name) and name not in unread:
             found[name] = TopicContents(
                 Counter(one.record.value for one in stored),
-                sum(one.record.offset >= ends[one.place] for one in stored),
+                sum(one.record.offset >= ends[one.partition] for one in stored),
                 any(one.header.is_transactional for one in stored),
             )
     return found
@@ -171,15 +176,15 @@ def contents(evidence: Evidence) -> dict[str, TopicContents]:
 
 def _topics(evidence: Evidence) -> dict[str, "_Topic"]:
     topics: dict[str, _Topic] = defaultdict(_Topic)
-    for place, batches in sorted(evidence.logs.items()):
-        topics[place.topic].add(place, batches)
-    for place in evidence.unread:
-        topics[place.topic].is_whole = False
+    for partition, batches in sorted(evidence.logs.items()):
+        topics[partition.topic].add(partition, batches)
+    for partition in evidence.unread:
+        topics[partition.topic].is_whole = False
     return topics
 
 
 class _Stored(NamedTuple):
-    place: TopicPartition
+    partition: TopicPartition
     record: Record
     header: BatchHeader
     """The header of its batch."""
@@ -205,7 +210,7 @@ class _Topic:
         self.equal: dict[Content, list[_Stored]] = defaultdict(list)
         """Records with equal keys, values and headers."""
 
-    def add(self, place: TopicPartition, batches: Iterable[Batch]) -> None:
+    def add(self, partition: TopicPartition, batches: Iterable[Batch]) -> None:
         """Add the log of a partition."""
         stored: list[_Stored] = []
         aborted: set[int] = set()
@@ -220,13 +225,13 @@ class _Topic:
                 if control_type(records[0].key) == ControlType.ABORT:
                     aborted.update(ended)
                 continue
-            stored += [_Stored(place, record, header) for record in records]
+            stored += [_Stored(partition, record, header) for record in records]
             if header.is_transactional:
                 pending[header.producer_id] += [record.offset for record in records]
         for producer_id, offsets in pending.items():
-            self.open[producer_id][place] = offsets[0]
-        self.logs[place] = [one for one in stored if one.record.offset not in aborted]
-        for one in self.logs[place]:
+            self.open[producer_id][partition] = offsets[0]
+        self.logs[partition] = [one for one in stored if one.record.offset not in aborted]
+        for one in self.logs[partition]:
             self.equal[_content(one.record)].append(one)
 
 
@@ -243,10 +248,10 @@ def _open_transactions(topics: Mapping[str, _Topic], now_ms: int) -> Iterator[st
             ongoing.setdefault(name, (producer_id, record.timestamp_ms))
     for name, (producer_id, since_ms) in sorted(ongoing.items()):
         starts = [
-            f"offset {offset} of {place}"
+            f"offset {offset} of {partition}"
             for topic in topics
             if not _is_internal(topic)
-            for place, offset in topics[topic].open.get(producer_id, {}).items()
+            for partition, offset in topics[topic].open.get(producer_id, {}).items()
         ]
         if starts:
             yield (
@@ -283,18 +288,18 @@ def _never_read(topics: Mapping[str, _Topic], reads: Iterable[ReadStart]) -> Ite
     them either."""
     starts: dict[TopicPartition, int] = {}
     for start in reads:
-        place = TopicPartition(start.topic, start.partition)
-        starts[place] = min(start.offset, starts.get(place, start.offset))
-    for (group, place), committed in sorted(_committed(topics).items()):
-        log = topics[place.topic].logs.get(place, []) if place.topic in topics else []
-        first = min(committed, starts.get(place, committed))
+        partition = TopicPartition(start.topic, start.partition)
+        starts[partition] = min(start.offset, starts.get(partition, start.offset))
+    for (group, partition), committed in sorted(_committed(topics).items()):
+        log = topics[partition.topic].logs.get(partition, []) if partition.topic in topics else []
+        first = min(committed, starts.get(partition, committed))
         unread = [one.record.offset for one in log if one.record.offset < first]
         if unread:
             which = f"offset {unread[0]}"
             if len(unread) > 1:
                 which = f"offsets {unread[0]} to {unread[-1]}"
             yield (
-                f"No consumer read {which} of {place}, but group {group} committed offset "
+                f"No consumer read {which} of {partition}, but group {group} committed offset "
                 f"{committed}."
             )
 
@@ -303,10 +308,12 @@ def _committed(topics: Mapping[str, _Topic]) -> dict[tuple[str, TopicPartition],
     """The committed offsets of all groups."""
     found: dict[tuple[str, TopicPartition], int] = {}
     topic = topics[GROUP_OFFSETS] if GROUP_OFFSETS in topics else _Topic()
-    for place, log in topic.logs.items():
+    for topic_partition, log in topic.logs.items():
         for _, record, header in log:
             key = record.key or b""
-            if key[:2] not in _OFFSET_KEYS or place in topic.open.get(header.producer_id, {}):
+            if key[:2] not in _OFFSET_KEYS or topic_partition in topic.open.get(
+                header.producer_id, {}
+            ):
                 continue
             group, rest = _string(key[2:])
             name, rest = _string(rest)
@@ -325,15 +332,15 @@ def _string(data: bytes) -> tuple[str, bytes]:
 
 def _of_produce(topic: _Topic, affected: AffectedPartition) -> Iterator[Fact]:
     """What became of the records in a request that a fault has affected."""
-    place = TopicPartition(affected.topic, affected.partition)
+    partition = TopicPartition(affected.topic, affected.partition)
     try:
         sent = read_records(b64decode(affected.batch))
     except CorruptBatchError:  # It was refused for that.
         return
     if affected.then in _WITHOUT_RESPONSE:
-        yield from _repeated(topic, place, affected, sent)
+        yield from _repeated(topic, partition, affected, sent)
     elif (why := _refusal(affected.then)) is not None:
-        yield from _refused(topic, place, affected, sent, why)
+        yield from _refused(topic, partition, affected, sent, why)
 
 
 def _refusal(then: str) -> str | None:
@@ -344,7 +351,7 @@ def _refusal(then: str) -> str | None:
 
 
 def _repeated(
-    topic: _Topic, place: TopicPartition, affected: AffectedPartition, sent: Sequence[Record]
+    topic: _Topic, partition: TopicPartition, affected: AffectedPartition, sent: Sequence[Record]
 ) -> Iterator[Fact]:
     """Records that were stored, but that the client sent again because it did not know."""
     why = _WITHOUT_RESPONSE[affected.then]
@@ -357,7 +364,7 @@ def _repeated(
         same = [
             one.record.offset
             for one in equal
-            if one.place == place
+            if one.partition == partition
             and one.record.timestamp_ms == created_ms
             and one.record.offset >= affected.offset
         ]
@@ -370,9 +377,11 @@ def _repeated(
             and equal[0].header.producer_id == NO_PRODUCER_ID
         ):
             # An application, or KafkaJS by itself, has sent a new record, maybe elsewhere.
-            other = next(one for one in equal if (one.place, one.record.offset) != (place, same[0]))
+            other = next(
+                one for one in equal if (one.partition, one.record.offset) != (partition, same[0])
+            )
             later_ms = other.record.timestamp_ms - created_ms
-            where = "" if other.place == place else f" of {other.place}"
+            where = "" if other.partition == partition else f" of {other.partition}"
             if later_ms > 0:
                 sent_anew.append(
                     f"{_text(content)} at offset {same[0]}, and an identical record is at offset "
@@ -380,15 +389,18 @@ def _repeated(
                 )
     if sent_anew:
         more = f"; likewise for {len(sent_anew) - 1} more" if len(sent_anew) > 1 else ""
-        yield Fact(FactKind.RESENT, f"{place} has {sent_anew[0]}{more}: {why}.")
+        yield Fact(FactKind.RESENT, f"{partition} has {sent_anew[0]}{more}: {why}.")
     if twice:
-        text = f"{place} has duplicate records, {some(twice)}: {why}, and the client sent it again."
+        text = (
+            f"{partition} has duplicate records, {some(twice)}: {why}, and the client sent it "
+            "again."
+        )
         yield Fact(FactKind.RESENT, text)
 
 
 def _refused(
     topic: _Topic,
-    place: TopicPartition,
+    partition: TopicPartition,
     affected: AffectedPartition,
     sent: Sequence[Record],
     why: str,
@@ -404,13 +416,13 @@ def _refused(
     again = [
         one
         for one in topic.equal[_content(first)]
-        if one.place == place
+        if one.partition == partition
         and one.record.timestamp_ms == first.timestamp_ms
         and one.record.offset >= affected.offset
     ]
     passed = [
         _text(_content(one.record))
-        for one in topic.logs[place]
+        for one in topic.logs[partition]
         if again
         and affected.offset <= one.record.offset < again[0].record.offset
         and one.header.producer_id == again[0].header.producer_id
@@ -420,8 +432,8 @@ def _refused(
     if passed:
         yield Fact(
             FactKind.OTHER,
-            f"{place} has {_text(_content(first))} at offset {again[0].record.offset}, after later "
-            f"records, {some(passed)}: its first Produce {why}.",
+            f"{partition} has {_text(_content(first))} at offset {again[0].record.offset}, "
+            f"after later records, {some(passed)}: its first Produce {why}.",
         )
 
 
@@ -432,15 +444,15 @@ def _repeated_at_new_leader(topic: _Topic) -> Iterator[str]:
     for content, equal in topic.equal.items():
         for one, other in pairwise(equal):
             if (
-                one.place == other.place
+                one.partition == other.partition
                 and one.record.timestamp_ms == other.record.timestamp_ms
                 and one.header.producer_id == other.header.producer_id == NO_PRODUCER_ID
                 and one.header.leader_epoch < other.header.leader_epoch
             ):
                 offsets = f"{one.record.offset} and {other.record.offset}"
-                twice[one.place].append(f"{_text(content)} twice, at offsets {offsets}")
-    for place, texts in twice.items():
-        yield f"{place} has {some(texts)}: the leader changed between them."
+                twice[one.partition].append(f"{_text(content)} twice, at offsets {offsets}")
+    for partition, texts in twice.items():
+        yield f"{partition} has {some(texts)}: the leader changed between them."
 
 
 def _text(content: Content) -> str:

@@ -12,8 +12,8 @@ from dataclasses import replace
 from typing import Self
 
 from klamm.common.errors import KlammError
+from klamm.common.ids import TopicPartition
 from klamm.faults.recorded import ReadStart, RecordedRequest
-from klamm_tools.admin_client.kafka_client import Place
 from klamm_tools.local_cluster import faults, groups, records, status
 from klamm_tools.local_cluster.harness import Harness
 from klamm_tools.local_cluster.host.remote import Remote
@@ -160,7 +160,10 @@ class Watch:
         if any(application.is_running for application in self._harness.applications):
             return True
         names = {
-            str(place["group"]) for one in requests for place in one.places if "group" in place
+            str(values["group"])
+            for one in requests
+            for values in one.selectors
+            if "group" in values
         }
         for name in names:
             with suppress(KlammError, TimeoutError):  # It is deleted, or no consumer group.
@@ -201,7 +204,7 @@ class Watch:
 class Leftovers:
     """Tracks what a run adds to a cluster that is not reset."""
 
-    def __init__(self, harness: Harness, topics: set[str], empty: set[Place]) -> None:
+    def __init__(self, harness: Harness, topics: set[str], empty: set[TopicPartition]) -> None:
         self._harness = harness
         self._topics = topics
         self._empty = empty

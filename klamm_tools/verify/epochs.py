@@ -10,9 +10,9 @@ from collections.abc import Awaitable
 from contextlib import closing
 
 from klamm.common.errors import KlammError
-from klamm.common.ids import NO_EPOCH
+from klamm.common.ids import NO_EPOCH, TopicPartition
 from klamm_tools.admin_client.controllers import ControllerApi
-from klamm_tools.admin_client.kafka_client import by_place
+from klamm_tools.admin_client.kafka_client import by_partition
 from klamm_tools.verify import quorum_probe
 from klamm_tools.verify.topic import Topic
 
@@ -35,7 +35,7 @@ async def latest_leader_epoch(
 async def _epoch_from_broker(server: str, topic: Topic, partition: int) -> int:
     with closing(topic.client([server], TIMEOUT_S)) as client:
         metadata = await client.metadata([topic.name])
-    described = by_place(metadata.topics).get((topic.name, partition))
+    described = by_partition(metadata.topics).get(TopicPartition(topic.name, partition))
     return NO_EPOCH if described is None else int(described.leader_epoch)
 
 

@@ -10,7 +10,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 from klamm.common.errors import ApiError, ErrorCode
-from klamm.common.ids import NO_EPOCH, Offset
+from klamm.common.ids import NO_EPOCH, Offset, TopicPartition
 from klamm.protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic
 from klamm.protocol.messages.metadata import (
     MetadataRequest,
@@ -24,7 +24,7 @@ from klamm.protocol.messages.produce import (
 )
 from klamm.storage.record_batch import build_batch, iter_batches, verify_checksum
 from klamm.storage.records import CorruptBatchError, NewRecord
-from klamm_tools.admin_client.kafka_client import Address, KafkaClient, by_place, check
+from klamm_tools.admin_client.kafka_client import Address, KafkaClient, by_partition, check
 from klamm_tools.admin_client.records import LEADERS_VERSION
 from klamm_tools.verify.topic import MARKER_KEY
 
@@ -62,7 +62,7 @@ class Links:
         """The replicas according to `metadata`. Raises ApiError if there is no leader."""
         check(metadata.topics[0])
         live = {broker.node_id: (broker.host, broker.port) for broker in metadata.brokers}
-        row = by_place(metadata.topics).get((topic, partition))
+        row = by_partition(metadata.topics).get(TopicPartition(topic, partition))
         if row is not None:  # A broker that has just been fenced may still be listed.
             live = {node: live[node] for node in live.keys() - row.offline_replicas}
         if row is None or row.leader_id not in live:

@@ -7,11 +7,12 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, closing, suppress
 
 from klamm.common.errors import ApiError, ErrorCode, KlammError, UnreachableError
+from klamm.common.ids import TopicPartition
 from klamm.storage.record_batch import iter_batches
 from klamm.storage.records import CorruptBatchError
 from klamm_tools.admin_client import offsets
 from klamm_tools.admin_client.controllers import ControllerApi
-from klamm_tools.admin_client.kafka_client import by_place
+from klamm_tools.admin_client.kafka_client import by_partition
 from klamm_tools.admin_client.records import Fetched, decode_batches
 from klamm_tools.verify.epochs import latest_leader_epoch
 from klamm_tools.verify.links import Links
@@ -73,9 +74,9 @@ class PartitionReader:
             raise
         except ApiError as error:
             if error.code is ErrorCode.OFFSET_OUT_OF_RANGE:  # The log was truncated.
-                place = (links.topic, links.partition)
-                ends = await offsets.find(links.client, [place], offsets.Timestamp.LATEST)
-                self._position = ends.get(place, self._position)
+                partition = TopicPartition(links.topic, links.partition)
+                ends = await offsets.find(links.client, [partition], offsets.Timestamp.LATEST)
+                self._position = ends.get(partition, self._position)
             raise
         fetched = decode_batches(batches, self._position)
         for number in _numbers(fetched):
@@ -231,7 +232,7 @@ class PartitionReader:
             except UnreachableError as error:
                 # The client's message lists the brokers in an order that changes with each call.
                 raise UnreachableError("No broker is responding") from error
-            row = by_place(metadata.topics).get((name, self._partition))
+            row = by_partition(metadata.topics).get(TopicPartition(name, self._partition))
             if row is not None:
                 self.replicas.on_assigned(row.replica_nodes)
             yield Links.of(client, metadata, name, self._partition)

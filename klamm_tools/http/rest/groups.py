@@ -6,6 +6,7 @@ from typing import Annotated
 from fastapi import APIRouter
 from pydantic import Field
 
+from klamm.common.ids import TopicPartition
 from klamm_tools.admin_client import groups
 from klamm_tools.admin_client.groups import Position
 from klamm_tools.http.paths import GroupId
@@ -117,7 +118,9 @@ async def set_position(
 ) -> None:
     """Set a group's committed offset in a partition. The group must have no members; it need not
     exist."""
-    await groups.commit(cluster.client, group, {(topic, partition): position.current_offset})
+    await groups.commit(
+        cluster.client, group, {TopicPartition(topic, partition): position.current_offset}
+    )
 
 
 def _row(cluster: Cluster, name: str, state: str, kind: str) -> Json:

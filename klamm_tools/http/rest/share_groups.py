@@ -6,6 +6,7 @@ from fastapi import APIRouter
 from pydantic import Field
 
 from klamm.common.errors import ApiError, ErrorCode
+from klamm.common.ids import TopicPartition
 from klamm_tools.admin_client import groups, offsets, share_groups
 from klamm_tools.admin_client.groups import Group
 from klamm_tools.admin_client.offsets import Timestamp
@@ -88,7 +89,7 @@ async def list_share_group_lags(cluster: Here, group: GroupId) -> Json:
             topic_name=topic,
             partition_id=partition,
             start_offset=start and start.offset,
-            log_end_offset=ends.get((topic, partition)),
+            log_end_offset=ends.get(TopicPartition(topic, partition)),
             lag=start and start.lag,
         )
         for (topic, partition), start in starts.items()
@@ -111,7 +112,9 @@ async def set_start(
 ) -> None:
     """Set a share group's start offset in a partition. The group must have no members; it need not
     exist."""
-    await share_groups.reset(cluster.client, group, {(topic, partition): start.start_offset})
+    await share_groups.reset(
+        cluster.client, group, {TopicPartition(topic, partition): start.start_offset}
+    )
 
 
 def _row(cluster: Cluster, group: Group) -> Json:
@@ -123,6 +126,8 @@ def _row(cluster: Cluster, group: Group) -> Json:
         coordinator=cluster.related("brokers", group.coordinator.broker_id),
         consumers=cluster.related(GROUPS, group.name, "consumers"),
         consumer_count=len(group.members),
-        partition_count=len({place for member in group.members for place in member.partitions}),
+        partition_count=len(
+            {partition for member in group.members for partition in member.partitions}
+        ),
         lags=cluster.related(GROUPS, group.name, "lags"),
     )

@@ -132,7 +132,7 @@ def _not_found(code: int, message: str) -> JSONResponse:
 def _offset(result: Result) -> Json:
     if isinstance(result, tuple):
         _, stored = result
-        place = {"partition": stored.partition(), "offset": stored.offset()}
-        return {**place, "error_code": None, "error": None}
+        position = {"partition": stored.partition(), "offset": stored.offset()}
+        return {**position, "error_code": None, "error": None}
     code = RETRIABLE if isinstance(result, IndefiniteError | UnreachableError) else NOT_RETRIABLE
     return {"partition": None, "offset": None, "error_code": code, "error": status_of(result)[2]}

@@ -129,16 +129,16 @@ class ForkServer:
         """
         request = json.dumps({"command": command, "environment": dict(environment)}).encode()
         ours, theirs = socket.socketpair()
-        place = os.open(directory, os.O_RDONLY)
+        directory_fd = os.open(directory, os.O_RDONLY)
         try:
             with theirs, log_file.open("ab") as log, self._lock:
-                files = [theirs.fileno(), log.fileno(), place]
+                files = [theirs.fileno(), log.fileno(), directory_fd]
                 try:
                     pid, pidfd = self._exchange(command[0], request, files)
                 except OSError:  # The fork server had ended.
                     pid, pidfd = self._exchange(command[0], request, files)
         finally:
-            os.close(place)
+            os.close(directory_fd)
         return pid, pidfd, ours
 
     def _exchange(self, kind: str, request: bytes, files: Sequence[int]) -> tuple[int, int]:

@@ -120,7 +120,7 @@ async def test_requests_are_recorded_where_they_are_handled(world: FaultyBroker)
     await client.ask(ApiKey.PRODUCE, 9, records(("missing", 0)))
     (request,) = await world.service.stop_recording()
     assert (request.api, request.is_done) == ("Produce", False)
-    assert request.places == [{"topic": "t", "partition": 1}, {"topic": "u", "partition": 0}]
+    assert request.selectors == [{"topic": "t", "partition": 1}, {"topic": "u", "partition": 0}]
     assert world.one.apis[ApiKey.PRODUCE] is APIS[ApiKey.PRODUCE], "it costs nothing any more"
 
 

@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from klamm.faults.matching import Place, divided, selectors
+from klamm.faults.matching import SelectorValues, divided, selectors
 from klamm.protocol.api import ApiKey
 from klamm.protocol.results import results_of
 from tests.unit.broker.api.asking import message
@@ -13,7 +13,9 @@ PAIR = [{"index": 0}, {"index": 1}]
 ORDERS = "orders"
 PAYS = "pays"
 
-CASES: list[tuple[ApiKey, int, dict[str, Any], Place, dict[str, Any] | None, dict[str, Any] | None]]
+CASES: list[
+    tuple[ApiKey, int, dict[str, Any], SelectorValues, dict[str, Any] | None, dict[str, Any] | None]
+]
 CASES = [
     (  # One of two partitions, in one of two topics.
         ApiKey.PRODUCE,
@@ -90,7 +92,7 @@ def test_the_affected_part_and_the_rest(
     key: ApiKey,
     version: int,
     request_: dict[str, Any],
-    place: Place,
+    place: SelectorValues,
     affected: dict[str, Any] | None,
     rest: dict[str, Any] | None,
 ) -> None:

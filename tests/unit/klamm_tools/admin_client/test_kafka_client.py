@@ -17,6 +17,7 @@ from klamm.common.errors import (
     ErrorCode,
     UnreachableError,
 )
+from klamm.common.ids import TopicPartition
 from klamm.config.security import PLAIN_TEXT
 from klamm.protocol.api import ApiKey, Request
 from klamm.protocol.messages.api_versions import (
@@ -172,14 +173,17 @@ def test_each_leader_is_asked_until_it_knows_that_it_leads() -> None:
         led_by("two", "two", "two"),
         ends([(1, 0, 8)]),
     )
-    places = [("orders", index) for index in range(3)]
+    places = [TopicPartition("orders", index) for index in range(3)]
     found = run(client, lambda client: offsets.find(client, places, -1))
     assert found == {("orders", 0): 7, ("orders", 1): 8, ("orders", 2): 9}
 
 
 def test_a_missing_partition_is_an_error() -> None:
     with pytest.raises(ApiError, match='The partitions "orders-1" do not exist'):
-        run(Brokers(led_by("one")), lambda client: offsets.find(client, [("orders", 1)], -1))
+        run(
+            Brokers(led_by("one")),
+            lambda client: offsets.find(client, [TopicPartition("orders", 1)], -1),
+        )
 
 
 def test_a_broker_with_an_unknown_certificate_is_not_waited_for() -> None:
