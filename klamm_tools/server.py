@@ -37,7 +37,7 @@ from klamm.config.controller import ControllerConfig
 from klamm.config.load import META_PROPERTIES, gather, parse_arguments
 from klamm.config.node import data_directories, log_dirs
 from klamm.config.settings import Problems, resolve
-from klamm.config.sources import Given
+from klamm.config.sources import ConfigEntry
 from klamm.node import OWNERS_ONLY, STOP_REQUEST, handle_signals, while_running
 
 BOTH = ("controller", "broker")
@@ -58,16 +58,16 @@ def main() -> int:
         del argv[0]
     arguments = parse_arguments(argv)
     try:
-        given = gather(arguments, os.environ)
+        entries = gather(arguments, os.environ)
         if is_daemon:
-            commands(given, argv)  # Report an invalid configuration before detaching.
+            commands(entries, argv)  # Report an invalid configuration before detaching.
             start_in_background("klamm_tools.server", *argv)
             return 0
-        roles = resolve(given, Problems()).members("process.roles")
+        roles = resolve(entries, Problems()).members("process.roles")
         if len(roles) == 1:
             os.execv(sys.executable, run_node.command(*roles, *argv))  # noqa: S606
-        by_role = commands(given, argv)
-        config = BrokerConfig.from_sources(given)
+        by_role = commands(entries, argv)
+        config = BrokerConfig.from_sources(entries)
         os.umask(OWNERS_ONLY)
         with suppress(OSError):  # Only scripts need the file, and a full disk must not stop us.
             both_roles.mark(config.settings, config.cluster_id, config.node_id)
@@ -113,11 +113,11 @@ def start_in_background(module: str, *argv: str) -> None:
         )
 
 
-def commands(given: Sequence[Given], argv: Sequence[str] = ()) -> dict[str, Sequence[str]]:
+def commands(entries: Sequence[ConfigEntry], argv: Sequence[str] = ()) -> dict[str, Sequence[str]]:
     """Return the command line for each role's process, in startup order.
 
     Args:
-        given: The settings from all configuration sources.
+        entries: The settings from all configuration sources.
         argv: The command-line arguments to pass to each process.
 
     Raises:
@@ -125,16 +125,16 @@ def commands(given: Sequence[Given], argv: Sequence[str] = ()) -> dict[str, Sequ
     """
     from klamm.directory import check_roles  # Slow to import, and often not needed.
 
-    settings = resolve(given, Problems())
+    settings = resolve(entries, Problems())
     roles = settings.members("process.roles")
     if not roles:
         raise StartError("process.roles must be broker, controller, or broker,controller.")
     overrides: dict[str, list[str]] = {role: [] for role in BOTH if role in roles}
     if "controller" in roles:
-        ControllerConfig.from_sources(given)
+        ControllerConfig.from_sources(entries)
     check_roles(settings)
     if "broker" in roles:
-        config = BrokerConfig.from_sources(given)
+        config = BrokerConfig.from_sources(entries)
         if "controller" in roles:
             overrides |= _overrides(config)
     return {

@@ -21,7 +21,7 @@ from klamm.config.security import (
     login,
 )
 from klamm.config.settings import Problems, Settings, resolve
-from klamm.config.sources import Given
+from klamm.config.sources import ConfigEntry
 from klamm.config.topic import TopicConfig
 
 
@@ -159,14 +159,14 @@ class BrokerConfig:
     """The only part that changes while the broker runs."""
 
     @staticmethod
-    def from_sources(given: Iterable[Given]) -> "BrokerConfig":
+    def from_sources(entries: Iterable[ConfigEntry]) -> "BrokerConfig":
         """Validate the configuration.
 
         Raises:
             StartError: It is invalid. The message has all problems.
         """
         problems = Problems()
-        settings = resolve(given, problems)
+        settings = resolve(entries, problems)
         node.check_role(settings, "broker", problems)
         node_id = node.node_id(settings, problems)
         cluster_id = node.cluster_id(settings, problems)
@@ -220,9 +220,9 @@ _EXAMPLE = {
 }
 
 
-def _example(base: dict[str, str], keys: dict[str, str]) -> tuple[Given, ...]:
-    given = {**base, **{key.replace("_", "."): text for key, text in keys.items()}}
-    return tuple(Given(key, text, "the test") for key, text in given.items())
+def _example(base: dict[str, str], keys: dict[str, str]) -> tuple[ConfigEntry, ...]:
+    texts = {**base, **{key.replace("_", "."): text for key, text in keys.items()}}
+    return tuple(ConfigEntry(key, text, "the test") for key, text in texts.items())
 
 
 def _bootstrap_servers(

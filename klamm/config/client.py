@@ -7,7 +7,7 @@ from klamm.config.listeners import SECURITY_PROTOCOLS, Listener, parse_bootstrap
 from klamm.config.security import LinkSecurity, login, tls_config
 from klamm.config.security_keys import MECHANISMS
 from klamm.config.settings import Problems, resolve
-from klamm.config.sources import Given, from_file
+from klamm.config.sources import ConfigEntry, from_file
 
 _NAME = "CLIENT"
 _BY_PASSWORD = MECHANISMS[:3]
@@ -43,35 +43,35 @@ def client_security(name: str, text: str) -> LinkSecurity:
     return security_of(name, from_file(name, text))
 
 
-def security_of(name: str, rows: Iterable[Given]) -> LinkSecurity:
+def security_of(name: str, entries: Iterable[ConfigEntry]) -> LinkSecurity:
     """Read `security.protocol`, `sasl.mechanism`, `sasl.jaas.config` and the ssl.* keys.
 
     Args:
         name: Where they were set, for error messages.
-        rows: The settings. Other keys, which other tools may need, are ignored.
+        entries: The settings. Other keys, which other tools may need, are ignored.
 
     Raises:
         StartError: A value is invalid, or cannot be used.
     """
-    given = {source.key: source for source in rows}
+    by_key = {source.key: source for source in entries}
     for key, kafkas in _OF_LIBRDKAFKA.items():
-        if key in given:
+        if key in by_key:
             raise StartError(
                 f"{name} is a librdkafka configuration. This command needs a configuration for "
                 f"Kafka's Java tools, where {key} is {kafkas}."
             )
 
     def one_of(key: str, default: str, allowed: tuple[str, ...]) -> str:
-        found = given.get(key, Given(key, default, "")).text.upper()
+        found = by_key.get(key, ConfigEntry(key, default, "")).text.upper()
         if found not in allowed:
             raise StartError(f"{name}: {key} must be one of {', '.join(allowed)}, got {found}.")
         return found
 
     protocol = one_of("security.protocol", "PLAINTEXT", SECURITY_PROTOCOLS)
-    kept = [value for key, value in given.items() if key.startswith(("ssl.", "sasl.jaas."))]
+    kept = [value for key, value in by_key.items() if key.startswith(("ssl.", "sasl.jaas."))]
     if protocol.startswith("SASL"):
         mechanism = one_of("sasl.mechanism", "", _BY_PASSWORD)
-        kept.append(Given("sasl.mechanism.inter.broker.protocol", mechanism, name))
+        kept.append(ConfigEntry("sasl.mechanism.inter.broker.protocol", mechanism, name))
     problems = Problems()
     settings = resolve(kept, problems)
     listener = Listener(name=_NAME, host="", port=0, security_protocol=protocol)

@@ -16,7 +16,7 @@ from klamm.config import both_roles, node
 from klamm.config.broker import BrokerConfig
 from klamm.config.controller import ControllerConfig
 from klamm.config.settings import Problems, Settings, resolve
-from klamm.config.sources import Given, from_environment, from_file, from_overrides
+from klamm.config.sources import ConfigEntry, from_environment, from_file, from_overrides
 
 CONFIG_FILE_BYTES_MAX = 1_048_576
 CLUSTER_ID = "cluster.id"
@@ -86,7 +86,7 @@ def load_controller(arguments: Arguments, environment: Mapping[str, str]) -> Con
     return ControllerConfig.from_sources(gather(arguments, environment))
 
 
-def gather(arguments: Arguments, environment: Mapping[str, str]) -> tuple[Given, ...]:
+def gather(arguments: Arguments, environment: Mapping[str, str]) -> tuple[ConfigEntry, ...]:
     """Collect the settings from the file, the environment and --override. Later ones override
     earlier ones. If none sets a cluster id, it comes from the data directory, if that is formatted.
 
@@ -94,32 +94,32 @@ def gather(arguments: Arguments, environment: Mapping[str, str]) -> tuple[Given,
         StartError: The file cannot be read.
     """
     file = () if arguments.file is None else read_file(arguments.file)
-    given = (*file, *from_environment(environment), *from_overrides(arguments.overrides))
-    given = with_former_directory(given)
-    if any(source.key == CLUSTER_ID and source.text for source in given):
-        return given
-    return (*given, *_formatted_cluster_id(resolve(given, Problems())))
+    entries = (*file, *from_environment(environment), *from_overrides(arguments.overrides))
+    entries = with_former_directory(entries)
+    if any(source.key == CLUSTER_ID and source.text for source in entries):
+        return entries
+    return (*entries, *_formatted_cluster_id(resolve(entries, Problems())))
 
 
-def with_former_directory(given: tuple[Given, ...]) -> tuple[Given, ...]:
+def with_former_directory(entries: tuple[ConfigEntry, ...]) -> tuple[ConfigEntry, ...]:
     """Let a node that once had both roles, and now has one, keep that role's directory,
     LOG_DIR/ROLE."""
-    settings = resolve(given, Problems())
+    settings = resolve(entries, Problems())
     roles = settings.members("process.roles")
     base = node.log_dirs(settings)[0]
     if len(roles) != 1:
-        return given
+        return entries
     own = f"{base}/{roles[0]}"
     if os.path.exists(f"{base}/{META_PROPERTIES}"):
         had_both = both_roles.is_marked(Path(base))
     else:
         had_both = os.path.exists(f"{own}/{META_PROPERTIES}")
     if had_both:
-        return (*given, Given("log.dirs", own, "the node's previous roles"))
-    return given
+        return (*entries, ConfigEntry("log.dirs", own, "the node's previous roles"))
+    return entries
 
 
-def _formatted_cluster_id(settings: Settings) -> Iterator[Given]:
+def _formatted_cluster_id(settings: Settings) -> Iterator[ConfigEntry]:
     """The cluster ids of the data directories, which are checked when these are opened."""
     for directory in node.data_directories(settings).values():
         path = Path(directory, META_PROPERTIES)
@@ -129,7 +129,7 @@ def _formatted_cluster_id(settings: Settings) -> Iterator[Given]:
                     yield replace(source, origin=str(path))
 
 
-def read_file(path: Path) -> tuple[Given, ...]:
+def read_file(path: Path) -> tuple[ConfigEntry, ...]:
     """The settings of a `.properties` file.
 
     Raises:

@@ -1,8 +1,8 @@
 """Resolves each of a node's config keys to a value and a source, collecting all errors.
 
-Given… ──▶ resolve ──▶ Settings   ──▶ BrokerConfig, ControllerConfig
-              │                           │
-              └─────── Problems ◀─────────┘   ──▶ one StartError
+ConfigEntry… ──▶ resolve ──▶ Settings   ──▶ BrokerConfig, ControllerConfig
+                    │                           │
+                    └─────── Problems ◀─────────┘   ──▶ one StartError
 """
 
 import re
@@ -18,7 +18,7 @@ from klamm.config.keys import ConfigKey, KeyTable, Kind, Value, table
 from klamm.config.node_keys import NODE_KEYS
 from klamm.config.security_keys import MECHANISMS, SECURITY_KEYS
 from klamm.config.share_keys import SHARE_KEYS
-from klamm.config.sources import Given
+from klamm.config.sources import ConfigEntry
 
 ALL_KEYS: KeyTable = table(
     *NODE_KEYS.values(),
@@ -163,12 +163,12 @@ class Settings:
         return (*known, *self.unknown)
 
 
-def resolve(given: Iterable[Given], problems: Problems) -> Settings:
+def resolve(entries: Iterable[ConfigEntry], problems: Problems) -> Settings:
     """The last value of each key, or its default. Invalid values are added to `problems`."""
-    last: dict[str, Given] = {}
+    last: dict[str, ConfigEntry] = {}
     by_listener: dict[str, Setting] = {}
     unknown: dict[str, None] = {}
-    for source in given:
+    for source in entries:
         name = OLD_NAMES.get(source.key, source.key)
         if _FROM_A_PROVIDER.search(source.text):
             shown = _shown(source)
@@ -212,29 +212,29 @@ def _key_of_listener(name: str) -> ConfigKey | None:
     return None
 
 
-def _shown(given: Given) -> str:
+def _shown(entry: ConfigEntry) -> str:
     """Return the value, unless it may be a secret. A misspelt key may have been meant to hold a
     password."""
     secret = ("password", "jaas", "secret", "keystore.key")
-    is_secret = any(word in given.key for word in secret)
-    meant = (ALL_KEYS[similar_key].kind for similar_key in _similar_keys(given.key))
-    return HIDDEN if is_secret or Kind.PASSWORD in meant else given.text
+    is_secret = any(word in entry.key for word in secret)
+    meant = (ALL_KEYS[similar_key].kind for similar_key in _similar_keys(entry.key))
+    return HIDDEN if is_secret or Kind.PASSWORD in meant else entry.text
 
 
 def _similar_keys(name: str, cutoff: float = _RESEMBLES) -> list[str]:
     return get_close_matches(name, ALL_KEYS, n=2, cutoff=cutoff)
 
 
-def _parse(key: ConfigKey, given: Given | None, problems: Problems) -> Setting:
-    if given is not None and given.text == "" and key.default is None:
-        given = None  # In compose files, an empty variable means that the key is unset.
-    if given is not None:
+def _parse(key: ConfigKey, entry: ConfigEntry | None, problems: Problems) -> Setting:
+    if entry is not None and entry.text == "" and key.default is None:
+        entry = None  # In compose files, an empty variable means that the key is unset.
+    if entry is not None:
         try:
-            value = key.parse(given.text)
-            return Setting(key=key, value=value, text=given.text, origin=given.origin)
+            value = key.parse(entry.text)
+            return Setting(key=key, value=value, text=entry.text, origin=entry.origin)
         except ValueError:
-            problems.add(f"{key.name}={_shown(given)} ({given.origin}): must be {key.allows()}.")
-            return Setting(key=key, value=None, text=given.text, origin=given.origin)
+            problems.add(f"{key.name}={_shown(entry)} ({entry.origin}): must be {key.allows()}.")
+            return Setting(key=key, value=None, text=entry.text, origin=entry.origin)
     value_or_none = None if key.default is None else key.parse(key.default)
     return Setting(key=key, value=value_or_none, text=key.default, origin="")
 
@@ -247,13 +247,13 @@ def reason_to_refuse(name: str, text: str) -> str | None:
     return None
 
 
-def _refusal(given: Given) -> str | None:
+def _refusal(entry: ConfigEntry) -> str | None:
     """Why an unknown key prevents the start; None if it is ignored."""
-    if given.key.startswith(tuple(_REFUSED_PREFIXES)):
-        return reason_to_refuse(given.key, given.text)
+    if entry.key.startswith(tuple(_REFUSED_PREFIXES)):
+        return reason_to_refuse(entry.key, entry.text)
     # --override options are meant for this node, whereas files and environments may be shared with
     # others.
-    if not given.origin.startswith("--override") and not _similar_keys(given.key, _MISSPELT):
+    if not entry.origin.startswith("--override") and not _similar_keys(entry.key, _MISSPELT):
         return None
-    near = _similar_keys(given.key)
+    near = _similar_keys(entry.key)
     return f"unknown key. Did you mean {' or '.join(near)}?" if near else "unknown key."

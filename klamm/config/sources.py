@@ -1,8 +1,8 @@
 """Collects settings from a properties file, the environment and --override arguments.
 
-Each setting becomes a `Given`, which remembers its source for error messages. Environment variables
-are named as in Apache's container image: `KAFKA_` followed by the key in capitals, with `_` for
-`.`, `__` for `_`, and `___` for `-`. These are also recognized:
+Each setting becomes a `ConfigEntry`, which remembers its source for error messages. Environment
+variables are named as in Apache's container image: `KAFKA_` followed by the key in capitals, with
+`_` for `.`, `__` for `_`, and `___` for `-`. These are also recognized:
 
 - Bitnami's `KAFKA_CFG_…` and `KAFKA_KRAFT_CLUSTER_ID`;
 - `KLAMM_…` for Klamm's own keys, so `KLAMM_HTTP_PORT` sets `klamm.http.port`;
@@ -34,7 +34,7 @@ _SERVICE_ADDRESS = re.compile(r"(tcp|udp)://.*")
 
 
 @dataclass(frozen=True, slots=True)
-class Given:
+class ConfigEntry:
     """A key that was set, before its value is checked."""
 
     key: str
@@ -44,21 +44,21 @@ class Given:
     `--override`."""
 
 
-def from_file(name: str, text: str) -> tuple[Given, ...]:
+def from_file(name: str, text: str) -> tuple[ConfigEntry, ...]:
     return tuple(
-        Given(entry.key, entry.value.strip(), f"{name}:{entry.line}")
+        ConfigEntry(entry.key, entry.value.strip(), f"{name}:{entry.line}")
         for entry in read_properties(text)
     )
 
 
-def from_environment(environment: Mapping[str, str]) -> tuple[Given, ...]:
+def from_environment(environment: Mapping[str, str]) -> tuple[ConfigEntry, ...]:
     """Ordered by name, so that error messages are always the same."""
-    given: list[Given] = []
+    entries: list[ConfigEntry] = []
     for name in sorted(environment):
         key = key_of_variable(name)
         if key is not None and not _SERVICE_ADDRESS.fullmatch(environment[name]):
-            given.append(Given(key, environment[name], f"{name} in the environment"))
-    return tuple(given)
+            entries.append(ConfigEntry(key, environment[name], f"{name} in the environment"))
+    return tuple(entries)
 
 
 def key_of_variable(name: str) -> str | None:
@@ -85,11 +85,11 @@ def _key_spelling(name: str) -> str:
     return re.sub("_{1,3}", lambda match: spelt[match.group()], name).lower()
 
 
-def from_overrides(overrides: Sequence[str]) -> tuple[Given, ...]:
+def from_overrides(overrides: Sequence[str]) -> tuple[ConfigEntry, ...]:
     """Parse `--override key=value`. Without `=`, the key has no value."""
-    given: list[Given] = []
+    entries: list[ConfigEntry] = []
     for override in overrides:
         key, equals, text = override.partition("=")
         origin = "--override" if equals else "--override without ="
-        given.append(Given(key.strip(), text.strip(), origin))
-    return tuple(given)
+        entries.append(ConfigEntry(key.strip(), text.strip(), origin))
+    return tuple(entries)

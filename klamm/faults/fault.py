@@ -173,8 +173,8 @@ class Fault:
             check_known(name, name, known)
         if "then" not in values:
             raise InvalidFaultError("then", f"is required: {', '.join(OUTCOMES)}, or an error")
-        given: dict[str, Any] = dict(values)
-        return cls(**given)
+        arguments: dict[str, Any] = dict(values)
+        return cls(**arguments)
 
     def to_dict(self) -> dict[str, object]:
         """The fields whose values differ from their defaults, for JSON."""

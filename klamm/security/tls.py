@@ -60,8 +60,8 @@ class ServerContext(ssl.SSLContext):
     newest: "ServerContext | None" = None
 
     # Any: as in the standard library.
-    def wrap_bio(self, *given: Any, **named: Any) -> ssl.SSLObject:
-        return super(ServerContext, self.newest or self).wrap_bio(*given, **named)
+    def wrap_bio(self, *args: Any, **kwargs: Any) -> ssl.SSLObject:
+        return super(ServerContext, self.newest or self).wrap_bio(*args, **kwargs)
 
 
 def load(config: TlsConfig) -> Material:
@@ -352,9 +352,9 @@ def _set_versions(context: ssl.SSLContext, config: TlsConfig) -> None:
         try:
             context.set_ciphers(":".join(config.ciphers))
         except ssl.SSLError:
-            named = ",".join(config.ciphers)
+            kwargs = ",".join(config.ciphers)
             raise StartError(
-                f"ssl.cipher.suites={named} of {config.listener}: OpenSSL supports none of them."
+                f"ssl.cipher.suites={kwargs} of {config.listener}: OpenSSL supports none of them."
             ) from None
 
 

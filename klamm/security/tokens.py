@@ -66,8 +66,8 @@ def bearer(value: bytes | str) -> str:
     Raises:
         TokenError.
     """
-    given = value.encode() if isinstance(value, str) else value
-    match = _BEARER.fullmatch(given) if len(given) <= TOKEN_BYTES_MAX else None
+    data = value.encode() if isinstance(value, str) else value
+    match = _BEARER.fullmatch(data) if len(data) <= TOKEN_BYTES_MAX else None
     if match is None:
         raise TokenError("the header is not `Bearer TOKEN`")
     return match.group(1).decode("ascii")

@@ -13,7 +13,7 @@ from klamm.common.errors import StartError
 from klamm.config.client import security_of
 from klamm.config.durations import duration_ms
 from klamm.config.security import LinkSecurity
-from klamm.config.sources import Given
+from klamm.config.sources import ConfigEntry
 
 if TYPE_CHECKING:
     from confluent_kafka import Message
@@ -119,14 +119,14 @@ _MESSAGE_BYTES = 1_000_000
 """librdkafka's default of `message.max.bytes`, which must not exceed `fetch.max.bytes`."""
 
 
-def producer_settings(given: Iterable[Given], warn: Warn) -> dict[str, Any]:
+def producer_settings(entries: Iterable[ConfigEntry], warn: Warn) -> dict[str, Any]:
     """Convert a `KafkaProducer` configuration. As in Java, the producer is idempotent unless other
     settings rule that out.
 
     Raises:
         StartError: A value is invalid, or a certificate cannot be read.
     """
-    properties, security = _split(given, warn)
+    properties, security = _split(entries, warn)
     return {**producer_settings_of(properties, warn), **security}
 
 
@@ -155,13 +155,13 @@ def producer_settings_of(properties: Mapping[str, str], warn: Warn | None = None
     return _convert(every)
 
 
-def consumer_settings(given: Iterable[Given], warn: Warn) -> dict[str, Any]:
+def consumer_settings(entries: Iterable[ConfigEntry], warn: Warn) -> dict[str, Any]:
     """Convert a configuration for `KafkaConsumer`. For `auto.offset.reset=by_duration:…` the result
     has `earliest`, and the caller must seek: see `reset_duration_ms`.
 
     Raises the errors of `producer_settings`.
     """
-    every = {**_CONSUMER_DEFAULTS, **share_consumer_settings(given, warn)}
+    every = {**_CONSUMER_DEFAULTS, **share_consumer_settings(entries, warn)}
     if every.get("group.protocol", "classic") == "classic":
         every.pop("group.protocol", None)  # Old versions of librdkafka lack the key.
         key = "partition.assignment.strategy"
@@ -181,10 +181,10 @@ def consumer_settings(given: Iterable[Given], warn: Warn) -> dict[str, Any]:
     return every
 
 
-def share_consumer_settings(given: Iterable[Given], warn: Warn) -> dict[str, Any]:
+def share_consumer_settings(entries: Iterable[ConfigEntry], warn: Warn) -> dict[str, Any]:
     """Like `consumer_settings`, for `KafkaShareConsumer`. librdkafka's share consumer cannot create
     topics."""
-    properties, security = _split(given, warn)
+    properties, security = _split(entries, warn)
     every = {**_COMMON_DEFAULTS, **properties}
     every["socket.timeout.ms"] = every.pop("request.timeout.ms")
     if "fetch.max.bytes" in every:
@@ -227,14 +227,14 @@ def _assignors(classes: str, warn: Warn) -> str:
     return ",".join(names)
 
 
-def _split(given: Iterable[Given], warn: Warn) -> tuple[dict[str, str], dict[str, str]]:
+def _split(entries: Iterable[ConfigEntry], warn: Warn) -> tuple[dict[str, str], dict[str, str]]:
     """Split properties into those to convert, and librdkafka's security settings."""
-    rows = list(given)
-    of_security = [row for row in rows if row.key.startswith(_OF_SECURITY)]
+    all_entries = list(entries)
+    of_security = [entry for entry in all_entries if entry.key.startswith(_OF_SECURITY)]
     properties = {
-        row.key: row.text.strip()
-        for row in rows
-        if row not in of_security and row.key not in _OF_CALLER
+        entry.key: entry.text.strip()
+        for entry in all_entries
+        if entry not in of_security and entry.key not in _OF_CALLER
     }
     for key in _SERIALIZERS:
         if not properties.pop(key, _OF_BYTES[0]).endswith(_OF_BYTES):

@@ -17,7 +17,7 @@ from klamm.common.errors import UnreachableError
 from klamm.config.client import client_security
 from klamm.config.load import read_text
 from klamm.config.security import PLAIN_TEXT
-from klamm.config.sources import Given
+from klamm.config.sources import ConfigEntry
 from klamm_tools.container import zookeeper_client
 from klamm_tools.container.plan import zookeeper_addresses
 
@@ -48,7 +48,7 @@ def cub(argv: Sequence[str]) -> int:
 
 
 async def _zookeeper_ready(connect: str, timeout_s: float) -> None:
-    addresses = zookeeper_addresses(Given("zookeeper.connect", connect, "cub zk-ready"))
+    addresses = zookeeper_addresses(ConfigEntry("zookeeper.connect", connect, "cub zk-ready"))
     with suppress(TimeoutError):
         async with asyncio.timeout(timeout_s):
             while True:

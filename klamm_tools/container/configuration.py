@@ -5,7 +5,7 @@ from pathlib import PurePosixPath
 from typing import Protocol
 
 from klamm.common.errors import StartError
-from klamm.config.sources import Given
+from klamm.config.sources import ConfigEntry
 
 OWN_VOLUME = "/var/lib/klamm"
 """The volume of the image."""
@@ -45,18 +45,18 @@ class Machine(Protocol):
 class Configuration:
     """Settings in the order of their precedence, which can be looked up and replaced."""
 
-    def __init__(self, given: Iterable[Given]) -> None:
-        self.given = list(given)
+    def __init__(self, entries: Iterable[ConfigEntry]) -> None:
+        self.entries = list(entries)
 
-    def get(self, *keys: str) -> Given | None:
+    def get(self, *keys: str) -> ConfigEntry | None:
         """The last setting of any of these keys; None if there is none, or if it is empty."""
-        last = next((given for given in reversed(self.given) if given.key in keys), None)
+        last = next((entry for entry in reversed(self.entries) if entry.key in keys), None)
         return last if last is not None and last.text else None
 
     def text(self, *keys: str) -> str:
         """The value of `get`, or an empty one."""
-        given = self.get(*keys)
-        return "" if given is None else given.text
+        entry = self.get(*keys)
+        return "" if entry is None else entry.text
 
     def members(self, key: str) -> list[str]:
         """The members of a comma-separated list."""
@@ -64,25 +64,25 @@ class Configuration:
 
     def set(self, key: str, text: str, origin: str = DEFAULT) -> None:
         self.take(key)
-        self.given.append(Given(key, text, origin))
+        self.entries.append(ConfigEntry(key, text, origin))
 
     def set_default(self, key: str, text: str, origin: str = DEFAULT) -> None:
         if self.get(key) is None:
             self.set(key, text, origin)
 
-    def take(self, *keys: str) -> Given | None:
+    def take(self, *keys: str) -> ConfigEntry | None:
         """As `get`, and remove the keys."""
         last = self.get(*keys)
         self.remove(lambda key: key in keys)
         return last
 
     def remove(self, is_meant: Callable[[str], bool]) -> None:
-        self.given = [given for given in self.given if not is_meant(given.key)]
+        self.entries = [entry for entry in self.entries if not is_meant(entry.key)]
 
 
-def refuse(given: Given, sentence: str) -> StartError:
+def refuse(entry: ConfigEntry, sentence: str) -> StartError:
     """Build the error for a setting that is not secret. `sentence` says what to write instead."""
-    return StartError(f"{given.key}={given.text} ({given.origin}): {sentence}.")
+    return StartError(f"{entry.key}={entry.text} ({entry.origin}): {sentence}.")
 
 
 def choose_directory(

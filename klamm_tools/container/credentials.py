@@ -67,16 +67,16 @@ def _confluents_stores(config: Configuration, machine: Machine) -> None:
     """KAFKA_SSL_…_FILENAME names a store, and KAFKA_SSL_…_CREDENTIALS a file with its password."""
     for store in ("keystore", "truststore", "key"):
         for suffix, key in (("filename", "location"), ("credentials", "password")):
-            if (given := config.take(f"ssl.{store}.{suffix}")) is None:
+            if (entry := config.take(f"ssl.{store}.{suffix}")) is None:
                 continue
-            path = f"{SECRETS}/{given.text}"
+            path = f"{SECRETS}/{entry.text}"
             if not machine.exists(path):
                 raise StartError(
-                    f"{given.origin} must be the name of a file in {SECRETS}: mount that file, or "
+                    f"{entry.origin} must be the name of a file in {SECRETS}: mount that file, or "
                     f"set KAFKA_SSL_{store.upper()}_{key.upper()} instead."
                 )
             text = path if key == "location" else (machine.read(path) or "").rstrip("\r\n")
-            config.set(f"ssl.{store}.{key}", text, given.origin)
+            config.set(f"ssl.{store}.{key}", text, entry.origin)
 
 
 def _sasl_listeners(config: Configuration) -> list[str]:
@@ -85,7 +85,7 @@ def _sasl_listeners(config: Configuration) -> list[str]:
 
 
 def _has_jaas(config: Configuration) -> bool:
-    return any(given.key.endswith("sasl.jaas.config") for given in config.given)
+    return any(entry.key.endswith("sasl.jaas.config") for entry in config.entries)
 
 
 def _set_jaas(config: Configuration, listener: str, mechanism: str, text: str, origin: str) -> None:
@@ -123,12 +123,12 @@ def _bitnamis_stores(config: Configuration, machine: Machine) -> None:
     truststore = config.take("tls.truststore.file")
     for name in listeners.protocols(config):
         # KAFKA_TLS_<LISTENER>_CLIENT_AUTH. Only this one applies to a SASL_SSL listener.
-        if given := config.take(f"tls.{name.lower().replace('_', '.')}.client.auth"):
+        if entry := config.take(f"tls.{name.lower().replace('_', '.')}.client.auth"):
             key = f"listener.name.{name.lower()}.ssl.client.auth"
-            config.set_default(key, given.text, given.origin)
+            config.set_default(key, entry.text, entry.origin)
     has_tls = any(protocol.endswith("SSL") for protocol in listeners.protocols(config).values())
     own = ("ssl.keystore.location", "ssl.keystore.key")
-    if not has_tls or any(given.key.endswith(own) for given in config.given):
+    if not has_tls or any(entry.key.endswith(own) for entry in config.entries):
         return
     suffix = "pem" if kind is not None and kind.text.upper() == "PEM" else "jks"
     found = [at for at in BITNAMI_CERTIFICATES if machine.exists(f"{at}/kafka.keystore.{suffix}")]
@@ -159,8 +159,8 @@ def _bitnamis_users(config: Configuration) -> tuple[ScramUser, ...]:
     """The users of KAFKA_CLIENT_USERS and KAFKA_INTER_BROKER_USER, for PLAIN and for SCRAM."""
 
     def take(key: str, default: str) -> str:
-        given = config.take(key)
-        return default if given is None else given.text
+        entry = config.take(key)
+        return default if entry is None else entry.text
 
     has_other_users = _has_jaas(config) and config.get("client.users") is None
     names = re.split("[,; ]+", take("client.users", "user"))

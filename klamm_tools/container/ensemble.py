@@ -14,7 +14,7 @@ from dataclasses import dataclass
 
 from klamm.common.errors import StartError
 from klamm.config.listeners import PORT_MAX, format_address
-from klamm.config.sources import Given, from_file
+from klamm.config.sources import ConfigEntry, from_file
 from klamm_tools.container.configuration import (
     Configuration,
     Machine,
@@ -139,31 +139,31 @@ def find(environment: Mapping[str, str], file: str | None, machine: Machine) -> 
     )
 
 
-def _from_variables(environment: Mapping[str, str]) -> Iterator[Given]:
+def _from_variables(environment: Mapping[str, str]) -> Iterator[ConfigEntry]:
     """The variables as keys of zoo.cfg."""
     for name, key in _KEYS.items():
         if environment.get(name):
-            yield Given(key, environment[name].strip(), name)
+            yield ConfigEntry(key, environment[name].strip(), name)
     for name, separator in (("ZOOKEEPER_SERVERS", r"[;\s]+"), ("ZOO_SERVERS", r"[,\s]+")):
         entries = filter(None, re.split(separator, environment.get(name, "")))
         for number, entry in enumerate(entries, start=1):
             key, _, server = entry.rpartition("=")
-            yield Given(key or f"server.{number}", server, name)
+            yield ConfigEntry(key or f"server.{number}", server, name)
     for entry in environment.get("ZOO_CFG_EXTRA", "").split():
         key, _, text = entry.partition("=")
-        yield Given(key, text, "ZOO_CFG_EXTRA")
+        yield ConfigEntry(key, text, "ZOO_CFG_EXTRA")
 
 
 def _members(config: Configuration, hostname: str) -> tuple[Member, tuple[Member, ...], int]:
     """This server, all servers, and the client port of this server's entry."""
     myid = config.get("myid")
     own = NODE_ID_OFFSET + _number(myid, 1)
-    servers = [given for given in config.given if given.key.startswith("server.")]
+    servers = [entry for entry in config.entries if entry.key.startswith("server.")]
     members = dict[int, Member]()
     client_port = CLIENT_PORT
-    for given in servers:
-        match = _SERVER.fullmatch(given.text)
-        number = given.key.removeprefix("server.")
+    for entry in servers:
+        match = _SERVER.fullmatch(entry.text)
+        number = entry.key.removeprefix("server.")
         ports = ("quorum", "election", "client")
         if (
             match is None
@@ -171,7 +171,7 @@ def _members(config: Configuration, hostname: str) -> tuple[Member, tuple[Member
             or any(int(match[at] or 0) > PORT_MAX for at in ports)
         ):
             raise _refuse(
-                given, "specify each server as HOST:2888:3888; observers are not supported"
+                entry, "specify each server as HOST:2888:3888; observers are not supported"
             )
         node_id = NODE_ID_OFFSET + int(match["id"] or number)
         host = match["host"].strip("[]")
@@ -193,13 +193,13 @@ def _members(config: Configuration, hostname: str) -> tuple[Member, tuple[Member
     return members[own], tuple(members[node_id] for node_id in sorted(members)), client_port
 
 
-def _number(given: Given | None, default: int) -> int:
-    if given is None:
+def _number(entry: ConfigEntry | None, default: int) -> int:
+    if entry is None:
         return default
-    if not (given.text.isdecimal() and int(given.text) <= PORT_MAX):
-        raise _refuse(given, f"use a number between 0 and {PORT_MAX}, such as {default}")
-    return int(given.text)
+    if not (entry.text.isdecimal() and int(entry.text) <= PORT_MAX):
+        raise _refuse(entry, f"use a number between 0 and {PORT_MAX}, such as {default}")
+    return int(entry.text)
 
 
-def _refuse(given: Given, sentence: str) -> StartError:
-    return StartError(f"{given.origin} is {given.text!r}: {sentence}.")
+def _refuse(entry: ConfigEntry, sentence: str) -> StartError:
+    return StartError(f"{entry.origin} is {entry.text!r}: {sentence}.")

@@ -37,9 +37,9 @@ def translate_host_and_port(config: Configuration) -> None:
     port = config.take("port")
     advertised_host = config.take("advertised.host.name")
     advertised_port = config.take("advertised.port")
-    for given in (port, advertised_port):
-        if given is not None and not given.text.isdecimal():
-            raise refuse(given, f"must be a port, such as {CLIENT_PORT}")
+    for entry in (port, advertised_port):
+        if entry is not None and not entry.text.isdecimal():
+            raise refuse(entry, f"must be a port, such as {CLIENT_PORT}")
     first = host or port or advertised_host or advertised_port
     if first is not None and config.get("advertised.listeners") is None:
         bound = f"{host.text if host else ''}:{port.text if port else CLIENT_PORT}"
@@ -88,7 +88,7 @@ def add_controller_listener(config: Configuration) -> int:
     voters = (re.fullmatch(own, voter) for voter in config.members("controller.quorum.voters"))
     free = next(port for port in count(CONTROLLER_PORT) if port not in taken.values())
     port = next((int(voter[1]) for voter in voters if voter), free)
-    given = config.get("listeners")
+    entry = config.get("listeners")
     bound = ",".join([*config.members("listeners"), f"{name}://:{port}"])
-    config.set("listeners", bound, DEFAULT if given is None else given.origin)
+    config.set("listeners", bound, DEFAULT if entry is None else entry.origin)
     return port

@@ -14,7 +14,7 @@ from klamm.common.errors import StartError
 from klamm.config.controller_keys import CONTROLLER_KEYS
 from klamm.config.dynamic_keys import MIN_INSYNC, UNCLEAN_ELECTION
 from klamm.config.settings import Problems, resolve
-from klamm.config.sources import Given
+from klamm.config.sources import ConfigEntry
 
 COMMAND = b"klam"
 MESSAGE_BYTES_MAX = 16_384
@@ -87,7 +87,9 @@ def decode(kind: type[Message], data: bytes) -> Message:
     return kind(**known)
 
 
-def check_response(request: Request, response: Response, connect: Given, directory: str) -> None:
+def check_response(
+    request: Request, response: Response, connect: ConfigEntry, directory: str
+) -> None:
     """Check that a broker has found its own cluster, or may still find it.
 
     Args:
@@ -110,15 +112,15 @@ def check_response(request: Request, response: Response, connect: Given, directo
         raise StartError(f"{connect.text} ({connect.origin}) {response.refusal}.")
 
 
-def controllers_settings(given: Sequence[Given]) -> dict[str, str]:
+def controllers_settings(entries: Sequence[ConfigEntry]) -> dict[str, str]:
     """The values of those CONTROLLERS_KEYS that are set."""
-    return {each.key: each.text for each in given if each.key in CONTROLLERS_KEYS and each.text}
+    return {each.key: each.text for each in entries if each.key in CONTROLLERS_KEYS and each.text}
 
 
 def without_effect(of_broker: Mapping[str, str], of_controller: Mapping[str, str]) -> list[str]:
     """The keys that a broker sets to different values from its controller's."""
     broker, controller = (
-        resolve((Given(key, text, "") for key, text in settings.items()), Problems())
+        resolve((ConfigEntry(key, text, "") for key, text in settings.items()), Problems())
         for settings in (of_broker, of_controller)
     )
     return sorted(key for key in of_broker if broker[key].value != controller[key].value)

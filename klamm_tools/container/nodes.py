@@ -21,7 +21,7 @@ from klamm.config.controller import controller_listeners
 from klamm.config.listeners import format_address, parse_voters
 from klamm.config.node import bootstrap_servers
 from klamm.config.settings import Problems, resolve
-from klamm.config.sources import Given
+from klamm.config.sources import ConfigEntry
 from klamm.node import end, while_running
 from klamm_tools import server
 from klamm_tools.container import zookeeper_client
@@ -110,7 +110,10 @@ async def _run_broker(node: Node, stop: asyncio.Event, environment: Mapping[str,
 
 
 async def _run_node(
-    node: Node, settings: tuple[Given, ...], stop: asyncio.Event, environment: Mapping[str, str]
+    node: Node,
+    settings: tuple[ConfigEntry, ...],
+    stop: asyncio.Event,
+    environment: Mapping[str, str],
 ) -> int:
     if node.format_arguments:
         await asyncio.to_thread(_format, node)
@@ -125,7 +128,7 @@ async def _run_node(
         return await server.run(commands, stop, node_environment(environment, settings), add_users)
 
 
-def describe_controllers(settings: tuple[Given, ...], *, has_controller: bool) -> str:
+def describe_controllers(settings: tuple[ConfigEntry, ...], *, has_controller: bool) -> str:
     """The content of `controllers_file`. A controller that has joined a quorum is included, because
     it may outlast all of its bootstrap servers."""
     resolved = resolve(settings, Problems())
@@ -168,7 +171,7 @@ def _format(node: Node) -> None:
     Raises:
         StartError.
     """
-    keys = {given.key: given.text for given in node.settings}
+    keys = {entry.key: entry.text for entry in node.settings}
     lines = (f"{key}={text}\n" for key, text in keys.items() if _FORMAT_KEYS.fullmatch(key))
     tool = (
         sys.executable,
@@ -196,7 +199,7 @@ def _format(node: Node) -> None:
         ) from error
 
 
-async def _add_users(users: Sequence[ScramUser], settings: tuple[Given, ...]) -> None:
+async def _add_users(users: Sequence[ScramUser], settings: tuple[ConfigEntry, ...]) -> None:
     """Give the controllers the users' credentials.
 
     Raises:

@@ -20,7 +20,7 @@ from klamm.config.both_roles import has_mark
 from klamm.config.listeners import parse_address
 from klamm.config.load import META_PROPERTIES, Arguments
 from klamm.config.sources import (
-    Given,
+    ConfigEntry,
     from_environment,
     from_file,
     from_overrides,
@@ -87,7 +87,7 @@ class RunKlammUp:
 class Connect:
     """How a broker asks for its cluster."""
 
-    given: Given
+    entry: ConfigEntry
     """Its zookeeper.connect."""
     addresses: tuple[tuple[str, int], ...]
     request: Request
@@ -97,7 +97,7 @@ class Connect:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Node:
-    settings: tuple[Given, ...]
+    settings: tuple[ConfigEntry, ...]
     """Later ones override earlier ones. With `connect`, `joined` completes them."""
     directory: str
     format_arguments: tuple[str, ...] = ()
@@ -109,7 +109,7 @@ class Node:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ZooKeeper:
     ensemble: Ensemble
-    settings: tuple[Given, ...]
+    settings: tuple[ConfigEntry, ...]
     """The container's own settings for the controller."""
 
 
@@ -151,12 +151,12 @@ def plan(arguments: Arguments, environment: Mapping[str, str], machine: Machine)
         return _node(config, environment, machine, connect)
     if roles is None and is_zookeeper:
         return plan_zookeeper(None, environment, machine)
-    if any(not given.key.startswith("klamm.http.") for given in config.given):
+    if any(not entry.key.startswith("klamm.http.") for entry in config.entries):
         return _node(config, environment, machine, None)
     found = ensemble.find(environment, None, machine)
     if machine.exists(found.directory):
         return plan_zookeeper(None, environment, machine)
-    zookeeper = ZooKeeper(ensemble=found, settings=tuple(config.given))
+    zookeeper = ZooKeeper(ensemble=found, settings=tuple(config.entries))
     return Undecided(node=_node(config, environment, machine, None), zookeeper=zookeeper)
 
 
@@ -165,14 +165,14 @@ def plan_zookeeper(file: str | None, environment: Mapping[str, str], machine: Ma
     found = ensemble.find(environment, file, machine)
     check_writable(found.directory, machine)
     own = (
-        given
-        for given in from_environment(environment)
-        if given.key in CONTROLLERS_KEYS or given.key.startswith(("klamm.http.", "klamm.log."))
+        entry
+        for entry in from_environment(environment)
+        if entry.key in CONTROLLERS_KEYS or entry.key.startswith(("klamm.http.", "klamm.log."))
     )
     return ZooKeeper(ensemble=found, settings=tuple(own))
 
 
-def joined(node: Node, response: Response, address: str) -> tuple[Given, ...]:
+def joined(node: Node, response: Response, address: str) -> tuple[ConfigEntry, ...]:
     """The settings of a broker that has found its cluster.
 
     Args:
@@ -182,7 +182,7 @@ def joined(node: Node, response: Response, address: str) -> tuple[Given, ...]:
     """
     assert node.connect is not None, "the broker has asked"
     config = Configuration(node.settings)
-    origin = node.connect.given.origin
+    origin = node.connect.entry.origin
     config.set("cluster.id", response.cluster_id, origin)
     config.set_default("klamm.zookeeper.compatibility", "true")
     config.set_default("node.id", str(response.broker_id), origin)
@@ -190,13 +190,15 @@ def joined(node: Node, response: Response, address: str) -> tuple[Given, ...]:
     config.set("controller.quorum.bootstrap.servers", ",".join(servers), origin)
     if not (node.connect.is_confluents or response.is_confluents):
         _default_to_one_broker(config)
-    return tuple(config.given)
+    return tuple(config.entries)
 
 
-def node_environment(environment: Mapping[str, str], settings: tuple[Given, ...]) -> dict[str, str]:
+def node_environment(
+    environment: Mapping[str, str], settings: tuple[ConfigEntry, ...]
+) -> dict[str, str]:
     """The variables with which a node's process has these settings, and no others."""
     others = {name: text for name, text in environment.items() if key_of_variable(name) is None}
-    return others | {variable_of_key(given.key): given.text for given in settings}
+    return others | {variable_of_key(entry.key): entry.text for entry in settings}
 
 
 def _local_cluster(environment: Mapping[str, str]) -> RunKlammUp:
@@ -234,7 +236,7 @@ def _read(
     variables = from_environment(environment)
     for name, output in outputs.items():
         variables = tuple(
-            replace(given, text=given.text.replace(f"_{{{name}}}", output)) for given in variables
+            replace(entry, text=entry.text.replace(f"_{{{name}}}", output)) for entry in variables
         )
     later = Configuration((*variables, *from_overrides(arguments.overrides)))
     for name, key in (("BROKER_ID_COMMAND", "broker.id"), ("RACK_COMMAND", "broker.rack")):
@@ -245,7 +247,7 @@ def _read(
     config = Configuration(from_file(file, text))
     if later.get(*_IDS) is not None:
         config.take(*_IDS)
-    config.given += later.given
+    config.entries += later.entries
     return config, later.get("process.roles") is None and later.get("zookeeper.connect") is not None
 
 
@@ -260,7 +262,10 @@ def _output(name: str, environment: Mapping[str, str], machine: Machine) -> str:
 
 
 def _node(
-    config: Configuration, environment: Mapping[str, str], machine: Machine, connect: Given | None
+    config: Configuration,
+    environment: Mapping[str, str],
+    machine: Machine,
+    connect: ConfigEntry | None,
 ) -> Node:
     is_bitnami = any(name.startswith(("KAFKA_CFG_", "ALLOW_PLAINTEXT_")) for name in environment)
     is_wurstmeisters = config.get("advertised.host.name") is not None
@@ -299,20 +304,20 @@ def _node(
             config.set_default("klamm.quorum.begin.alone", "true")
         arguments = () if stored else _format_arguments(environment)
         return Node(
-            settings=tuple(config.given),
+            settings=tuple(config.entries),
             directory=directory,
             format_arguments=arguments,
             scram_users=users,
         )
     request = _request(config, connect, stored)
     zookeeper = Connect(
-        given=connect,
+        entry=connect,
         addresses=zookeeper_addresses(connect),
         request=request,
         is_confluents=is_derived,
     )
     return Node(
-        settings=tuple(config.given), directory=directory, scram_users=users, connect=zookeeper
+        settings=tuple(config.entries), directory=directory, scram_users=users, connect=zookeeper
     )
 
 
@@ -346,10 +351,10 @@ def _storage(config: Configuration, machine: Machine) -> tuple[str, Configuratio
 
 def _choose_cluster_id(config: Configuration, stored: Configuration | None) -> None:
     """As in Apache's image, CLUSTER_ID is for an empty directory, and a file has precedence."""
-    ids = [given for given in config.given if given.key == "cluster.id" and given.text]
-    own = [given for given in ids if not given.origin.startswith("CLUSTER_ID ")]
+    ids = [entry for entry in config.entries if entry.key == "cluster.id" and entry.text]
+    own = [entry for entry in ids if not entry.origin.startswith("CLUSTER_ID ")]
     if not own and stored is not None:
-        own = [given for given in stored.given if given.key == "cluster.id"]
+        own = [entry for entry in stored.entries if entry.key == "cluster.id"]
     if chosen := own or ids:
         # Kafka accepts the padding of base64.
         config.set("cluster.id", chosen[-1].text.rstrip("="), chosen[-1].origin)
@@ -366,7 +371,7 @@ def _format_arguments(environment: Mapping[str, str]) -> tuple[str, ...]:
         ) from error
 
 
-def _request(config: Configuration, connect: Given, stored: Configuration | None) -> Request:
+def _request(config: Configuration, connect: ConfigEntry, stored: Configuration | None) -> Request:
     """Build a broker's request to ZooKeeper's port, and remove the settings that the response
     decides."""
     config.take("cluster.id", "controller.quorum.voters", "controller.quorum.bootstrap.servers")
@@ -384,12 +389,12 @@ def _request(config: Configuration, connect: Given, stored: Configuration | None
         starts=True,
         cluster_id="" if stored is None else stored.text("cluster.id"),
         chroot=(slash + path).rstrip("/"),
-        settings=controllers_settings(config.given),
+        settings=controllers_settings(config.entries),
         needs_id=not own,
     )
 
 
-def zookeeper_addresses(connect: Given) -> tuple[tuple[str, int], ...]:
+def zookeeper_addresses(connect: ConfigEntry) -> tuple[tuple[str, int], ...]:
     """The servers of zookeeper.connect, HOST[:PORT],…[/CHROOT].
 
     Raises:

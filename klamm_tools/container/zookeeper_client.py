@@ -64,11 +64,11 @@ async def find_cluster(connect: Connect, directory: str, timeout_ms: int) -> tup
         StartError: The server is a real ZooKeeper or belongs to a different cluster from the
             broker's `directory`, or no server let the broker start in time.
     """
-    where = f"{connect.given.text} ({connect.given.origin})"
+    where = f"{connect.entry.text} ({connect.entry.origin})"
     obstacle = f"Nothing responded at {where}"
     advice = "start the ZooKeeper service with Klamm's image, on the same network"
-    _log.info("looking up the controllers that replace ZooKeeper", at=connect.given.text)
-    retries = RetryLog(_log, "find the controllers", at=connect.given.text)
+    _log.info("looking up the controllers that replace ZooKeeper", at=connect.entry.text)
+    retries = RetryLog(_log, "find the controllers", at=connect.entry.text)
     with suppress(TimeoutError):
         async with asyncio.timeout(timeout_ms / 1_000):
             while True:
@@ -77,7 +77,7 @@ async def find_cluster(connect: Connect, directory: str, timeout_ms: int) -> tup
                     if response is None:
                         await _refuse_zookeeper(host, port, connect)
                         continue
-                    membership.check_response(connect.request, response, connect.given, directory)
+                    membership.check_response(connect.request, response, connect.entry, directory)
                     if response.controllers:
                         retries.succeeded()
                         _warn_of_settings(connect.request, response)
@@ -110,7 +110,7 @@ async def _refuse_zookeeper(host: str, port: int, connect: Connect) -> None:
         return  # Klamm has this word in its response, and ZooKeeper does not.
     if b"zookeeper" in response or response.startswith(b"srvr "):
         raise StartError(
-            f"{format_address(host, port)} ({connect.given.origin}) is a real ZooKeeper, which "
+            f"{format_address(host, port)} ({connect.entry.origin}) is a real ZooKeeper, which "
             "Klamm cannot use: switch that service to Klamm's image too, and it will become the "
             "controller."
         )
@@ -127,4 +127,4 @@ async def watch_cluster(connect: Connect, cluster_id: str, directory: str) -> No
         for host, port in connect.addresses:
             await asyncio.sleep(WATCH_S)
             if response := await send_request(host, port, request):
-                membership.check_response(request, response, connect.given, directory)
+                membership.check_response(request, response, connect.entry, directory)

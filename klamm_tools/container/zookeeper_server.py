@@ -18,7 +18,7 @@ from klamm.common.errors import KlammError, StartError
 from klamm.common.ids import random_cluster_id
 from klamm.config.load import META_PROPERTIES, read_file
 from klamm.config.settings import Problems, resolve
-from klamm.config.sources import Given
+from klamm.config.sources import ConfigEntry
 from klamm.net.strangers import Strangers, StrangerStream
 from klamm.storage.checkpoint import write_atomically
 from klamm.storage.files import SystemFiles
@@ -75,7 +75,7 @@ class ZooKeeperServer:
         self._chroot = Path(plan.ensemble.directory, "chroot")
         self._data = Path(plan.ensemble.directory, "controller")
         meta = self._data / META_PROPERTIES
-        stored = {given.key: given.text for given in read_file(meta)} if meta.exists() else {}
+        stored = {entry.key: entry.text for entry in read_file(meta)} if meta.exists() else {}
         # Several members need the same id, and cannot ask each other.
         new = DEFAULT_CLUSTER_ID if self._others else random_cluster_id()
         self._cluster_id = stored.get("cluster.id", new)
@@ -88,7 +88,7 @@ class ZooKeeperServer:
         has left."""
         self._has_refused_client = False
 
-    def _settings(self) -> tuple[Given, ...]:
+    def _settings(self) -> tuple[ConfigEntry, ...]:
         me = self._ensemble.me
         members = self._ensemble.members
         own = resolve(self._own_settings, Problems())["klamm.http.port"].value
@@ -107,7 +107,10 @@ class ZooKeeperServer:
         if isinstance(own, int) and own:
             # As in a container with both roles: a broker may run in the same one.
             keys["klamm.http.port"] = str(own + 1)
-        return (*self._own_settings, *(Given(key, text, DEFAULT) for key, text in keys.items()))
+        return (
+            *self._own_settings,
+            *(ConfigEntry(key, text, DEFAULT) for key, text in keys.items()),
+        )
 
     async def run(self, stop: asyncio.Event, environment: Mapping[str, str]) -> int:
         """Run the controller until `stop` is set, or it fails. Returns the exit code.

@@ -155,11 +155,11 @@ class Condition(Model):
     @model_validator(mode="after")
     def _check(self) -> Self:
         """Reject an incomplete condition, which would be true immediately."""
-        given = self.model_fields_set
-        if not given & {"topic", "in_sync", "group", "fault"}:
+        fields_set = self.model_fields_set
+        if not fields_set & {"topic", "in_sync", "group", "fault"}:
             raise ValueError("the condition requires one of topic, in_sync, group and fault")
         for field, whose in NEEDS.items():
-            if field in given and whose not in given:
+            if field in fields_set and whose not in fields_set:
                 raise ValueError(f"{field} requires {whose}")
         return self
 

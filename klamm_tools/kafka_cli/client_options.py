@@ -9,7 +9,7 @@ from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 from klamm.config.properties import read_properties
-from klamm.config.sources import Given, from_file
+from klamm.config.sources import ConfigEntry, from_file
 from klamm_tools.kafka_cli import command
 from klamm_tools.kafka_cli.options import ToolParser, attribute, is_set
 
@@ -42,7 +42,7 @@ def use_new_names(
         setattr(options, attribute(new), getattr(options, attribute(old)))
 
 
-def client_properties(options: Namespace) -> list[Given]:
+def client_properties(options: Namespace) -> list[ConfigEntry]:
     """--command-config, then --command-property.
 
     Raises:
@@ -51,7 +51,10 @@ def client_properties(options: Namespace) -> list[Given]:
     path = options.command_config
     of_file = () if path is None else from_file(path, command.read_text(path))
     single = _pairs(options.command_property)
-    return [*of_file, *(Given(key, value, "--command-property") for key, value in single.items())]
+    return [
+        *of_file,
+        *(ConfigEntry(key, value, "--command-property") for key, value in single.items()),
+    ]
 
 
 def tool_properties(
@@ -63,8 +66,8 @@ def tool_properties(
     Raises:
         ToolError: The file cannot be read.
     """
-    rows = () if path is None else read_properties(command.read_text(path))
-    properties = {**{row.key: row.value for row in rows}, **_pairs(pairs)}
+    entries = () if path is None else read_properties(command.read_text(path))
+    properties = {**{entry.key: entry.value for entry in entries}, **_pairs(pairs)}
     for key in properties:
         if key not in known:
             command.no_effect(key, f"it must be one of {', '.join(known)}")

@@ -140,7 +140,7 @@ def client_config(path: str | None) -> "tuple[float, LinkSecurity]":
     from klamm.config.sources import from_file
 
     text = read_text(path)
-    timeouts = [given.text for given in from_file(path, text) if given.key == _TIMEOUT_KEY]
+    timeouts = [entry.text for entry in from_file(path, text) if entry.key == _TIMEOUT_KEY]
     if timeouts and not timeouts[-1].isdecimal():
         raise ToolError(f"{path}: {_TIMEOUT_KEY} must be a number, got {timeouts[-1]}")
     timeout_s = int(timeouts[-1]) / 1_000 if timeouts else TIMEOUT_S

@@ -14,7 +14,7 @@ from confluent_kafka import (
     TopicPartition,
 )
 
-from klamm.config.sources import Given
+from klamm.config.sources import ConfigEntry
 from klamm_tools.admin_client.librdkafka import consumer_settings
 from klamm_tools.kafka_cli import client_options, command, consuming
 from klamm_tools.kafka_cli.command import ToolError
@@ -38,9 +38,9 @@ def main() -> None:
 def run(arguments: Sequence[str]) -> int:
     parser = _parser()
     options = _parse(parser, arguments)
-    given = _client_properties(parser, options)
+    entries = _client_properties(parser, options)
     text_of = consuming.printed(options)
-    settings = consumer_settings(given, command.no_effect)
+    settings = consumer_settings(entries, command.no_effect)
     if options.partition is None and settings.get("group.protocol", "classic") == "classic":
         command.say(
             "The consumer rebalance protocol (KIP-848) is production-ready! Set group.protocol="
@@ -50,7 +50,7 @@ def run(arguments: Sequence[str]) -> int:
     with command.Signals() as signals:
         own = {"enable.auto.offset.store": False, "topic.metadata.refresh.interval.ms": REFRESH_MS}
         consumer = _Consuming(Consumer, {**own, **settings}, options, text_of, signals)
-        consumer.properties = {row.key: row.text for row in given}
+        consumer.properties = {entry.key: entry.text for entry in entries}
         consumer.run()
     return 0
 
@@ -107,11 +107,11 @@ def _parse(parser: ToolParser, arguments: Sequence[str]) -> Namespace:
     return options
 
 
-def _client_properties(parser: ToolParser, options: Namespace) -> list[Given]:
+def _client_properties(parser: ToolParser, options: Namespace) -> list[ConfigEntry]:
     """The properties of the consumer. Exits if options contradict each other."""
-    given = client_options.client_properties(options)
-    properties = {row.key: row.text for row in given}
-    group = consuming.group_id(parser, options, given, _CONFIG)
+    entries = client_options.client_properties(options)
+    properties = {entry.key: entry.text for entry in entries}
+    group = consuming.group_id(parser, options, entries, _CONFIG)
     if group is not None and options.partition is not None:
         parser.fail("Options group and partition cannot be specified together.")
     reset = properties.get("auto.offset.reset", "earliest")
@@ -130,7 +130,7 @@ def _client_properties(parser: ToolParser, options: Namespace) -> list[Given]:
     if options.isolation_level is not None:
         overrides["isolation.level"] = options.isolation_level
     every = {**defaults, **properties, **overrides}
-    return [Given(key, text, "") for key, text in every.items()]
+    return [ConfigEntry(key, text, "") for key, text in every.items()]
 
 
 class _Consuming(Consuming[Consumer]):

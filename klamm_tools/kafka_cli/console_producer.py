@@ -4,7 +4,7 @@ import sys
 from argparse import Namespace
 from collections.abc import Iterator, Sequence
 
-from klamm.config.sources import Given
+from klamm.config.sources import ConfigEntry
 from klamm_tools.kafka_cli import client_options, command, lines
 from klamm_tools.kafka_cli.client_options import Renamed
 from klamm_tools.kafka_cli.command import ToolError
@@ -55,11 +55,11 @@ def run(arguments: Sequence[str]) -> int:
             options.reader_config, options.reader_property, lines.PROPERTIES
         )
     )
-    given = _client_properties(options)
+    entries = _client_properties(options)
     servers = options.bootstrap_server
     with (
         command.Signals() as signals,
-        Sending(given, servers, options.topic, signals, is_synchronous=options.sync) as sending,
+        Sending(entries, servers, options.topic, signals, is_synchronous=options.sync) as sending,
     ):
         if not options.sync:
             sending.log_in_background()
@@ -124,18 +124,18 @@ def _parse(arguments: Sequence[str]) -> Namespace:
     return options
 
 
-def _client_properties(options: Namespace) -> list[Given]:
+def _client_properties(options: Namespace) -> list[ConfigEntry]:
     """The properties of the producer. Options override them, as in Kafka's tool."""
     of_options = [
-        Given(key, str(getattr(options, attribute(name))), f"--{name}")
+        ConfigEntry(key, str(getattr(options, attribute(name))), f"--{name}")
         for name, (key, _) in _CLIENT_OPTIONS.items()
         if getattr(options, attribute(name)) is not None
     ]
     if options.compression_codec is not None:
         codec = options.compression_codec or "gzip"
-        of_options.append(Given("compression.type", codec, "--compression-codec"))
+        of_options.append(ConfigEntry("compression.type", codec, "--compression-codec"))
     return [
-        Given("client.id", "console-producer", ""),
+        ConfigEntry("client.id", "console-producer", ""),
         *client_options.client_properties(options),
         *of_options,
     ]

@@ -33,12 +33,12 @@ def run(arguments: Sequence[str]) -> int:
         )
     parser = _parser()
     options = _parse(parser, arguments)
-    given = client_options.client_properties(options)
-    group = consuming.group_id(parser, options, given, _CONFIG)
+    entries = client_options.client_properties(options)
+    group = consuming.group_id(parser, options, entries, _CONFIG)
     text_of = consuming.printed(options)
     settings = {
         "client.id": NAME,
-        **share_consumer_settings(given, command.no_effect),
+        **share_consumer_settings(entries, command.no_effect),
         "group.id": NAME if group is None else group,
         "share.acknowledgement.mode": "explicit",
     }

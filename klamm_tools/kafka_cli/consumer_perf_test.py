@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from confluent_kafka import Consumer, KafkaException, TopicPartition
 
-from klamm.config.sources import Given
+from klamm.config.sources import ConfigEntry
 from klamm_tools.admin_client.librdkafka import consumer_settings
 from klamm_tools.kafka_cli import client_options, clients, command, consuming
 from klamm_tools.kafka_cli.command import ToolError
@@ -59,8 +59,8 @@ def main() -> None:
 
 def run(arguments: Sequence[str]) -> int:
     options = _parse(arguments)
-    given = _properties(options)
-    settings = consumer_settings(given, command.no_effect)
+    entries = _properties(options)
+    settings = consumer_settings(entries, command.no_effect)
     errors = clients.Errors()
     with command.Signals() as signals:
         consumer = clients.create(Consumer, settings, options.bootstrap_server, errors)
@@ -68,7 +68,7 @@ def run(arguments: Sequence[str]) -> int:
             if not options.hide_header:
                 first = "time, threadId" if options.show_detailed_stats else "start.time, end.time"
                 print(f"{first}, {_COLUMNS}", flush=True)
-            _Test(options, consumer, given).run(signals, errors)
+            _Test(options, consumer, entries).run(signals, errors)
         except KafkaException as error:
             raise ToolError(clients.text_of(error.args[0])) from error
         finally:
@@ -148,7 +148,7 @@ def _parse(arguments: Sequence[str]) -> Namespace:
     return options
 
 
-def _properties(options: Namespace) -> list[Given]:
+def _properties(options: Namespace) -> list[ConfigEntry]:
     """The tool's defaults, then the user's properties, then the options."""
     defaults = {
         "client.id": "perf-consumer-client",
@@ -164,9 +164,9 @@ def _properties(options: Namespace) -> list[Given]:
     if options.from_latest:
         of_options["auto.offset.reset"] = "latest"
     return [
-        *(Given(key, text, "") for key, text in defaults.items()),
+        *(ConfigEntry(key, text, "") for key, text in defaults.items()),
         *client_options.client_properties(options),
-        *(Given(key, text, "") for key, text in of_options.items()),
+        *(ConfigEntry(key, text, "") for key, text in of_options.items()),
     ]
 
 
@@ -221,7 +221,9 @@ def columns(earlier: Progress, now: Progress) -> str:
 class _Test:
     """Consumes the records, and prints the results."""
 
-    def __init__(self, options: Namespace, consumer: Consumer, given: Sequence[Given]) -> None:
+    def __init__(
+        self, options: Namespace, consumer: Consumer, entries: Sequence[ConfigEntry]
+    ) -> None:
         self._options = options
         self._began_at = self._time_text()
         self._began = Progress(time.monotonic())
@@ -230,7 +232,7 @@ class _Test:
         self._partitions = 0
         self._subscription = Subscription(
             consumer,
-            {row.key: row.text for row in given},
+            {entry.key: entry.text for entry in entries},
             topic=options.topic,
             include=options.include,
             on_assign=self._on_assign,

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar
 from confluent_kafka import Consumer, KafkaError, KafkaException, Message
 
 from klamm.common.clock import SystemClock
-from klamm.config.sources import Given
+from klamm.config.sources import ConfigEntry
 from klamm_tools.kafka_cli import client_options, clients, command
 from klamm_tools.kafka_cli.client_options import Renamed
 from klamm_tools.kafka_cli.command import ToolError
@@ -89,11 +89,11 @@ def printed(options: Namespace) -> Callable[[Message], bytes]:
 
 
 def group_id(
-    parser: ToolParser, options: Namespace, given: Iterable[Given], config: str
+    parser: ToolParser, options: Namespace, entries: Iterable[ConfigEntry], config: str
 ) -> str | None:
     """The group id, from --group or a property. Exits if the two differ, or if the group or topic
     name is empty, as happens with an unset shell variable."""
-    groups = {options.group} - {None} | {row.text for row in given if row.key == "group.id"}
+    groups = {options.group} - {None} | {entry.text for entry in entries if entry.key == "group.id"}
     for name, values in {"group": groups, "topic": {options.topic}}.items():
         if "" in values:
             parser.fail(f"The {name} should not be an empty string.")

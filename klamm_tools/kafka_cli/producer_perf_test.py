@@ -12,7 +12,7 @@ from random import Random
 
 from confluent_kafka import KafkaException, Message
 
-from klamm.config.sources import Given
+from klamm.config.sources import ConfigEntry
 from klamm_tools.kafka_cli import client_options, clients, command
 from klamm_tools.kafka_cli.command import ToolError
 from klamm_tools.kafka_cli.lines import Record
@@ -39,13 +39,13 @@ def run(arguments: Sequence[str]) -> int:
         return 0
     options = parser.parse_args(arguments)
     _check(parser, options)
-    given = _properties(options)
-    properties = {row.key: row.text for row in given}
+    entries = _properties(options)
+    properties = {entry.key: entry.text for entry in entries}
     servers = options.bootstrap_server or properties.get("bootstrap.servers")
     if servers is None:
         raise ToolError("--bootstrap-server is required.")
     records = _records(options, Random(options.random_seed))
-    with command.Signals() as signals, Sending(given, servers, options.topic, signals) as sending:
+    with command.Signals() as signals, Sending(entries, servers, options.topic, signals) as sending:
         test = _Test(options, sending, is_transactional="transactional.id" in properties)
         try:
             test.run(records)
@@ -157,16 +157,19 @@ def _check(parser: SubcommandParser, options: Namespace) -> None:
         command.no_effect("--payload-delimiter", "it requires --payload-file")
 
 
-def _properties(options: Namespace) -> list[Given]:
-    given = [
-        Given("client.id", "perf-producer-client", ""),
+def _properties(options: Namespace) -> list[ConfigEntry]:
+    entries = [
+        ConfigEntry("client.id", "perf-producer-client", ""),
         *client_options.client_properties(options),
     ]
     if options.transactional_id is not None:
-        return [*given, Given("transactional.id", options.transactional_id, "")]
+        return [*entries, ConfigEntry("transactional.id", options.transactional_id, "")]
     if options.transaction_duration_ms is not None:
-        return [Given("transactional.id", f"performance-producer-{uuid.uuid4()}", ""), *given]
-    return given
+        return [
+            ConfigEntry("transactional.id", f"performance-producer-{uuid.uuid4()}", ""),
+            *entries,
+        ]
+    return entries
 
 
 def _records(options: Namespace, random: Random) -> Iterator[Record]:

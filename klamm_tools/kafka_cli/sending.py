@@ -12,7 +12,7 @@ from typing import Self
 
 from confluent_kafka import KafkaError, KafkaException, Message, Producer
 
-from klamm.config.sources import Given
+from klamm.config.sources import ConfigEntry
 from klamm_tools.admin_client.librdkafka import BATCH_BYTES, BYTES_A_KB, producer_settings
 from klamm_tools.kafka_cli import clients, command
 from klamm_tools.kafka_cli.command import ToolError
@@ -81,7 +81,7 @@ class Sending:
 
     def __init__(
         self,
-        given: Iterable[Given],
+        entries: Iterable[ConfigEntry],
         servers: str,
         topic: str,
         signals: command.Signals,
@@ -90,7 +90,7 @@ class Sending:
     ) -> None:
         """
         Args:
-            given: The properties, as for Java's producer.
+            entries: The properties, as for Java's producer.
             servers: host:port,… of brokers.
             topic: The topic's name.
             signals: Ctrl-C ends waits.
@@ -99,9 +99,9 @@ class Sending:
         Raises:
             ToolError, StartError: A property is invalid.
         """
-        rows = list(given)
-        settings = producer_settings(rows, command.no_effect)
-        properties = {row.key: row.text for row in rows}
+        all_entries = list(entries)
+        settings = producer_settings(all_entries, command.no_effect)
+        properties = {entry.key: entry.text for entry in all_entries}
         block_ms = properties.get("max.block.ms", BLOCK_MS).strip()
         if not block_ms.isdecimal():
             raise ToolError(f"max.block.ms must be a non-negative number, got {block_ms!r}")

@@ -83,8 +83,8 @@ class GroupCondition(NamedTuple):
         )
 
     def __str__(self) -> str:
-        given = self._asdict().items()
-        return ", ".join(f"{name}={value}" for name, value in given if value is not None)
+        items = self._asdict().items()
+        return ", ".join(f"{name}={value}" for name, value in items if value is not None)
 
 
 async def rebalance(harness: Harness, group: str) -> None:

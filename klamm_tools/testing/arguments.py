@@ -14,7 +14,7 @@ from pathlib import Path
 from types import NoneType, UnionType
 from typing import Any, get_args, get_origin
 
-from klamm_tools.local_cluster.host.remote import Given, Result
+from klamm_tools.local_cluster.host.remote import P, Result
 
 __tracebackhide__ = True  # pytest omits this module from the traceback of a failed test.
 
@@ -24,7 +24,7 @@ _ACCEPTED: dict[object, type] = {Any: object, int: Integral, float: Real, Path: 
 _signature = cache(inspect.signature)
 
 
-def check(function: Callable[..., object], /, *given: object, **named: object) -> None:
+def check(function: Callable[..., object], /, *args: object, **kwargs: object) -> None:
     """Check the arguments of a method or an operation, without `self` or the harness. The items of
     collections are not checked.
 
@@ -35,7 +35,7 @@ def check(function: Callable[..., object], /, *given: object, **named: object) -
     name = function.__qualname__.removesuffix(".__init__").rpartition(".")[2]
     parameters = [*signature.parameters.values()][1:]
     try:
-        bound = signature.bind(None, *given, **named).arguments
+        bound = signature.bind(None, *args, **kwargs).arguments
     except TypeError as error:
         usage = inspect.Signature([each.replace(annotation=each.empty) for each in parameters])
         raise TypeError(f"{name}: {error}; the arguments are {usage}") from None
@@ -50,13 +50,13 @@ def check(function: Callable[..., object], /, *given: object, **named: object) -
             _check_type(f"{name}: {parameter.name}", bound[parameter.name], parameter.annotation)
 
 
-def checked(method: Callable[Given, Result]) -> Callable[Given, Result]:
+def checked(method: Callable[P, Result]) -> Callable[P, Result]:
     """Let a method `check` its arguments."""
 
     @wraps(method)
-    def checking(*given: Given.args, **named: Given.kwargs) -> Result:
-        check(method, *given[1:], **named)
-        return method(*given, **named)
+    def checking(*args: P.args, **kwargs: P.kwargs) -> Result:
+        check(method, *args[1:], **kwargs)
+        return method(*args, **kwargs)
 
     return checking
 

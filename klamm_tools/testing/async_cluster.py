@@ -29,7 +29,7 @@ from klamm_tools.local_cluster import (
 )
 from klamm_tools.local_cluster.harness import TIMEOUT_S, Harness
 from klamm_tools.local_cluster.host.blocks import Block
-from klamm_tools.local_cluster.host.remote import Given, Result, require_asyncio
+from klamm_tools.local_cluster.host.remote import P, Result, require_asyncio
 from klamm_tools.testing import arguments, unentered, waiting
 from klamm_tools.testing.application import AsyncApplication
 from klamm_tools.testing.cluster import Addresses, Cluster, Headers, Started
@@ -39,41 +39,41 @@ __tracebackhide__ = True  # pytest omits this module from the traceback of a fai
 
 
 def _awaiting(
-    operation: Callable[Concatenate[Harness, Given], Awaitable[Result]],
-) -> Callable[Concatenate["AsyncCluster", Given], Coroutine[Any, Any, Result]]:
+    operation: Callable[Concatenate[Harness, P], Awaitable[Result]],
+) -> Callable[Concatenate["AsyncCluster", P], Coroutine[Any, Any, Result]]:
     """Turn an operation into a method that can be awaited in any event loop."""
 
-    async def method(self: "AsyncCluster", /, *given: Given.args, **named: Given.kwargs) -> Result:
-        arguments.check(operation, *given, **named)
-        return await self.remote.run_async(operation, *given, **named)
+    async def method(self: "AsyncCluster", /, *args: P.args, **kwargs: P.kwargs) -> Result:
+        arguments.check(operation, *args, **kwargs)
+        return await self.remote.run_async(operation, *args, **kwargs)
 
     return update_wrapper(method, operation)
 
 
 def _injecting(
-    operation: Callable[Concatenate[Harness, Given], Awaitable[faults.ActiveFault]],
-) -> Callable[Concatenate["AsyncCluster", Given], Coroutine[Any, Any, AsyncRequestFault]]:
+    operation: Callable[Concatenate[Harness, P], Awaitable[faults.ActiveFault]],
+) -> Callable[Concatenate["AsyncCluster", P], Coroutine[Any, Any, AsyncRequestFault]]:
     """Like `_awaiting`, for an operation that returns a fault."""
 
     async def method(
-        self: "AsyncCluster", /, *given: Given.args, **named: Given.kwargs
+        self: "AsyncCluster", /, *args: P.args, **kwargs: P.kwargs
     ) -> AsyncRequestFault:
-        arguments.check(operation, *given, **named)
-        active = await self.remote.keep_async(operation, *given, **named)
+        arguments.check(operation, *args, **kwargs)
+        active = await self.remote.keep_async(operation, *args, **kwargs)
         return AsyncRequestFault(self.remote, active)
 
     return update_wrapper(method, operation)
 
 
 def _entering(
-    operation: Callable[Concatenate[Harness, Given], AbstractAsyncContextManager[None]],
-) -> Callable[Concatenate["AsyncCluster", Given], AbstractAsyncContextManager[None]]:
+    operation: Callable[Concatenate[Harness, P], AbstractAsyncContextManager[None]],
+) -> Callable[Concatenate["AsyncCluster", P], AbstractAsyncContextManager[None]]:
     """Like `_awaiting`, for an operation that is a context manager."""
 
     def method(
-        self: "AsyncCluster", /, *given: Given.args, **named: Given.kwargs
+        self: "AsyncCluster", /, *args: P.args, **kwargs: P.kwargs
     ) -> AbstractAsyncContextManager[None]:
-        arguments.check(operation, *given, **named)
+        arguments.check(operation, *args, **kwargs)
         on_enter = unentered.add(self.blocking, operation.__name__, "async with")
 
         @asynccontextmanager
@@ -81,7 +81,7 @@ def _entering(
             on_enter()
             block = await self.remote.keep_async(Block.of)
             try:
-                await block.run_async(Block.enter, operation, *given, **named)
+                await block.run_async(Block.enter, operation, *args, **kwargs)
                 yield
             finally:
                 await block.run_async(Block.leave)

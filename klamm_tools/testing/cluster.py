@@ -40,7 +40,7 @@ from klamm_tools.local_cluster.harness import TIMEOUT_S, Harness
 from klamm_tools.local_cluster.host import clusters, process
 from klamm_tools.local_cluster.host.blocks import Block
 from klamm_tools.local_cluster.host.messages import ROOT
-from klamm_tools.local_cluster.host.remote import Given, HostEndedError, Link, Remote, Result
+from klamm_tools.local_cluster.host.remote import HostEndedError, Link, P, Remote, Result
 from klamm_tools.local_cluster.host.server import Server
 from klamm_tools.local_cluster.processes import credentials
 from klamm_tools.local_cluster.processes.cluster import LocalCluster
@@ -62,38 +62,38 @@ _running: set["Cluster"] = set()
 
 
 def _blocking(
-    operation: Callable[Concatenate[Harness, Given], Awaitable[Result]],
-) -> Callable[Concatenate["Cluster", Given], Result]:
+    operation: Callable[Concatenate[Harness, P], Awaitable[Result]],
+) -> Callable[Concatenate["Cluster", P], Result]:
     """Turn an operation into a method that blocks until the operation returns."""
 
-    def method(self: "Cluster", /, *given: Given.args, **named: Given.kwargs) -> Result:
-        arguments.check(operation, *given, **named)
-        return self.remote.run(operation, *given, **named)
+    def method(self: "Cluster", /, *args: P.args, **kwargs: P.kwargs) -> Result:
+        arguments.check(operation, *args, **kwargs)
+        return self.remote.run(operation, *args, **kwargs)
 
     return update_wrapper(method, operation)
 
 
 def _injecting(
-    operation: Callable[Concatenate[Harness, Given], Awaitable[faults.ActiveFault]],
-) -> Callable[Concatenate["Cluster", Given], RequestFault]:
+    operation: Callable[Concatenate[Harness, P], Awaitable[faults.ActiveFault]],
+) -> Callable[Concatenate["Cluster", P], RequestFault]:
     """Like `_blocking`, for an operation that returns a fault."""
 
-    def method(self: "Cluster", /, *given: Given.args, **named: Given.kwargs) -> RequestFault:
-        arguments.check(operation, *given, **named)
-        return RequestFault(self.remote, self.remote.keep(operation, *given, **named))
+    def method(self: "Cluster", /, *args: P.args, **kwargs: P.kwargs) -> RequestFault:
+        arguments.check(operation, *args, **kwargs)
+        return RequestFault(self.remote, self.remote.keep(operation, *args, **kwargs))
 
     return update_wrapper(method, operation)
 
 
 def _entering(
-    operation: Callable[Concatenate[Harness, Given], AbstractAsyncContextManager[None]],
-) -> Callable[Concatenate["Cluster", Given], AbstractContextManager[None]]:
+    operation: Callable[Concatenate[Harness, P], AbstractAsyncContextManager[None]],
+) -> Callable[Concatenate["Cluster", P], AbstractContextManager[None]]:
     """Like `_blocking`, for an operation that is a context manager."""
 
     def method(
-        self: "Cluster", /, *given: Given.args, **named: Given.kwargs
+        self: "Cluster", /, *args: P.args, **kwargs: P.kwargs
     ) -> AbstractContextManager[None]:
-        arguments.check(operation, *given, **named)
+        arguments.check(operation, *args, **kwargs)
         on_enter = unentered.add(self, operation.__name__, "with")
 
         @contextmanager
@@ -101,7 +101,7 @@ def _entering(
             on_enter()
             block = self.remote.keep(Block.of)
             try:
-                block.run(Block.enter, operation, *given, **named)
+                block.run(Block.enter, operation, *args, **kwargs)
                 yield
             finally:
                 block.run(Block.leave)

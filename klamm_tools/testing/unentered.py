@@ -11,7 +11,7 @@ from collections.abc import Callable, Coroutine
 from functools import wraps
 from typing import Any, NamedTuple
 
-from klamm_tools.local_cluster.host.remote import Given, Result
+from klamm_tools.local_cluster.host.remote import P, Result
 
 
 class _Call(NamedTuple):
@@ -44,18 +44,18 @@ def add(cluster: object, method: str, statement: str) -> Callable[[], object]:
 
 
 def must_be_awaited(
-    method: Callable[Given, Coroutine[Any, Any, Result]],
-) -> Callable[Given, Coroutine[Any, Any, Result]]:
+    method: Callable[P, Coroutine[Any, Any, Result]],
+) -> Callable[P, Coroutine[Any, Any, Result]]:
     """Remember the coroutines of a method. Python only warns if one is never awaited."""
 
     @wraps(method)
-    def remembering(*given: Given.args, **named: Given.kwargs) -> Coroutine[Any, Any, Result]:
-        coroutine = method(*given, **named)
+    def remembering(*args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, Result]:
+        coroutine = method(*args, **kwargs)
         message = (
             f"{_caller(depth=1)}: {method.__name__}() had no effect, because it was never awaited. "
             "Write `await` before it."
         )
-        cluster = getattr(given[0], "blocking", None)  # Only `AsyncCluster` knows its cluster.
+        cluster = getattr(args[0], "blocking", None)  # Only `AsyncCluster` knows its cluster.
         _calls[coroutine] = _Call(cluster, message, coroutine)
         return coroutine
 

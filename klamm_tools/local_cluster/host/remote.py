@@ -30,7 +30,7 @@ from klamm_tools.local_cluster.host.messages import SIZE, Call, Response
 
 Target = TypeVar("Target", covariant=True)
 Result = TypeVar("Result")
-Given = ParamSpec("Given")
+P = ParamSpec("P")
 
 SOCKET_TIMEOUT = "timed out"
 """The text of the error that a socket raises after its timeout."""
@@ -146,10 +146,10 @@ class Remote(Generic[Target]):
 
     def run(
         self,
-        function: Callable[Concatenate[Target, Given], Awaitable[Result]],
+        function: Callable[Concatenate[Target, P], Awaitable[Result]],
         /,
-        *arguments: Given.args,
-        **keywords: Given.kwargs,
+        *arguments: P.args,
+        **keywords: P.kwargs,
     ) -> Result:
         """Run a function with the object as its first argument, and return its result."""
         result: Result = self._block(self._call(function, arguments, keywords))
@@ -157,10 +157,10 @@ class Remote(Generic[Target]):
 
     def keep(
         self,
-        function: Callable[Concatenate[Target, Given], Awaitable[Result]],
+        function: Callable[Concatenate[Target, P], Awaitable[Result]],
         /,
-        *arguments: Given.args,
-        **keywords: Given.kwargs,
+        *arguments: P.args,
+        **keywords: P.kwargs,
     ) -> "Remote[Result]":
         """Like `run`, but the result stays in the host."""
         call = self._call(function, arguments, keywords, keeps_result=True)
@@ -168,10 +168,10 @@ class Remote(Generic[Target]):
 
     async def run_async(
         self,
-        function: Callable[Concatenate[Target, Given], Awaitable[Result]],
+        function: Callable[Concatenate[Target, P], Awaitable[Result]],
         /,
-        *arguments: Given.args,
-        **keywords: Given.kwargs,
+        *arguments: P.args,
+        **keywords: P.kwargs,
     ) -> Result:
         """`run` for a coroutine in any asyncio event loop."""
         result: Result = await self._await(self._call(function, arguments, keywords))
@@ -179,10 +179,10 @@ class Remote(Generic[Target]):
 
     async def keep_async(
         self,
-        function: Callable[Concatenate[Target, Given], Awaitable[Result]],
+        function: Callable[Concatenate[Target, P], Awaitable[Result]],
         /,
-        *arguments: Given.args,
-        **keywords: Given.kwargs,
+        *arguments: P.args,
+        **keywords: P.kwargs,
     ) -> "Remote[Result]":
         """`keep` for a coroutine in any asyncio event loop."""
         call = self._call(function, arguments, keywords, keeps_result=True)

@@ -604,11 +604,11 @@ def _check_overrides(layout: ClusterLayout) -> None:
     for node in (layout.controllers[0], layout.brokers[0]):
         written = from_file(str(layout.properties_file(node)), layout.properties(node))
         requested = from_overrides([f"{key}={text}" for key, text in layout.overrides.items()])
-        given = (*written, *requested)
+        entries = (*written, *requested)
         if node.kind is NodeKind.CONTROLLER:
-            ControllerConfig.from_sources(given)
+            ControllerConfig.from_sources(entries)
         else:
-            BrokerConfig.from_sources(given)
+            BrokerConfig.from_sources(entries)
 
 
 def _check_topics(topics: str, brokers: int) -> None:
@@ -621,8 +621,8 @@ def _check_topics(topics: str, brokers: int) -> None:
 def _format(layout: ClusterLayout) -> None:
     """Format the controllers' directories, so that a missing one means a lost disk later."""
     for node in layout.controllers:
-        given = from_file(str(layout.properties_file(node)), layout.properties(node))
-        config = ControllerConfig.from_sources(given)
+        entries = from_file(str(layout.properties_file(node)), layout.properties(node))
+        config = ControllerConfig.from_sources(entries)
         path = Path(config.metadata_log_dir)
         DataDirectory.open(path, config.cluster_id, config.node_id).close()
 

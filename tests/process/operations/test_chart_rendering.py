@@ -18,7 +18,7 @@ import yaml
 from klamm.config.broker import BrokerConfig
 from klamm.config.controller import ControllerConfig
 from klamm.config.security_keys import SECURITY_KEYS
-from klamm.config.sources import Given, from_environment, key_of_variable, variable_of_key
+from klamm.config.sources import ConfigEntry, from_environment, key_of_variable, variable_of_key
 from tests.process.doc_pages import ROOT
 
 CHART = ROOT / "deploy" / "helm" / "klamm"
@@ -69,7 +69,7 @@ def expanded(text: str, variables: dict[str, str]) -> str:
     )
 
 
-def settings_of_pod(pod: str, container: Any, tmp_path: Path) -> tuple[Given, ...]:
+def settings_of_pod(pod: str, container: Any, tmp_path: Path) -> tuple[ConfigEntry, ...]:
     """Run the container's script, with `env` in place of the image's entry point."""
     variables = {"PATH": os.environ["PATH"]}
     for variable in container["env"]:

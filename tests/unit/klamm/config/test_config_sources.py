@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from klamm.config.settings import ALL_KEYS
 from klamm.config.sources import (
-    Given,
+    ConfigEntry,
     from_environment,
     from_overrides,
     key_of_variable,
@@ -77,6 +77,6 @@ def test_every_key_can_be_set_from_the_environment() -> None:
 
 def test_overrides() -> None:
     assert from_overrides(["a.b=c=d", "x"]) == (
-        Given("a.b", "c=d", "--override"),
-        Given("x", "", "--override without ="),
+        ConfigEntry("a.b", "c=d", "--override"),
+        ConfigEntry("x", "", "--override without ="),
     )

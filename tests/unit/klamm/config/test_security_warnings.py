@@ -4,7 +4,7 @@ import pytest
 
 from klamm.config.security import warnings
 from klamm.config.settings import Problems, resolve
-from klamm.config.sources import Given
+from klamm.config.sources import ConfigEntry
 
 BITNAMIS = 'LoginModule required username="user" password="bitnami" user_alice="secret";'
 
@@ -23,7 +23,10 @@ BITNAMIS = 'LoginModule required username="user" password="bitnami" user_alice="
     ],
 )
 def test_settings_that_protect_less_than_they_seem_to(key: str, text: str, said: str) -> None:
-    given = [Given("listeners", "EXTERNAL://:9092", "a test"), Given(key, text, "a test")]
+    given = [
+        ConfigEntry("listeners", "EXTERNAL://:9092", "a test"),
+        ConfigEntry(key, text, "a test"),
+    ]
     found = list(warnings(resolve(given, Problems())))
     assert len(found) == bool(said)
     assert all(key in sentence and said in sentence for sentence in found)
@@ -51,6 +54,6 @@ def test_a_warning_names_the_key_that_makes_a_sasl_listener_demand_certificates(
         "ssl.client.auth": broker_wide,
         own_key: own,
     }
-    given = [Given(key, text, "a test") for key, text in keys.items() if text is not None]
+    given = [ConfigEntry(key, text, "a test") for key, text in keys.items() if text is not None]
     found = list(warnings(resolve(given, Problems())))
     assert [own_key in sentence for sentence in found] == [True] * is_warned

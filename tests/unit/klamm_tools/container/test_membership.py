@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from klamm.common.errors import StartError
-from klamm.config.sources import Given
+from klamm.config.sources import ConfigEntry
 from klamm_tools import server
 from klamm_tools.container import membership, own_controller
 from klamm_tools.container.ensemble import Ensemble, Member
@@ -22,7 +22,7 @@ from tests.deadline import DEADLINE_MS, DEADLINE_S
 
 HOST = "127.0.0.1"
 NEW = Request(starts=True, needs_id=True)
-CONNECT = Given("zookeeper.connect", "zk:2181", "KAFKA_ZOOKEEPER_CONNECT")
+CONNECT = ConfigEntry("zookeeper.connect", "zk:2181", "KAFKA_ZOOKEEPER_CONNECT")
 
 
 @dataclass
@@ -93,7 +93,7 @@ class Servers:
 
 
 def connect_to(port: int, request: Request = NEW) -> Connect:
-    return Connect(given=CONNECT, addresses=((HOST, port),), request=request, is_confluents=False)
+    return Connect(entry=CONNECT, addresses=((HOST, port),), request=request, is_confluents=False)
 
 
 @pytest.fixture
