@@ -29,17 +29,17 @@ GROWN_BYTES_MAX = 64 * 1024 * 1024
 """How many bytes recompression (`compression.type`) may add to a request's batches, which are all
 held in memory."""
 
-Place = tuple[str, int]
-"""Topic and partition."""
+PartitionKey = tuple[str, int]
+"""A topic and a partition. A plain tuple is faster to create than a `TopicPartition`."""
 
-Errors = dict[Place, ApiError]
+Errors = dict[PartitionKey, ApiError]
 """For each partition whose batch must not be appended, the reason."""
 
 
 class Decoded(NamedTuple):
     """The outcome of decoding some batches. Each partition is in one of the two fields."""
 
-    batches: dict[Place, memoryview]
+    batches: dict[PartitionKey, memoryview]
     """The valid batches, to be appended in place of the originals."""
     errors: Errors
 
@@ -55,9 +55,9 @@ class DecodeTask(NamedTuple):
 
 def to_decode(
     services: BrokerServices, connection: ConnectionState, request: ProduceRequest
-) -> dict[Place, DecodeTask]:
+) -> dict[PartitionKey, DecodeTask]:
     """The batches that have to be decoded. Empty for most requests."""
-    found: dict[Place, DecodeTask] = {}
+    found: dict[PartitionKey, DecodeTask] = {}
     trusts_max_timestamp = connection.trusts_max_timestamp
     must_be_decoded = admission.must_be_decoded
     partition_of = services.replicas.partition
@@ -85,19 +85,19 @@ def to_decode(
     return found
 
 
-def are_small(tasks: Mapping[Place, DecodeTask]) -> bool:
+def are_small(tasks: Mapping[PartitionKey, DecodeTask]) -> bool:
     """Whether these batches are small enough to be decoded inline."""
     return sum(task.cost for task in tasks.values()) <= INLINE_BYTES_MAX
 
 
-def decode_inline(tasks: Mapping[Place, DecodeTask]) -> Decoded:
+def decode_inline(tasks: Mapping[PartitionKey, DecodeTask]) -> Decoded:
     decoded = Decoded({}, {})
-    for place, task in tasks.items():
-        _decode(place, task, decoded)
+    for key, task in tasks.items():
+        _decode(key, task, decoded)
     return decoded
 
 
-async def decode_in_thread(tasks: Mapping[Place, DecodeTask]) -> Decoded:
+async def decode_in_thread(tasks: Mapping[PartitionKey, DecodeTask]) -> Decoded:
     """Decode batches until they have grown by GROWN_BYTES_MAX. Clients resend the rest."""
     decoded = Decoded({}, {})
     left = deque(tasks.items())
@@ -105,33 +105,33 @@ async def decode_in_thread(tasks: Mapping[Place, DecodeTask]) -> Decoded:
     while left and growth_bytes_left > 0:
         growth_bytes_left = await records_thread.run(_decode_some, left, decoded, growth_bytes_left)
     why = f"compression.type adds over {GROWN_BYTES_MAX} bytes to the request's batches"
-    for place, _ in left:
-        decoded.errors[place] = ApiError(ErrorCode.REQUEST_TIMED_OUT, why)
+    for key, _ in left:
+        decoded.errors[key] = ApiError(ErrorCode.REQUEST_TIMED_OUT, why)
     return decoded
 
 
 def _decode_some(
-    left: deque[tuple[Place, DecodeTask]], decoded: Decoded, growth_bytes_left: int
+    left: deque[tuple[PartitionKey, DecodeTask]], decoded: Decoded, growth_bytes_left: int
 ) -> int:
     """Decode batches from `left` into `decoded` for TRIP_S, but at least one batch. Returns how
     many bytes the remaining batches may still grow by."""
     deadline_s = time.thread_time() + TRIP_S
     while left and growth_bytes_left > 0:
-        place, task = left.popleft()
-        _decode(place, task, decoded)
-        if place in decoded.batches:
-            growth_bytes_left -= len(decoded.batches[place]) - task.size_bytes
+        key, task = left.popleft()
+        _decode(key, task, decoded)
+        if key in decoded.batches:
+            growth_bytes_left -= len(decoded.batches[key]) - task.size_bytes
         if time.thread_time() >= deadline_s:
             break
     return growth_bytes_left
 
 
-def _decode(place: Place, task: DecodeTask, decoded: Decoded) -> None:
+def _decode(key: PartitionKey, task: DecodeTask, decoded: Decoded) -> None:
     """Decode one batch, and add it or its error to `decoded`."""
     try:
-        decoded.batches[place] = task.decode()
+        decoded.batches[key] = task.decode()
     except ApiError as error:
         # Its traceback, and that of its cause, would keep the decompressed records in memory.
         error.__cause__ = None
         error.__context__ = None
-        decoded.errors[place] = error.with_traceback(None)
+        decoded.errors[key] = error.with_traceback(None)

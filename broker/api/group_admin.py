@@ -293,7 +293,7 @@ async def _delete(services: BrokerServices, context: RequestContext, group_id: s
         if entry is None or entry.group.members:
             await confirm(services, context, group_id)
             return ErrorCode.GROUP_ID_NOT_FOUND if entry is None else ErrorCode.NON_EMPTY_GROUP
-        partition.delete(entry, partition.places(entry))
+        partition.delete(entry, partition.topic_partitions(entry))
         await partition.wait_until_committed(entry, None)
     except ApiError as error:
         return error.code

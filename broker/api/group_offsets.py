@@ -29,6 +29,7 @@ from broker.coordination.record_writer import resolve
 from broker.groups.classic import ClassicGroup
 from broker.groups.group_partition import GroupEntry, GroupPartition, offsets_bytes
 from broker.groups.group_records import NO_EXPIRY, Committed, SeenTopic
+from broker.groups.offset_topics import PartitionKey
 from broker.groups.share import ShareGroup
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import LOG_START, TopicId
@@ -98,7 +99,7 @@ def _commit(
     services: BrokerServices, context: RequestContext, request: OffsetCommitRequest
 ) -> OffsetCommitResponse | Awaitable[OffsetCommitResponse]:
     topic_results: list[OffsetCommitResponseTopic] = []
-    offsets: dict[tuple[str, int], Committed] = {}
+    offsets: dict[PartitionKey, Committed] = {}
     by_id = context.api_version >= TOPIC_IDS_VERSION
     now_ms = services.clock.wall_ms()
     for topic in request.topics:
@@ -153,7 +154,7 @@ def check_commit(
     services: BrokerServices,
     request: OffsetCommitRequest | TxnOffsetCommitRequest,
     epoch: int,
-    offsets: Mapping[tuple[str, int], Committed],
+    offsets: Mapping[PartitionKey, Committed],
     *,
     in_transaction: bool = False,
     is_old: bool = False,
@@ -188,7 +189,7 @@ def check_commit(
 
 
 def _with_ids(
-    services: BrokerServices, partitions: Iterable[tuple[str, int]]
+    services: BrokerServices, partitions: Iterable[PartitionKey]
 ) -> Iterator[tuple[UUID, int]]:
     """Replace topic names with topic ids."""
     ids = services.image.topics.by_name
@@ -407,8 +408,8 @@ def _offsets(
         ApiError: This broker does not coordinate the group.
     """
     partition = services.groups.partitions.of(group_id)
-    places = None if wanted is None else [(name, at) for name, indexes in wanted for at in indexes]
-    offsets = partition.valid_offsets(group_id, services.image, places)
+    keys = None if wanted is None else [(name, at) for name, indexes in wanted for at in indexes]
+    offsets = partition.valid_offsets(group_id, services.image, keys)
     if is_stable:
         offsets |= dict.fromkeys(partition.unstable(group_id, services.image), PENDING)
     found: dict[str, list[tuple[int, Committed]]] = {}
@@ -425,7 +426,7 @@ async def delete_offsets(
     services: BrokerServices, context: RequestContext, request: OffsetDeleteRequest
 ) -> OffsetDeleteResponse:
     """Delete offsets of topics that no member subscribes to (KIP-496)."""
-    to_delete: list[tuple[str, int]] = []
+    to_delete: list[PartitionKey] = []
     topics = []
     try:
         if not request.group_id:

@@ -52,7 +52,7 @@ class InFlightRequests:
         """Return errors for the current request's batches that were in flight, by topic and
         partition."""
         self.refused_until = {
-            place: end for place, end in self.refused_until.items() if self._request_begin < end
+            key: end for key, end in self.refused_until.items() if self._request_begin < end
         }
         why = "a test injected this error into an earlier request"
         return {

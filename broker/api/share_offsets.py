@@ -24,7 +24,7 @@ from broker.api.group_confirmation import confirming
 from broker.api.share_state import decide
 from broker.coordination.confirmation import FINAL_FOR_SHARE_STATE
 from broker.coordination.memory import PARTITION_BYTES
-from broker.groups.assignors import Partition
+from broker.groups.assignors import TopicIdPartition
 from broker.groups.share import ShareGroup
 from broker.groups.share_records import NOT_BEGUN, DeliveriesValue
 from broker.shares.deliveries import FINISHED
@@ -135,7 +135,7 @@ async def alter(
     request: altering.AlterShareGroupOffsetsRequest,
 ) -> altering.AlterShareGroupOffsetsResponse:
     """Set the offsets at which an empty group resumes, creating the group if necessary."""
-    offsets: dict[Partition, int] = {}
+    offsets: dict[TopicIdPartition, int] = {}
     responses = []
     for topic in request.topics:
         image = services.image.topics.named(topic.topic_name)

@@ -28,8 +28,8 @@ from broker.shares.sessions import (
     FINAL_EPOCH,
     INITIAL_EPOCH,
     Member,
-    Partition,
     ShareSession,
+    TopicIdPartition,
 )
 from broker.shares.share_partition import SharePartition
 from klamm.common.errors import ApiError, ErrorCode
@@ -60,7 +60,7 @@ LOADS_MAX = 4
 """The maximum number of partitions that a fetch loads from disk at a time, since each may fill the
 response. The others keep their place in the queue."""
 
-Errors = dict[Partition, ApiError | None]
+Errors = dict[TopicIdPartition, ApiError | None]
 """The outcome of each partition's acknowledgements. None means that they are stored."""
 
 
@@ -82,8 +82,8 @@ async def fetch(
     acknowledged = _acknowledge(services, context, request, member, given)
     fetched = _Fetch(services, context, request, session)
     results = await fetched.results()
-    for place, error in (await acknowledged).items():
-        result = results.setdefault(place, fetching.PartitionData(partition_index=place[1]))
+    for key, error in (await acknowledged).items():
+        result = results.setdefault(key, fetching.PartitionData(partition_index=key[1]))
         if error is not None:
             result.acknowledge_error_code = error.code
             result.acknowledge_error_message = error.message
@@ -114,7 +114,7 @@ async def _session(
     context: RequestContext,
     request: fetching.ShareFetchRequest,
     member: Member,
-    given: Mapping[Partition, Sequence[Acknowledgement]],
+    given: Mapping[TopicIdPartition, Sequence[Acknowledgement]],
 ) -> ShareSession:
     """Return the fetch's share session, after adding and removing the requested partitions.
 
@@ -168,12 +168,12 @@ async def acknowledge(
     if epoch == FINAL_EPOCH:
         _end_session(services, session)
     results = {
-        place: acknowledging.PartitionData(
-            partition_index=place[1],
+        key: acknowledging.PartitionData(
+            partition_index=key[1],
             error_code=ErrorCode.NONE if error is None else error.code,
             error_message=None if error is None else error.message,
         )
-        for place, error in errors.items()
+        for key, error in errors.items()
     }
     hints = LeaderHints(services.image, context.listener, services.node_id)
     return acknowledging.ShareAcknowledgeResponse(
@@ -227,7 +227,7 @@ def _check_renewal(context: RequestContext, request: fetching.ShareFetchRequest)
             raise ApiError(ErrorCode.INVALID_REQUEST, f"{wrong}if isRenewAck is true.")
 
 
-def _given(request: Request) -> dict[Partition, list[Acknowledgement]]:
+def _given(request: Request) -> dict[TopicIdPartition, list[Acknowledgement]]:
     """The acknowledgements of a request."""
     return {
         (topic.topic_id, result.partition_index): [
@@ -244,34 +244,36 @@ def _acknowledge(
     context: RequestContext,
     request: Request,
     member: Member,
-    given: dict[Partition, list[Acknowledgement]],
+    given: dict[TopicIdPartition, list[Acknowledgement]],
 ) -> "asyncio.Task[Errors]":
     """Apply acknowledgements immediately. The returned task finishes once they are stored."""
     group_id, member_id = member
     errors: Errors = {}
-    waiting: dict[Partition, Awaitable[None]] = {}
+    waiting: dict[TopicIdPartition, Awaitable[None]] = {}
     highest = Answer.RENEW if context.api_version >= RENEW_VERSION else Answer.REJECT
-    for place, acknowledgements in given.items():
+    for key, acknowledgements in given.items():
         if not acknowledgements:
             if isinstance(request, acknowledging.ShareAcknowledgeRequest):
-                errors[place] = None
+                errors[key] = None
             continue
         try:
             _check_order(acknowledgements, highest, renews=request.is_renew_ack)
-            _check_readable(services, context, place)
-            partition = services.shares.of(group_id, place)
-            waiting[place] = partition.acknowledge(member_id, acknowledgements)
+            _check_readable(services, context, key)
+            partition = services.shares.of(group_id, key)
+            waiting[key] = partition.acknowledge(member_id, acknowledgements)
         except ApiError as error:
-            errors[place] = error
+            errors[key] = error
     return asyncio.create_task(_with_outcomes(errors, waiting))
 
 
-async def _with_outcomes(errors: Errors, waiting: Mapping[Partition, Awaitable[None]]) -> Errors:
+async def _with_outcomes(
+    errors: Errors, waiting: Mapping[TopicIdPartition, Awaitable[None]]
+) -> Errors:
     results = await asyncio.gather(*waiting.values(), return_exceptions=True)
-    for place, result in zip(waiting, results, strict=True):
+    for key, result in zip(waiting, results, strict=True):
         if isinstance(result, BaseException) and not isinstance(result, ApiError):
             raise result
-        errors[place] = result
+        errors[key] = result
     return errors
 
 
@@ -295,13 +297,15 @@ def _check_order(given: Iterable[Acknowledgement], highest: int, *, renews: bool
         end = last
 
 
-def _check_readable(services: BrokerServices, context: RequestContext, place: Partition) -> None:
+def _check_readable(
+    services: BrokerServices, context: RequestContext, key: TopicIdPartition
+) -> None:
     """Check that the client may read the partition's topic.
 
     Raises:
         ApiError: The topic does not exist, or the client may not read it.
     """
-    topic = services.image.topics.by_id.get(TopicId(place[0]))
+    topic = services.image.topics.by_id.get(TopicId(key[0]))
     if topic is None:
         raise ApiError(ErrorCode.UNKNOWN_TOPIC_ID, "unknown topic id")
     if not may(services, context, READ, TOPIC, topic.name):
@@ -310,7 +314,7 @@ def _check_readable(services: BrokerServices, context: RequestContext, place: Pa
 
 
 def _by_topic(
-    services: BrokerServices, hints: LeaderHints, results: dict[Partition, Any]
+    services: BrokerServices, hints: LeaderHints, results: dict[TopicIdPartition, Any]
 ) -> dict[UUID, list[Any]]:
     """Group the results by topic, adding the current leader wherever it is another broker."""
     topics: dict[UUID, list[Any]] = {}
@@ -329,7 +333,7 @@ def _by_topic(
 
 
 class _Read(NamedTuple):
-    place: Partition
+    key: TopicIdPartition
     partition: SharePartition
     selection: Selection
 
@@ -350,10 +354,10 @@ class _Fetch:
         self._session = session
         self.throttle_ms = 0
         self._group_id, self._member_id = _member(request)
-        places = list(session.partitions)
+        keys = list(session.partitions)
         # Otherwise, members that leave after one fetch would all read the same partition.
-        first = crc32(self._member_id.encode()) % len(places) if places else 0
-        self._places = [*places[first:], *places[:first]]
+        first = crc32(self._member_id.encode()) % len(keys) if keys else 0
+        self._keys = [*keys[first:], *keys[:first]]
         self._is_committed_only = services.shares.configs(self._group_id).is_committed_only
         self._payer = client_of(context.principal, context.client_id)
         quota_bytes = services.quotas.remaining(
@@ -361,12 +365,12 @@ class _Fetch:
         )
         self._bytes_max = int(min(request.max_bytes, services.config.fetch_max_bytes, quota_bytes))
 
-    async def results(self) -> dict[Partition, fetching.PartitionData]:
+    async def results(self) -> dict[TopicIdPartition, fetching.PartitionData]:
         """Acquire records, waiting for them if necessary. Requests that end the session or renew
         locks acquire nothing."""
         request = self._request
         is_wanted = request.share_session_epoch != FINAL_EPOCH and not request.is_renew_ack
-        if not (is_wanted and self._places and request.max_records > 0 and self._bytes_max > 0):
+        if not (is_wanted and self._keys and request.max_records > 0 and self._bytes_max > 0):
             return {}
         partitions, results = self._partitions()
         if results:
@@ -375,7 +379,7 @@ class _Fetch:
             results = self._try(partitions, is_deadline=False) or await self._wait(partitions)
         # The first response lists every partition.
         if request.share_session_epoch == INITIAL_EPOCH:
-            none = {place: _empty_result(place) for place in self._places}
+            none = {key: _empty_result(key) for key in self._keys}
             results = {**none, **results}
         size_bytes = sum(len(result.records) for result in results.values())
         quotas = self._services.quotas
@@ -385,21 +389,23 @@ class _Fetch:
 
     def _partitions(
         self,
-    ) -> tuple[dict[Partition, SharePartition], dict[Partition, fetching.PartitionData]]:
+    ) -> tuple[
+        dict[TopicIdPartition, SharePartition], dict[TopicIdPartition, fetching.PartitionData]
+    ]:
         """The partitions of the session that this broker leads, and errors for the others."""
         partitions = {}
         errors = {}
-        for place in self._places:
+        for key in self._keys:
             try:
-                _check_readable(self._services, self._context, place)
-                partitions[place] = self._services.shares.of(self._group_id, place)
+                _check_readable(self._services, self._context, key)
+                partitions[key] = self._services.shares.of(self._group_id, key)
             except ApiError as error:
-                errors[place] = _empty_result(place, error)
+                errors[key] = _empty_result(key, error)
         return partitions, errors
 
     async def _wait(
-        self, partitions: Mapping[Partition, SharePartition]
-    ) -> dict[Partition, fetching.PartitionData]:
+        self, partitions: Mapping[TopicIdPartition, SharePartition]
+    ) -> dict[TopicIdPartition, fetching.PartitionData]:
         wait_ms = min(self._request.max_wait_ms, WAIT_MS_MAX)
         purgatory = self._services.replicas.purgatory
         if wait_ms <= 0 or not purgatory.has_room_for_fetch():
@@ -417,29 +423,29 @@ class _Fetch:
                 partition.waiting.pop(parked.wake, None)
 
     def _try(
-        self, partitions: Mapping[Partition, SharePartition], *, is_deadline: bool
-    ) -> dict[Partition, fetching.PartitionData] | None:
+        self, partitions: Mapping[TopicIdPartition, SharePartition], *, is_deadline: bool
+    ) -> dict[TopicIdPartition, fetching.PartitionData] | None:
         """Acquire the available records, or return None if there are not enough yet."""
         if not self._services.shares.sessions.is_open(self._session):
             return {}  # Nobody would acknowledge the records, or release them.
-        results: dict[Partition, fetching.PartitionData] = {}
+        results: dict[TopicIdPartition, fetching.PartitionData] = {}
         reads: list[_Read] = []
         records_max = self._request.max_records
         budget = FetchBudget(records_max, self._bytes_max, BATCHES_MAX, min(records_max, LOADS_MAX))
-        bytes_max = min(self._bytes_max // len(self._places), PARTITION_BYTES_MAX)
-        for place, partition in sorted(partitions.items(), key=lambda item: item[1].last_turn):
+        bytes_max = min(self._bytes_max // len(self._keys), PARTITION_BYTES_MAX)
+        for key, partition in sorted(partitions.items(), key=lambda item: item[1].last_turn):
             partition_budget = budget._replace(size_bytes=bytes_max)
             try:
                 selection = partition.read(
                     partition_budget, is_committed_only=self._is_committed_only
                 )
             except ApiError as error:
-                results[place] = _empty_result(place, error)
+                results[key] = _empty_result(key, error)
                 continue
             if selection is None:
                 continue
             if selection.examined_batches:
-                reads.append(_Read(place, partition, selection))
+                reads.append(_Read(key, partition, selection))
             budget = budget.after(selection)
             if budget.is_used_up:
                 break
@@ -452,20 +458,20 @@ class _Fetch:
             results |= self._acquire(reads)
         return results if results or is_deadline else None
 
-    def _acquire(self, reads: Iterable[_Read]) -> dict[Partition, fetching.PartitionData]:
-        results: dict[Partition, fetching.PartitionData] = {}
+    def _acquire(self, reads: Iterable[_Read]) -> dict[TopicIdPartition, fetching.PartitionData]:
+        results: dict[TopicIdPartition, fetching.PartitionData] = {}
         request = self._request
         left = self._request.max_records
         is_exact = request.share_acquire_mode == EXACT_MODE
-        for place, partition, selection in reads:
+        for key, partition, selection in reads:
             if left <= 0:
                 break
             wanted = Wanted(left, max(1, request.batch_size), is_exact)
             acquired = partition.acquire(self._member_id, selection, wanted)
             if acquired:
                 left -= sum(part.last - part.first + 1 for part in acquired)
-                results[place] = fetching.PartitionData(
-                    partition_index=place[1],
+                results[key] = fetching.PartitionData(
+                    partition_index=key[1],
                     records=selection.records_of(acquired),
                     acquired_records=[
                         fetching.AcquiredRecords(
@@ -479,9 +485,9 @@ class _Fetch:
         return results
 
 
-def _empty_result(place: Partition, error: ApiError | None = None) -> fetching.PartitionData:
+def _empty_result(key: TopicIdPartition, error: ApiError | None = None) -> fetching.PartitionData:
     """The result for a partition without records."""
-    result = fetching.PartitionData(partition_index=place[1])
+    result = fetching.PartitionData(partition_index=key[1])
     if error is not None:
         result.error_code = error.code
         result.error_message = error.message

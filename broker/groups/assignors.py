@@ -14,10 +14,10 @@ from operator import attrgetter
 from typing import NamedTuple
 from uuid import UUID
 
-Partition = tuple[UUID, int]
+TopicIdPartition = tuple[UUID, int]
 """A topic id and a partition."""
 
-Partitions = frozenset[Partition]
+Partitions = frozenset[TopicIdPartition]
 
 NOTHING: Partitions = frozenset()
 
@@ -43,7 +43,7 @@ partitions."""
 def uniform(members: Mapping[str, Subscriber], topics: Mapping[UUID, int]) -> dict[str, Partitions]:
     """The `uniform` assignor. Topics with the same subscribers are divided together, those with few
     subscribers first."""
-    given: dict[str, list[Partition]] = {member: [] for member in members}
+    given: dict[str, list[TopicIdPartition]] = {member: [] for member in members}
     read = _readers(members, topics)
     for readers, together in sorted(read, key=lambda pair: (len(pair[0]), pair[0])):
         partitions = [(topic, at) for topic in together for at in range(topics[topic])]
@@ -72,9 +72,9 @@ def _readers(
 
 
 def _share_out(
-    partitions: list[Partition],
+    partitions: list[TopicIdPartition],
     owned: Mapping[str, Partitions],
-    given: dict[str, list[Partition]],
+    given: dict[str, list[TopicIdPartition]],
 ) -> None:
     """Distribute the partitions of topics that have the same subscribers, keeping the members
     balanced."""
@@ -85,7 +85,7 @@ def _share_out(
         {member: len(given[member]) for member in owned},
         {member: len(kept) for member, kept in keeps.items()},
     )
-    taken: set[Partition] = set()
+    taken: set[TopicIdPartition] = set()
     for member, kept in keeps.items():
         kept = [partition for partition in kept if partition not in taken][: quotas[member]]
         given[member] += kept
@@ -123,7 +123,7 @@ def ranges(members: Mapping[str, Subscriber], topics: Mapping[UUID, int]) -> dic
         instance_id = members[member].instance_id
         return instance_id is None, instance_id or member
 
-    given: dict[str, list[Partition]] = {member: [] for member in members}
+    given: dict[str, list[TopicIdPartition]] = {member: [] for member in members}
     ranked = ((sorted(readers, key=rank), read) for readers, read in _readers(members, topics))
     shares = ((topic, readers) for readers, read in ranked for topic in read)
     for topic, readers in shares:
@@ -146,19 +146,19 @@ def shared(
     """The partitions of each member of a share group, by the topics that it subscribes to. All
     partitions have the same number of readers, and members nearly the same number of
     partitions."""
-    given: dict[str, set[Partition]] = {member: set() for member in members}
+    given: dict[str, set[TopicIdPartition]] = {member: set() for member in members}
     subscribers = {member: Subscriber(ids, NOTHING) for member, ids in members.items()}
     for readers, together in _readers(subscribers, topics):
         partitions = [(topic, at) for topic in together for at in range(topics[topic])]
         if not partitions:
             continue
         count = len(partitions)
-        places = -(-len(readers) // count) * count
+        slots = -(-len(readers) // count) * count
         readers.sort(key=lambda member: len(given[member]))
         for at, member in enumerate(readers):
-            first = -(-places * at // len(readers))
-            end = -(-places * (at + 1) // len(readers))
-            given[member].update(partitions[place % count] for place in range(first, end))
+            first = -(-slots * at // len(readers))
+            end = -(-slots * (at + 1) // len(readers))
+            given[member].update(partitions[slot % count] for slot in range(first, end))
     return {member: frozenset(partitions) for member, partitions in given.items()}
 
 
@@ -169,7 +169,7 @@ def metadata_hash(counts: Mapping[UUID, int]) -> int:
     return int.from_bytes(blake2b(text.encode(), digest_size=8).digest(), signed=True)
 
 
-def by_topic(partitions: Iterable[Partition]) -> dict[UUID, list[int]]:
+def by_topic(partitions: Iterable[TopicIdPartition]) -> dict[UUID, list[int]]:
     found: dict[UUID, list[int]] = {}
     for topic, partition in sorted(partitions, key=lambda pair: (pair[0].int, pair[1])):
         found.setdefault(topic, []).append(partition)

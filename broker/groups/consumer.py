@@ -28,8 +28,8 @@ from broker.groups import topic_patterns
 from broker.groups.assignors import (
     ASSIGNORS,
     NOTHING,
-    Partition,
     Partitions,
+    TopicIdPartition,
     by_topic,
     metadata_hash,
 )
@@ -129,7 +129,7 @@ class ConsumerGroup(Group[MemberValue]):
         """The group epoch for which the target assignment was computed."""
         self.targets: dict[str, Partitions] = {}
         self.current: dict[str, Current] = {}
-        self._owners: dict[Partition, str] = {}
+        self._owners: dict[TopicIdPartition, str] = {}
 
         # The remaining fields are kept only in memory.
         self._sessions: dict[str, int] = {}
@@ -288,7 +288,7 @@ class ConsumerGroup(Group[MemberValue]):
         instance_id: str | None,
         epoch: int,
         now: Now,
-        partitions: Iterable[Partition],
+        partitions: Iterable[TopicIdPartition],
         is_old: bool,
     ) -> None:
         """Check that a member may commit offsets with this epoch.

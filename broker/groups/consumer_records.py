@@ -17,7 +17,7 @@ from enum import IntEnum
 from typing import Any, NamedTuple
 from uuid import UUID
 
-from broker.groups.assignors import NOTHING, Partition, Partitions, by_topic
+from broker.groups.assignors import NOTHING, Partitions, TopicIdPartition, by_topic
 from klamm.protocol.embedded import Embedded
 from klamm.protocol.schema import (
     ZERO_UUID,
@@ -131,7 +131,7 @@ class Current:
     assigned: Partitions = NOTHING
     revoking: Partitions = NOTHING
     """The partitions that it must give up, until it confirms that it has."""
-    since: Mapping[Partition, int] = field(default_factory=dict)
+    since: Mapping[TopicIdPartition, int] = field(default_factory=dict)
     """For each partition that it owns, the member epoch at which it was assigned."""
 
 

@@ -7,7 +7,7 @@ Classic members see this as an ordinary rebalance.
 """
 
 from broker.groups import consumer_records
-from broker.groups.assignors import Partition
+from broker.groups.assignors import TopicIdPartition
 from broker.groups.classic import ELEMENTS_READ_MAX, ClassicGroup, Member
 from broker.groups.consumer import ConsumerGroup, by_name, classic_assignment
 from broker.groups.consumer_records import (
@@ -38,7 +38,7 @@ def to_consumer(group: ClassicGroup, now: Now) -> list[GroupRecord]:
     """
     epoch = group.generation if group.members else max(group.generation, FIRST_EPOCH)
     values: list[tuple[int, str, object]] = []
-    taken: set[Partition] = set()
+    taken: set[TopicIdPartition] = set()
     elements = 0
     for member_id, member in group.members.items():
         subscribed = subscription(member.protocols[0][1]) if member.protocols else None

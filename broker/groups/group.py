@@ -21,7 +21,7 @@ from enum import StrEnum
 from typing import Any, ClassVar, Generic, NamedTuple, TypeVar
 
 from broker.coordination.result import CoordinatorResult, DelayedResponses
-from broker.groups.assignors import Partition
+from broker.groups.assignors import TopicIdPartition
 from broker.groups.topic_patterns import EVERYTHING, VisibleTopics
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.metadata.image import TopicsImage
@@ -180,7 +180,7 @@ class Group(ABC, Generic[Member]):
         instance_id: str | None,
         epoch: int,
         now: Now,
-        partitions: Iterable[Partition] = (),
+        partitions: Iterable[TopicIdPartition] = (),
         *,
         in_transaction: bool = False,
         is_old: bool = False,

@@ -25,7 +25,7 @@ from broker.groups.consumer import ConsumerGroup
 from broker.groups.conversion import to_classic, to_consumer
 from broker.groups.group import GroupKey, GroupLimits, GroupRecord, GroupState, Now
 from broker.groups.group_records import Committed, TopicOffset
-from broker.groups.offset_topics import Place, check_not_older
+from broker.groups.offset_topics import PartitionKey, check_not_older
 from broker.groups.pending_offsets import PendingOffsets, TransactionalOffset, UncommittedChanges
 from broker.groups.share import ShareGroup
 from broker.groups.topic_patterns import EVERYTHING, VisibleTopics
@@ -79,7 +79,7 @@ class GroupEntry(Entry):
     """A group with its committed offsets, and the timer for its next deadline."""
 
     group: AnyGroup
-    offsets: dict[Place, Committed] = field(default_factory=dict)
+    offsets: dict[PartitionKey, Committed] = field(default_factory=dict)
     """Includes the offsets of deleted topics until their tombstones are committed; see
     `valid_offsets`."""
     timer: asyncio.TimerHandle | None = None
@@ -91,11 +91,11 @@ class GroupEntry(Entry):
         offsets = offsets_bytes(self.offsets.values())
         return ENTRY_BYTES + len(self.group.group_id) + self.group.size_bytes + offsets
 
-    def added_bytes(self, offsets: Mapping[Place, Committed]) -> int:
+    def added_bytes(self, offsets: Mapping[PartitionKey, Committed]) -> int:
         """How much memory these offsets would add."""
         added = 0
-        for where, offset in offsets.items():
-            known = self.offsets.get(where)
+        for key, offset in offsets.items():
+            known = self.offsets.get(key)
             had = -PARTITION_BYTES if known is None else len(known.metadata)
             added += max(0, len(offset.metadata) - had)
         return added
@@ -280,20 +280,20 @@ class GroupPartition(CoordinatedPartition[Change]):
     # Reading offsets.
 
     def valid_offsets(
-        self, group_id: str, image: MetadataImage, places: Iterable[Place] | None = None
-    ) -> dict[Place, Committed]:
+        self, group_id: str, image: MetadataImage, keys: Iterable[PartitionKey] | None = None
+    ) -> dict[PartitionKey, Committed]:
         """The group's offsets for these topics and partitions, or all of them, except those whose
         topic is deleted in `image`."""
         self._replay_committed()
         entry = self.groups.get(group_id)
         offsets = {} if entry is None else entry.offsets
         return {
-            place: offset
-            for place in (offsets if places is None else places)
-            if (offset := offsets.get(place)) and not offset.topic.is_deleted(image)
+            key: offset
+            for key in (offsets if keys is None else keys)
+            if (offset := offsets.get(key)) and not offset.topic.is_deleted(image)
         }
 
-    def unstable(self, group_id: str, image: MetadataImage) -> set[Place]:
+    def unstable(self, group_id: str, image: MetadataImage) -> set[PartitionKey]:
         """Topics and partitions whose offsets an open transaction may change."""
         self._replay_committed()
         return {
@@ -302,7 +302,7 @@ class GroupPartition(CoordinatedPartition[Change]):
             if isinstance(change, TransactionalOffset) and not change.value.topic.is_deleted(image)
         }
 
-    def changing(self, group_id: str) -> list[tuple[Place, Committed]]:
+    def changing(self, group_id: str) -> list[tuple[PartitionKey, Committed]]:
         """Return the offsets that are written but not yet in effect, because their transaction is
         open or their records are not committed."""
         self._log.flush()
@@ -314,25 +314,25 @@ class GroupPartition(CoordinatedPartition[Change]):
         """The estimated memory of the group's offsets in open transactions."""
         return offsets_bytes(offset.value for offset in self._pending.of(group_id))
 
-    def places(self, entry: GroupEntry) -> set[Place]:
+    def topic_partitions(self, entry: GroupEntry) -> set[PartitionKey]:
         """Topics and partitions for which the group has an offset, or is about to have one."""
-        return {place for place, _ in self._all_offsets(entry)}
+        return {key for key, _ in self._all_offsets(entry)}
 
-    def _all_offsets(self, entry: GroupEntry) -> list[tuple[Place, Committed]]:
+    def _all_offsets(self, entry: GroupEntry) -> list[tuple[PartitionKey, Committed]]:
         return [*self.changing(entry.group.group_id), *entry.offsets.items()]
 
     # Deleted topics.
 
-    def stale(self, entry: GroupEntry) -> set[Place]:
+    def stale(self, entry: GroupEntry) -> set[PartitionKey]:
         """Return the partitions for which all of the group's offsets belong to deleted topics, so
         that a tombstone would remove nothing else."""
         image = self._replicas.image
         offsets = self._all_offsets(entry)
-        needed = {place for place, offset in offsets if not offset.topic.is_deleted(image)}
-        return {place for place, _ in offsets} - needed
+        needed = {key for key, offset in offsets if not offset.topic.is_deleted(image)}
+        return {key for key, _ in offsets} - needed
 
     def check_topics(
-        self, entry: GroupEntry, offsets: Mapping[Place, Committed], image: MetadataImage
+        self, entry: GroupEntry, offsets: Mapping[PartitionKey, Committed], image: MetadataImage
     ) -> None:
         """Check that new offsets for the topics in `image` would not replace a later topic's
         offsets.
@@ -346,10 +346,12 @@ class GroupPartition(CoordinatedPartition[Change]):
 
     # Changing offsets.
 
-    def commit(self, group_id: str, offsets: Mapping[Place, Committed], outcome: Outcome) -> None:
+    def commit(
+        self, group_id: str, offsets: Mapping[PartitionKey, Committed], outcome: Outcome
+    ) -> None:
         """Commit offsets, and call `outcome` with the error code. If the timeout expires first,
         `outcome` is called with COORDINATOR_NOT_AVAILABLE, and later again with the real code."""
-        changes = [(TopicOffset(group_id, *place), value) for place, value in offsets.items()]
+        changes = [(TopicOffset(group_id, *key), value) for key, value in offsets.items()]
 
         def on_written(code: ErrorCode) -> None:
             self._replay_committed()
@@ -359,7 +361,7 @@ class GroupPartition(CoordinatedPartition[Change]):
         self._log.write_soon(records, partial(self._uncommitted.add, group_id, changes), on_written)
 
     def delete(
-        self, entry: GroupEntry, places: Iterable[Place], *, keeps_group: bool = False
+        self, entry: GroupEntry, keys: Iterable[PartitionKey], *, keeps_group: bool = False
     ) -> None:
         """Delete offsets, including pending ones, and the group itself if nothing is left. The
         offsets stay until this is committed; see `wait_until_committed`.
@@ -368,12 +370,12 @@ class GroupPartition(CoordinatedPartition[Change]):
             ApiError: As for `write`, except that a large deletion may have partly succeeded.
         """
         group = entry.group
-        known = self.places(entry)
-        gone = sorted(known.intersection(places))
-        for portion in portions(gone, lambda place: group.group_id + place[0]):
+        existing = self.topic_partitions(entry)
+        to_delete = sorted(existing.intersection(keys))
+        for portion in portions(to_delete, lambda key: group.group_id + key[0]):
             self._delete_offsets(entry, portion)
 
-        if group.state is GroupState.EMPTY and not keeps_group and len(gone) == len(known):
+        if group.state is GroupState.EMPTY and not keeps_group and len(to_delete) == len(existing):
             self._delete_group(entry)
 
     def write_tombstones(self, entry: GroupEntry, tombstones: Iterable[GroupRecord]) -> None:
@@ -399,16 +401,16 @@ class GroupPartition(CoordinatedPartition[Change]):
         end = entry.end
 
         def on_committed(code: ErrorCode) -> None:
-            is_empty = entry.group.state is GroupState.EMPTY and not self.places(entry)
+            is_empty = entry.group.state is GroupState.EMPTY and not self.topic_partitions(entry)
             is_unused = is_empty and entry.end == end
             if code is ErrorCode.NONE and is_unused and self.groups.get(group.group_id) is entry:
                 del self.groups[group.group_id]
 
         self._log.on_committed(end, on_committed)
 
-    def _delete_offsets(self, entry: GroupEntry, places: Sequence[Place]) -> None:
+    def _delete_offsets(self, entry: GroupEntry, keys: Sequence[PartitionKey]) -> None:
         group_id = entry.group.group_id
-        changes = [(TopicOffset(group_id, *place), None) for place in places]
+        changes = [(TopicOffset(group_id, *key), None) for key in keys]
         entry.end = self._log.append([*map(group_records.encode, changes)])
         self._uncommitted.add(group_id, changes, entry.end)
         self._log.on_committed(entry.end, lambda _: self._replay_committed())
@@ -417,7 +419,7 @@ class GroupPartition(CoordinatedPartition[Change]):
         self,
         group_id: str,
         producer: ProducerEpoch,
-        offsets: Mapping[Place, Committed],
+        offsets: Mapping[PartitionKey, Committed],
         verified_at: Offset | None,
     ) -> "asyncio.Future[ErrorCode]":
         """Write offsets in a transaction. They become valid when it is committed, see
@@ -427,8 +429,8 @@ class GroupPartition(CoordinatedPartition[Change]):
             ApiError: They were not written.
         """
         changes = [
-            TransactionalOffset(TopicOffset(group_id, *place), value, producer.producer_id)
-            for place, value in offsets.items()
+            TransactionalOffset(TopicOffset(group_id, *key), value, producer.producer_id)
+            for key, value in offsets.items()
         ]
         records = [group_records.offset_record(change.offset, change.value) for change in changes]
         end_offset = self._log.append(records, producer, verified_at)
@@ -561,7 +563,7 @@ class GroupPartition(CoordinatedPartition[Change]):
         turns = Turns()
         for group_id, entry in list(self.groups.items()):
             await turns.wait()
-            if group_id in self._deleted and not self.places(entry):
+            if group_id in self._deleted and not self.topic_partitions(entry):
                 del self.groups[group_id]
                 continue
             try:

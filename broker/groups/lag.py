@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from broker.groups.group_partition import GroupPartition
-from broker.groups.offset_topics import Place
+from broker.groups.offset_topics import PartitionKey
 from broker.peers import Connect, Link
 from broker.replica.manager import ReplicaManager
 from klamm.common.errors import ErrorCode
@@ -62,12 +62,12 @@ class LagGauges:
     async def show(self, partitions: Iterable[GroupPartition]) -> None:
         """Show these values, and remove all others."""
         committed = await self._committed(partitions)
-        places = {place for _, place in committed}
-        logs = await logs_of(places, self._config, self._replicas, self._connect)
+        keys = {key for _, key in committed}
+        logs = await logs_of(keys, self._config, self._replicas, self._connect)
         now = {
-            (group_id, place[0], str(place[1])): max(0, log.end - max(offset, log.start))
-            for (group_id, place), offset in committed.items()
-            if (log := logs.get(place)) is not None
+            (group_id, key[0], str(key[1])): max(0, log.end - max(offset, log.start))
+            for (group_id, key), offset in committed.items()
+            if (log := logs.get(key)) is not None
         }
         for labels in self._shown.keys() - now.keys():
             await self._turns.wait()
@@ -80,41 +80,41 @@ class LagGauges:
 
     async def _committed(
         self, partitions: Iterable[GroupPartition]
-    ) -> dict[tuple[str, Place], int]:
+    ) -> dict[tuple[str, PartitionKey], int]:
         """The offsets by group id and partition: the first SERIES_MAX, in the order of group
         ids."""
         coordinators: dict[str, GroupPartition] = {}
         for partition in partitions:
             coordinators |= dict.fromkeys(partition.groups, partition)
-        committed: dict[tuple[str, Place], int] = {}
+        committed: dict[tuple[str, PartitionKey], int] = {}
         for group_id in sorted(coordinators):
             await self._turns.wait()
             offsets = coordinators[group_id].valid_offsets(group_id, self._replicas.image)
-            for place, offset in offsets.items():
+            for key, offset in offsets.items():
                 if len(committed) == SERIES_MAX:
                     if not self._is_cut:
                         what = "too many groups to report the lag of all of them"
                         _log.warning(what, shown=SERIES_MAX)
                     self._is_cut = True
                     return committed
-                committed[group_id, place] = offset.offset
+                committed[group_id, key] = offset.offset
         return committed
 
 
 async def logs_of(
-    places: Iterable[Place], config: BrokerConfig, replicas: ReplicaManager, connect: Connect
-) -> dict[Place, Log]:
+    keys: Iterable[PartitionKey], config: BrokerConfig, replicas: ReplicaManager, connect: Connect
+) -> dict[PartitionKey, Log]:
     """The logs of these partitions, as far as they are known."""
-    logs: dict[Place, Log] = {}
-    elsewhere: dict[NodeId, list[Place]] = {}
+    logs: dict[PartitionKey, Log] = {}
+    elsewhere: dict[NodeId, list[PartitionKey]] = {}
     image = replicas.image
-    for place in places:
-        partition = replicas.partition(*place)
-        topic = image.topics.named(place[0])
+    for key in keys:
+        partition = replicas.partition(*key)
+        topic = image.topics.named(key[0])
         if partition is not None and partition.usable:
-            logs[place] = Log(partition.log_start_offset, partition.high_watermark)
-        elif topic is not None and 0 <= place[1] < len(topic.partitions):
-            elsewhere.setdefault(topic.partitions[place[1]].leader, []).append(place)
+            logs[key] = Log(partition.log_start_offset, partition.high_watermark)
+        elif topic is not None and 0 <= key[1] < len(topic.partitions):
+            elsewhere.setdefault(topic.partitions[key[1]].leader, []).append(key)
     requests = [
         _query_leader(leader, theirs, config, image, connect)
         for leader, theirs in elsewhere.items()
@@ -126,11 +126,11 @@ async def logs_of(
 
 async def _query_leader(
     leader: NodeId,
-    places: list[Place],
+    keys: list[PartitionKey],
     config: BrokerConfig,
     image: MetadataImage,
     connect: Connect,
-) -> dict[Place, Log]:
+) -> dict[PartitionKey, Log]:
     broker = image.brokers.get(leader)
     endpoint = None if broker is None else broker.endpoint(config.inter_broker_listener_name)
     if endpoint is None:
@@ -139,23 +139,25 @@ async def _query_leader(
         async with asyncio.timeout(REQUEST_TIMEOUT_MS / 1_000):
             link = await connect(endpoint.host, endpoint.port)
         try:
-            starts, ends = [await _offsets(link, spec, places) for spec in (EARLIEST, LATEST)]
+            starts, ends = [await _offsets(link, spec, keys) for spec in (EARLIEST, LATEST)]
         finally:
             link.close()
     except OSError as error:
         _failures.warning("failed to compute lag", leader=leader, error=error)
         return {}
-    return {place: Log(starts[place], ends[place]) for place in starts.keys() & ends.keys()}
+    return {key: Log(starts[key], ends[key]) for key in starts.keys() & ends.keys()}
 
 
-async def _offsets(link: Link, timestamp: int, places: Iterable[Place]) -> dict[Place, int]:
+async def _offsets(
+    link: Link, timestamp: int, keys: Iterable[PartitionKey]
+) -> dict[PartitionKey, int]:
     """Ask the leader of these partitions for their offsets at `timestamp`.
 
     Raises:
         OSError: The leader does not answer.
     """
     topics: dict[str, list[ListOffsetsPartition]] = {}
-    for topic, index in places:
+    for topic, index in keys:
         partition = ListOffsetsPartition(partition_index=index, timestamp=timestamp)
         topics.setdefault(topic, []).append(partition)
     request = ListOffsetsRequest(

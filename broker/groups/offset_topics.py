@@ -15,13 +15,13 @@ from broker.groups.group_records import Committed
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.metadata.image import MetadataImage
 
-Place = tuple[str, int]
+PartitionKey = tuple[str, int]
 """A topic and a partition."""
 
 
 def check_not_older(
-    offsets: Mapping[Place, Committed],
-    known: Iterable[tuple[Place, Committed]],
+    offsets: Mapping[PartitionKey, Committed],
+    existing: Iterable[tuple[PartitionKey, Committed]],
     image: MetadataImage,
 ) -> None:
     """Check that new offsets for the topics in `image` would not replace a later topic's offsets.
@@ -29,10 +29,10 @@ def check_not_older(
     Raises:
         ApiError: COORDINATOR_LOAD_IN_PROGRESS, so that the client retries.
     """
-    for place, offset in known:
+    for key, offset in existing:
         topic = offset.topic
-        if place not in offsets or topic.is_deleted(image):
+        if key not in offsets or topic.is_deleted(image):
             continue
         if topic.topic_id not in image.topics.by_id:
-            why = f"{place[0]!r} was recreated, and this broker's metadata does not include it yet"
+            why = f"{key[0]!r} was recreated, and this broker's metadata does not include it yet"
             raise ApiError(ErrorCode.COORDINATOR_LOAD_IN_PROGRESS, why)

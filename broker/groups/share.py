@@ -20,8 +20,8 @@ from broker.coordination.memory import ENTRY_BYTES, PARTITION_BYTES
 from broker.coordination.result import CoordinatorResult
 from broker.groups.assignors import (
     NOTHING,
-    Partition,
     Partitions,
+    TopicIdPartition,
     by_topic,
     metadata_hash,
     shared,
@@ -75,7 +75,7 @@ class ShareGroup(Group[ShareMemberValue]):
         super().__init__(group_id)
         self.epoch = FIRST_EPOCH
         self.topics_hash = 0
-        self.deliveries: dict[Partition, DeliveriesValue] = {}
+        self.deliveries: dict[TopicIdPartition, DeliveriesValue] = {}
 
         # The following is not stored.
         self._sessions: dict[str, int] = {}
@@ -237,7 +237,7 @@ class ShareGroup(Group[ShareMemberValue]):
     # Deliveries.
 
     def read_deliveries(
-        self, partition: Partition, leader_epoch: int
+        self, partition: TopicIdPartition, leader_epoch: int
     ) -> CoordinatorResult[DeliveriesValue]:
         """Return the stored delivery state to a partition leader that is starting to serve the
         group, or that does not know whether its last write was applied. This starts a new state
@@ -251,7 +251,7 @@ class ShareGroup(Group[ShareMemberValue]):
         return CoordinatorResult([self._record(DELIVERIES, key_of(partition), value)], value)
 
     def write_deliveries(
-        self, partition: Partition, value: DeliveriesValue
+        self, partition: TopicIdPartition, value: DeliveriesValue
     ) -> CoordinatorResult[bool]:
         """Store the delivery state that a partition leader has sent.
 
@@ -267,7 +267,7 @@ class ShareGroup(Group[ShareMemberValue]):
             [self._record(DELIVERIES, key_of(partition), value)], response=True
         )
 
-    def _deliveries(self, partition: Partition, leader_epoch: int) -> DeliveriesValue:
+    def _deliveries(self, partition: TopicIdPartition, leader_epoch: int) -> DeliveriesValue:
         value = self.deliveries.get(partition)
         if value is None:
             why = f"group {self.group_id} does not consume this partition"
@@ -277,7 +277,7 @@ class ShareGroup(Group[ShareMemberValue]):
             raise ApiError(ErrorCode.FENCED_LEADER_EPOCH, why)
         return value
 
-    def alter_offsets(self, offsets: Mapping[Partition, int]) -> CoordinatorResult[bool]:
+    def alter_offsets(self, offsets: Mapping[TopicIdPartition, int]) -> CoordinatorResult[bool]:
         """Make the group resume at these offsets.
 
         Raises:

@@ -12,7 +12,7 @@ Kafka's record types 12 to 15 are not needed, because assignments are computed f
 
 from uuid import UUID
 
-from broker.groups.assignors import Partition
+from broker.groups.assignors import TopicIdPartition
 from klamm.protocol.embedded import Embedded
 from klamm.protocol.messages.write_share_group_state import StateBatch
 from klamm.protocol.schema import Int32, Int64, String, array, message
@@ -71,13 +71,13 @@ CODECS = {
 """Keyed by the version of the record's key."""
 
 
-def key_of(partition: Partition) -> str:
+def key_of(partition: TopicIdPartition) -> str:
     """The partition in the key of a record."""
     topic_id, index = partition
     return f"{topic_id}:{index}"
 
 
-def partition_of(key: str) -> Partition:
+def partition_of(key: str) -> TopicIdPartition:
     """The reverse of `key_of`."""
     topic_id, _, index = key.partition(":")
     return UUID(topic_id), int(index)

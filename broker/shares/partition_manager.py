@@ -9,8 +9,7 @@ from broker.replica.partition import Partition
 from broker.shares.configs import ShareConfigs, share_configs
 from broker.shares.dead_letters import DeadLetters
 from broker.shares.deliveries import FINISHED, Limits, Run
-from broker.shares.sessions import Member, ShareSession, ShareSessions
-from broker.shares.sessions import Partition as Place
+from broker.shares.sessions import Member, ShareSession, ShareSessions, TopicIdPartition
 from broker.shares.share_partition import Services, SharePartition
 from broker.shares.stored_state import StoredState, runs_of
 from klamm.common.clock import Clock
@@ -51,7 +50,7 @@ class SharePartitions:
             for purpose in ("share-loads", "shares", "dead-letters")
         ]
         read_peers, write_peers, letter_peers = self._peers
-        self._of: dict[tuple[str, Place], SharePartition] = {}
+        self._of: dict[tuple[str, TopicIdPartition], SharePartition] = {}
         self._configs: dict[str | None, ShareConfigs] = {}
         """Cached by group id. All groups without their own configs share the key None."""
         self._configs_source: object = None
@@ -64,7 +63,7 @@ class SharePartitions:
             limits=self.limits,
             first_offset=self._first_offset,
             write_dead_letters=dead_letters.write,
-            is_read=lambda group_id, of: self.sessions.is_read(group_id, _place(of)),
+            is_read=lambda group_id, partition: self.sessions.is_read(group_id, _key_of(partition)),
             timeout_ms=config.offsets_commit_timeout_ms,
             on_end=self._on_end,
         )
@@ -84,18 +83,18 @@ class SharePartitions:
     def limits(self, group_id: str) -> Limits:
         return self.configs(group_id).limits
 
-    def of(self, group_id: str, place: Place) -> SharePartition:
+    def of(self, group_id: str, key: TopicIdPartition) -> SharePartition:
         """The group's share partition, which is loaded if necessary.
 
         Raises:
             ApiError: This broker does not lead the partition, or it does not exist.
         """
-        known = self._of.get((group_id, place))
+        known = self._of.get((group_id, key))
         if known is not None:
             known.check_leader()
             if known.error is None:
                 return known
-        topic_id, index = place
+        topic_id, index = key
         topic = self._replicas.image.topics.by_id.get(TopicId(topic_id))
         if topic is None:
             raise ApiError(ErrorCode.UNKNOWN_TOPIC_ID, "unknown topic id")
@@ -103,11 +102,11 @@ class SharePartitions:
         if partition is None or partition.topic_id != topic_id:
             raise self._replicas.absence(TopicPartition(topic.name, index))
         partition.leading()
-        made = self._of[group_id, place] = SharePartition(group_id, partition, self._services)
+        made = self._of[group_id, key] = SharePartition(group_id, partition, self._services)
         return made
 
     def begin_session(
-        self, member: Member, client_id: str, places: Iterable[Place]
+        self, member: Member, client_id: str, keys: Iterable[TopicIdPartition]
     ) -> ShareSession:
         """Begin a session. The member keeps what it has acquired in a session that is still open.
 
@@ -116,18 +115,18 @@ class SharePartitions:
         """
         before = self.sessions.partitions_of(member)
         sessions_max = self._config.group_share_max_share_sessions
-        session = self.sessions.begin(member, client_id, places, sessions_max)
-        for place in before:
-            if place not in session.partitions:
-                self.forget(session, place)
+        session = self.sessions.begin(member, client_id, keys, sessions_max)
+        for key in before:
+            if key not in session.partitions:
+                self.forget(session, key)
         return session
 
     def end_session(self, member: Member) -> None:
         """End a member's session, and release its records to other members."""
         group_id, member_id = member
         ended = self.sessions.end(member)
-        for place in () if ended is None else ended.partitions:
-            partition = self._of.get((group_id, place))
+        for key in () if ended is None else ended.partitions:
+            partition = self._of.get((group_id, key))
             if partition is not None:
                 partition.release(member_id)
                 partition.end_if_idle()
@@ -137,16 +136,16 @@ class SharePartitions:
         for member in self.sessions.members_on(connection):
             self.end_session(member)
 
-    def forget(self, session: ShareSession, place: Place) -> None:
+    def forget(self, session: ShareSession, key: TopicIdPartition) -> None:
         """Remove a partition from a session. The member can still acknowledge what it has
         acquired."""
-        session.partitions.pop(place, None)
-        partition = self._of.get((session.member[0], place))
+        session.partitions.pop(key, None)
+        partition = self._of.get((session.member[0], key))
         if partition is not None:
             partition.end_if_idle()
 
     def _on_end(self, ended: SharePartition) -> None:
-        key = ended.group_id, _place(ended.partition)
+        key = ended.group_id, _key_of(ended.partition)
         if self._of.get(key) is ended:
             del self._of[key]
 
@@ -210,5 +209,5 @@ class SharePartitions:
             peers.close()
 
 
-def _place(partition: Partition) -> Place:
+def _key_of(partition: Partition) -> TopicIdPartition:
     return partition.topic_id, partition.name.partition

@@ -22,7 +22,7 @@ PARTITIONS_MAX = 2_000
 """The maximum number of partitions in a session. A fetch may examine all of them, at about 10 µs
 each."""
 
-Partition = tuple[UUID, int]
+TopicIdPartition = tuple[UUID, int]
 """A topic id and a partition."""
 
 Member = tuple[str, str]
@@ -33,7 +33,7 @@ Member = tuple[str, str]
 class ShareSession:
     member: Member
     client_id: str
-    partitions: dict[Partition, None] = field(default_factory=dict)
+    partitions: dict[TopicIdPartition, None] = field(default_factory=dict)
     epoch: int = INITIAL_EPOCH + 1
     """The epoch that the next request must have."""
     connection: object = None
@@ -47,7 +47,11 @@ class ShareSessions:
         self._of: dict[Member, ShareSession] = {}
 
     def begin(
-        self, member: Member, client_id: str, partitions: Iterable[Partition], sessions_max: int
+        self,
+        member: Member,
+        client_id: str,
+        partitions: Iterable[TopicIdPartition],
+        sessions_max: int,
     ) -> ShareSession:
         """Begin a session, which replaces the member's previous one.
 
@@ -62,7 +66,7 @@ class ShareSessions:
         self._of[member] = session
         return session
 
-    def add(self, session: ShareSession, partitions: Iterable[Partition]) -> None:
+    def add(self, session: ShareSession, partitions: Iterable[TopicIdPartition]) -> None:
         """Add partitions to a session.
 
         Raises:
@@ -103,7 +107,7 @@ class ShareSessions:
         """The members whose sessions began on this connection."""
         return [member for member, session in self._of.items() if session.connection is connection]
 
-    def partitions_of(self, member: Member) -> Iterable[Partition]:
+    def partitions_of(self, member: Member) -> Iterable[TopicIdPartition]:
         """Empty if the member has no session."""
         session = self._of.get(member)
         return () if session is None else session.partitions
@@ -117,7 +121,7 @@ class ShareSessions:
         session = self._of.get(member)
         return "" if session is None else session.client_id
 
-    def is_read(self, group_id: str, partition: Partition) -> bool:
+    def is_read(self, group_id: str, partition: TopicIdPartition) -> bool:
         """Whether a member of the group reads the partition."""
         return any(
             session.member[0] == group_id and partition in session.partitions

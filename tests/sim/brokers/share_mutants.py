@@ -6,7 +6,7 @@ from dataclasses import replace
 from typing import Any
 
 from broker.coordination.result import CoordinatorResult
-from broker.groups.assignors import Partition
+from broker.groups.assignors import TopicIdPartition
 from broker.groups.share import ShareGroup
 from broker.groups.share_records import DELIVERIES, DeliveriesValue, key_of
 from broker.replica.partition import Partition as Replica
@@ -38,7 +38,7 @@ async def _only_the_start(self: StoredState, *partition: Any) -> Stored:
 
 
 def _of_any_leader(
-    self: ShareGroup, partition: Partition, value: DeliveriesValue
+    self: ShareGroup, partition: TopicIdPartition, value: DeliveriesValue
 ) -> CoordinatorResult[bool]:
     return CoordinatorResult([self._record(DELIVERIES, key_of(partition), value)], response=True)
 

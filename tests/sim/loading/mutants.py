@@ -38,7 +38,7 @@ def _only_write_tombstones(self: GroupPartition, entry: GroupEntry) -> None:
     entry.end = self._log.append([*map(group_records.encode, entry.group.tombstones())])
 
     def on_committed(_: object) -> None:
-        if not entry.group.members and not self.places(entry):
+        if not entry.group.members and not self.topic_partitions(entry):
             self.groups.pop(entry.group.group_id, None)
 
     self._log.on_committed(entry.end, on_committed)

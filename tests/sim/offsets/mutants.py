@@ -9,7 +9,7 @@ from broker.groups import group_records
 from broker.groups.coordinator import GroupCoordinator
 from broker.groups.group_partition import GroupPartition
 from broker.groups.group_records import Committed, SeenTopic, TopicOffset
-from broker.groups.offset_topics import Place
+from broker.groups.offset_topics import PartitionKey
 from broker.groups.pending_offsets import PendingOffsets, UncommittedChanges
 from broker.replica.manager import TopicsDelta
 from klamm.common.errors import ApiError
@@ -35,7 +35,7 @@ def in_order_of_markers(self: PendingOffsets, producer_id: int) -> dict[TopicOff
 
 
 def _void_at_once(
-    self: GroupPartition, group_id: str, offsets: Mapping[Place, Committed], outcome: Outcome
+    self: GroupPartition, group_id: str, offsets: Mapping[PartitionKey, Committed], outcome: Outcome
 ) -> None:
     for place in offsets:
         self._pending.supersede(TopicOffset(group_id, *place))
@@ -47,7 +47,9 @@ def _delete_by_name(self: GroupCoordinator, delta: TopicsDelta, image: MetadataI
     names = {topic.name for topic in delta.topics_removed.values()}
     for partition in self.partitions:
         for entry in list(partition.groups.values()):
-            if places := [place for place in partition.places(entry) if place[0] in names]:
+            if places := [
+                place for place in partition.topic_partitions(entry) if place[0] in names
+            ]:
                 with suppress(ApiError):
                     partition.delete(entry, places)
 

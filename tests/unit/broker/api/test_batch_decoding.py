@@ -14,7 +14,9 @@ async def test_a_trip_ends_after_its_time(monkeypatch: pytest.MonkeyPatch) -> No
     order: list[str] = []
     monkeypatch.setattr("time.thread_time", lambda: 0.002 * len(order))
 
-    def request(name: str, batches: int) -> dict[batch_decoding.Place, batch_decoding.DecodeTask]:
+    def request(
+        name: str, batches: int
+    ) -> dict[batch_decoding.PartitionKey, batch_decoding.DecodeTask]:
         def decode_batch() -> memoryview:
             order.append(name)
             return memoryview(b"")
