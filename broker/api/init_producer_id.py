@@ -53,7 +53,7 @@ async def _transactional(
     if not transactional_id or (had != NO_PRODUCER and -1 in had):
         return _refused(ErrorCode.INVALID_REQUEST)
     try:
-        producer = await services.transactions.coordinator.begin(
+        producer = await services.transactions.coordinator.init_producer_id(
             transactional_id, None if had == NO_PRODUCER else had, request.transaction_timeout_ms
         )
     except ApiError as error:

@@ -59,18 +59,18 @@ def _describe(
     except ApiError as error:
         result.error_code = error.code
         return result
-    known = partition.entry(transactional_id).known
-    if known is None:
+    transaction = partition.entry(transactional_id).transaction
+    if transaction is None:
         result.error_code = ErrorCode.TRANSACTIONAL_ID_NOT_FOUND
         return result
-    result.transaction_state = known.status.title
-    result.transaction_timeout_ms = known.timeout_ms
-    result.transaction_start_time_ms = known.began_ms
-    result.producer_id = known.producer_id
-    result.producer_epoch = known.epoch
+    result.transaction_state = transaction.status.title
+    result.transaction_timeout_ms = transaction.timeout_ms
+    result.transaction_start_time_ms = transaction.start_ms
+    result.producer_id = transaction.producer_id
+    result.producer_epoch = transaction.epoch
     result.topics = [
         TopicData(topic=topic, partitions=indexes)
-        for topic, indexes in by_topic(known.partitions).items()
+        for topic, indexes in by_topic(transaction.partitions).items()
     ]
     return result
 
@@ -92,18 +92,21 @@ async def list_all(
     for entry in entries:
         await services.long_work.turns.wait()
         name = entry.transactional_id
-        known = entry.known
+        transaction = entry.transaction
         if (
-            known is not None
-            and (not states or known.status.title in states)
-            and (not producer_ids or str(known.producer_id) in producer_ids)
-            and (request.duration_filter < 0 or now_ms - known.began_ms > request.duration_filter)
+            transaction is not None
+            and (not states or transaction.status.title in states)
+            and (not producer_ids or str(transaction.producer_id) in producer_ids)
+            and (
+                request.duration_filter < 0
+                or now_ms - transaction.start_ms > request.duration_filter
+            )
             and may(services, context, DESCRIBE, TRANSACTIONAL_ID, name)
         ):
             found[name] = list_transactions.TransactionState(
                 transactional_id=name,
-                producer_id=known.producer_id,
-                transaction_state=known.status.title,
+                producer_id=transaction.producer_id,
+                transaction_state=transaction.status.title,
             )
     names = list(found)
     if request.transactional_id_pattern:

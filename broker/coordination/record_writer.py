@@ -189,9 +189,9 @@ class RecordWriter:
         Raises:
             ApiError: It is unknown whether the records were committed.
         """
-        known: asyncio.Future[ErrorCode] = self._loop.create_future()
-        self.on_committed(end_offset, partial(resolve, known))
-        if (code := await known) is not ErrorCode.NONE:
+        future: asyncio.Future[ErrorCode] = self._loop.create_future()
+        self.on_committed(end_offset, partial(resolve, future))
+        if (code := await future) is not ErrorCode.NONE:
             raise ApiError(code, "the write may not have been committed")
 
     def on_committed(self, end_offset: Offset, outcome: Outcome) -> bool:

@@ -80,7 +80,7 @@ class TransactionCoordinator:
     def _sizes(self) -> Iterator[int]:
         for partition in self.partitions:
             for entry in list(partition.transactions.values()):
-                count = 0 if entry.known is None else len(entry.known.partitions)
+                count = 0 if entry.transaction is None else len(entry.transaction.partitions)
                 yield ENTRY_BYTES + len(entry.transactional_id) + PARTITION_BYTES * count
 
     def publish(self, delta: TopicsDelta, image: MetadataImage) -> None:
@@ -93,11 +93,11 @@ class TransactionCoordinator:
     # Requests. All may raise ApiError: NOT_COORDINATOR, COORDINATOR_LOAD_IN_PROGRESS,
     # COORDINATOR_NOT_AVAILABLE or CONCURRENT_TRANSACTIONS, and those of the functions in `state`.
 
-    async def begin(
-        self, transactional_id: str, asked: ProducerEpoch | None, timeout_ms: int
+    async def init_producer_id(
+        self, transactional_id: str, expected: ProducerEpoch | None, timeout_ms: int
     ) -> ProducerEpoch:
-        """InitProducerId: begin a producer with this transactional id. An open transaction of an
-        earlier producer is aborted first."""
+        """InitProducerId: initialize a producer with this transactional id. An open transaction of
+        an earlier producer is aborted first."""
         if not 0 < timeout_ms <= self._config.transaction_max_timeout_ms:
             raise ApiError(
                 ErrorCode.INVALID_TRANSACTION_TIMEOUT,
@@ -108,18 +108,20 @@ class TransactionCoordinator:
         if transactional_id not in partition.transactions:
             self.memory.take(ENTRY_BYTES + len(transactional_id), Owner.NEW)
         entry, new_id = await self._prepare_new_epoch(partition, transactional_id)
-        while entry.known is not None and entry.known.status is Status.ONGOING:
-            if asked is not None:
+        while entry.transaction is not None and entry.transaction.status is Status.ONGOING:
+            if expected is not None:
                 async with partition.confirming_final_errors():
-                    state.check_asked(entry.known, asked)
-            fenced = state.fenced(entry.known, new_id, self._clock.wall_ms())
+                    state.check_expected_producer(entry.transaction, expected)
+            fenced = state.fence_producer(entry.transaction, new_id, self._clock.wall_ms())
             await partition.execute(entry, entry.change(fenced))
             entry, new_id = await self._prepare_new_epoch(partition, transactional_id)
         async with partition.confirming_final_errors():
-            begun = state.begun(entry.known, asked, timeout_ms, new_id, self._clock.wall_ms())
-        return await partition.execute(entry, entry.change(begun))
+            initialized = state.init_producer(
+                entry.transaction, expected, timeout_ms, new_id, self._clock.wall_ms()
+            )
+        return await partition.execute(entry, entry.change(initialized))
 
-    async def add(
+    async def add_partitions(
         self,
         transactional_id: str,
         producer: ProducerEpoch,
@@ -131,15 +133,15 @@ class TransactionCoordinator:
         partitions = frozenset(partitions)
         partition = self.partitions.of(transactional_id)
         entry = await partition.wait_until_changeable(transactional_id)
-        has = frozenset() if entry.known is None else entry.known.partitions
+        present = frozenset() if entry.transaction is None else entry.transaction.partitions
         now_ms = self._clock.wall_ms()
         async with partition.confirming_final_errors():
-            added = state.added(entry.known, producer, partitions, version, now_ms)
-        self.memory.take(PARTITION_BYTES * len(partitions - has), Owner.EXISTING)
+            added = state.add_partitions(entry.transaction, producer, partitions, version, now_ms)
+        self.memory.take(PARTITION_BYTES * len(partitions - present), Owner.EXISTING)
         await partition.execute(entry, entry.change(added))
         return dict.fromkeys(partitions, ErrorCode.NONE)
 
-    async def verify(
+    async def verify_partitions(
         self, transactional_id: str, producer: ProducerEpoch, partitions: Iterable[TopicPartition]
     ) -> Outcomes:
         """Whether the partitions belong to the producer's open transaction. Returns an error code
@@ -148,13 +150,14 @@ class TransactionCoordinator:
         entry = await partition.wait_for_committed_entry(transactional_id)
         async with partition.confirming_final_errors():
             codes = {
-                name: state.check_partition(entry.known, producer, name) for name in partitions
+                name: state.check_partition(entry.transaction, producer, name)
+                for name in partitions
             }
         if not FINAL_FOR_TRANSACTIONS.isdisjoint(codes.values()):
             await partition.confirm()
         return codes
 
-    async def end(
+    async def end_transaction(
         self, transactional_id: str, producer: ProducerEpoch, is_commit: bool, version: int
     ) -> ProducerEpoch:
         """EndTxn: commit or abort. Returns once the decision is committed, with the producer id and
@@ -163,8 +166,10 @@ class TransactionCoordinator:
         entry, new_id = await self._prepare_new_epoch(partition, transactional_id)
         now_ms = self._clock.wall_ms()
         async with partition.confirming_final_errors():
-            ended = state.ended(entry.known, producer, is_commit, version, new_id, now_ms)
-        if ended is entry.known and version < TRANSACTION_V2:
+            ended = state.end_transaction(
+                entry.transaction, producer, is_commit, version, new_id, now_ms
+            )
+        if ended is entry.transaction and version < TRANSACTION_V2:
             # This looks like a retry. But these producers keep their epoch, so it may also be the
             # end of a later transaction that only the next coordinator knows about.
             await partition.confirm()
@@ -177,7 +182,7 @@ class TransactionCoordinator:
         """Wait until the state may be changed. Returns the state, and an unused producer id if the
         next epoch needs one, or else NO_ID."""
         entry = await partition.wait_until_changeable(transactional_id)
-        if entry.known is not None and not state.is_last_epoch(entry.known.epoch):
+        if entry.transaction is not None and not state.is_last_epoch(entry.transaction.epoch):
             return entry, state.NO_ID
         try:
             new_id = await self._producer_ids.next_id(PRODUCER_ID_TIMEOUT_MS)
@@ -192,47 +197,49 @@ class TransactionCoordinator:
         """Abort transactions that have timed out, and delete transactional ids that have expired,
         until cancelled."""
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self._abort_timed_out(), name="transaction timeouts")
+            tasks.create_task(self._run_timeouts(), name="transaction timeouts")
             tasks.create_task(self._expire_ids(), name="transactional id expiration")
             tasks.create_task(self.memory.run(), name="memory of transactional ids")
 
-    async def _abort_timed_out(self) -> None:
+    async def _run_timeouts(self) -> None:
         interval_ms = self._config.transaction_abort_timed_out_transaction_cleanup_interval_ms
         while True:
             await asyncio.sleep(interval_ms / 1_000)
-            await self._abort_all_late()
+            await self._abort_all_timed_out()
 
-    async def _abort_all_late(self) -> "list[asyncio.Task[None]]":
+    async def _abort_all_timed_out(self) -> "list[asyncio.Task[None]]":
         """Returns the tasks that abort them."""
         return [
-            partition.run(self._abort_late(partition, transactional_id))
-            async for partition, late_ids in self._find(
-                self._is_late, "abort a timed-out transaction"
+            partition.run(self._abort_timed_out(partition, transactional_id))
+            async for partition, timed_out_ids in self._find(
+                self._is_timed_out, "abort a timed-out transaction"
             )
-            for transactional_id in late_ids
+            for transactional_id in timed_out_ids
         ]
 
-    def _is_late(self, known: Transaction) -> bool:
-        added_ms = self._clock.clients.since(known.began_ms)
-        return state.is_late(known, self._clock.wall_ms() + added_ms)
+    def _is_timed_out(self, transaction: Transaction) -> bool:
+        added_ms = self._clock.clients.since(transaction.start_ms)
+        return state.is_timed_out(transaction, self._clock.wall_ms() + added_ms)
 
     async def do_what_is_due(self) -> None:
         """After a test has advanced the clock, abort timed-out transactions and wait until they
         complete. Then delete expired transactional ids."""
         for partition in self.partitions:
             await asyncio.wait([partition.loading])
-        if aborting := await self._abort_all_late():
+        if aborting := await self._abort_all_timed_out():
             await asyncio.wait(aborting)
         if completing := [entry.completion for _, entry, _ in self._all() if entry.completion]:
             await asyncio.wait(completing)
         await self._delete_expired_ids()
 
-    async def _abort_late(self, partition: TransactionPartition, transactional_id: str) -> None:
+    async def _abort_timed_out(
+        self, partition: TransactionPartition, transactional_id: str
+    ) -> None:
         await self._turns.wait()
         try:
             entry, new_id = await self._prepare_new_epoch(partition, transactional_id)
-            if entry.known is not None and self._is_late(entry.known):
-                fenced = state.fenced(entry.known, new_id, self._clock.wall_ms())
+            if entry.transaction is not None and self._is_timed_out(entry.transaction):
+                fenced = state.fence_producer(entry.transaction, new_id, self._clock.wall_ms())
                 await partition.execute(entry, entry.change(fenced))
                 _log.info(
                     "transaction aborted: it timed out",
@@ -253,10 +260,14 @@ class TransactionCoordinator:
         """
         partition = self.partitions.of(transactional_id)
         entry = partition.transactions.get(transactional_id)
-        if entry is not None and entry.known is not None and entry.known.status is Status.ONGOING:
+        if (
+            entry is not None
+            and entry.transaction is not None
+            and entry.transaction.status is Status.ONGOING
+        ):
             entry, new_id = await self._prepare_new_epoch(partition, transactional_id)
-            if entry.known is not None and entry.known.status is Status.ONGOING:
-                fenced = state.fenced(entry.known, new_id, self._clock.wall_ms())
+            if entry.transaction is not None and entry.transaction.status is Status.ONGOING:
+                fenced = state.fence_producer(entry.transaction, new_id, self._clock.wall_ms())
                 await partition.execute(entry, entry.change(fenced))
 
     async def _expire_ids(self) -> None:
@@ -266,14 +277,16 @@ class TransactionCoordinator:
             await self._delete_expired_ids()
 
     async def _delete_expired_ids(self) -> None:
-        async for partition, unused_ids in self._find(self._is_unused, "expire a transactional id"):
-            tombstones = [(transactional_id, None) for transactional_id in unused_ids]
+        async for partition, expired_ids in self._find(
+            self._is_expired, "expire a transactional id"
+        ):
+            tombstones = [(transactional_id, None) for transactional_id in expired_ids]
             with suppress(ApiError):  # Tried again after the next interval.
                 partition.write(Entry(), tombstones)  # Nobody waits for them.
 
-    def _is_unused(self, known: Transaction) -> bool:
-        now_ms = self._clock.wall_ms() + self._clock.stored.since(known.changed_ms)
-        return state.is_unused(known, now_ms, self._config.transactional_id_expiration_ms)
+    def _is_expired(self, transaction: Transaction) -> bool:
+        now_ms = self._clock.wall_ms() + self._clock.stored.since(transaction.last_update_ms)
+        return state.is_expired(transaction, now_ms, self._config.transactional_id_expiration_ms)
 
     async def _find(
         self, is_due: Callable[[Transaction], bool], work: Work
@@ -287,7 +300,7 @@ class TransactionCoordinator:
                 due_ids = []
                 for entry in filter(None, map(partition.transactions.get, portion)):
                     try:
-                        if entry.known is not None and is_due(entry.known):
+                        if entry.transaction is not None and is_due(entry.transaction):
                             due_ids.append(entry.transactional_id)
                     except Exception as error:
                         partition.isolate(error, work, entry, entry.transactional_id)
@@ -295,10 +308,10 @@ class TransactionCoordinator:
 
     def _all(self) -> list[tuple[TransactionPartition, TransactionEntry, Transaction]]:
         return [
-            (partition, entry, entry.known)
+            (partition, entry, entry.transaction)
             for partition in self.partitions.loaded()
             for entry in partition.transactions.values()
-            if entry.known is not None
+            if entry.transaction is not None
         ]
 
     async def close(self) -> None:

@@ -40,9 +40,9 @@ class MarkerLog:
                 outcomes[name] = error.code
         if waiting:
             await asyncio.wait(waiting.values(), timeout=TIMEOUT_MS / 1_000)
-        for name, known in waiting.items():
-            is_known = known.done() and not known.cancelled()
-            outcomes[name] = known.result() if is_known else ErrorCode.REQUEST_TIMED_OUT
+        for name, future in waiting.items():
+            is_known = future.done() and not future.cancelled()
+            outcomes[name] = future.result() if is_known else ErrorCode.REQUEST_TIMED_OUT
         return outcomes
 
     def _begin(self, marker: Marker, name: TopicPartition) -> "asyncio.Future[ErrorCode]":

@@ -56,11 +56,11 @@ class Transaction:
     producer_id: int
     epoch: int
     timeout_ms: int
-    changed_ms: int
+    last_update_ms: int
     status: Status = Status.EMPTY
     partitions: frozenset[TopicPartition] = frozenset()
     """Partitions of the open transaction."""
-    began_ms: int = -1
+    start_ms: int = -1
     previous_producer_id: int = NO_ID
     """The producer id that went with the previous epoch. It is NO_ID if nobody may continue from
     there, because another producer has started or this one has used its current epoch."""
@@ -100,9 +100,9 @@ def is_last_epoch(epoch: int) -> bool:
     return epoch >= EPOCH_MAX - 1
 
 
-def begun(
-    known: Transaction | None,
-    asked: ProducerEpoch | None,
+def init_producer(
+    transaction: Transaction | None,
+    expected: ProducerEpoch | None,
     timeout_ms: int,
     new_id: int,
     now_ms: int,
@@ -110,9 +110,10 @@ def begun(
     """InitProducerId: the producer gets the next epoch.
 
     Args:
-        known: The transactional id's state, without an open transaction, or None if the id is new.
-        asked: The client's previous producer id and epoch, if it sent them. It may continue unless
-            another producer has started since (KIP-360).
+        transaction: The transactional id's state, without an open transaction, or None if the id is
+            new.
+        expected: The client's previous producer id and epoch, if it sent them. It may continue
+            unless another producer has started since (KIP-360).
         timeout_ms: The coordinator aborts transactions that are open for longer.
         new_id: An unused producer id, for a new transactional id or when the epochs run out.
         now_ms: Milliseconds since the Unix epoch.
@@ -120,33 +121,37 @@ def begun(
     Raises:
         ApiError: PRODUCER_FENCED.
     """
-    if known is None:
-        return Transaction(producer_id=new_id, epoch=0, timeout_ms=timeout_ms, changed_ms=now_ms)
-    made = replace(
-        known, status=Status.EMPTY, timeout_ms=timeout_ms, changed_ms=now_ms, began_ms=-1
+    if transaction is None:
+        return Transaction(
+            producer_id=new_id, epoch=0, timeout_ms=timeout_ms, last_update_ms=now_ms
+        )
+    updated = replace(
+        transaction, status=Status.EMPTY, timeout_ms=timeout_ms, last_update_ms=now_ms, start_ms=-1
     )
-    if asked is not None:
-        check_asked(known, asked)
-        if asked == known.previous_producer:
-            return made  # It has a new epoch already.
-    made = replace(made, previous_producer_id=NO_ID if asked is None else known.producer_id)
-    if is_last_epoch(known.epoch):
-        return replace(made, producer_id=new_id, epoch=0)
-    return replace(made, epoch=known.epoch + 1)
+    if expected is not None:
+        check_expected_producer(transaction, expected)
+        if expected == transaction.previous_producer:
+            return updated  # It has a new epoch already.
+    updated = replace(
+        updated, previous_producer_id=NO_ID if expected is None else transaction.producer_id
+    )
+    if is_last_epoch(transaction.epoch):
+        return replace(updated, producer_id=new_id, epoch=0)
+    return replace(updated, epoch=transaction.epoch + 1)
 
 
-def check_asked(known: Transaction, asked: ProducerEpoch) -> None:
+def check_expected_producer(transaction: Transaction, expected: ProducerEpoch) -> None:
     """Check the producer id and epoch that a client sends with InitProducerId.
 
     Raises:
         ApiError: PRODUCER_FENCED: another producer has begun since.
     """
-    if asked not in (known.producer, known.previous_producer):
-        raise _fenced(known)
+    if expected not in (transaction.producer, transaction.previous_producer):
+        raise _fenced(transaction)
 
 
-def added(
-    known: Transaction | None,
+def add_partitions(
+    transaction: Transaction | None,
     producer: ProducerEpoch,
     partitions: frozenset[TopicPartition],
     version: int,
@@ -157,40 +162,42 @@ def added(
     Raises:
         ApiError: INVALID_PRODUCER_ID_MAPPING, PRODUCER_FENCED.
     """
-    known = _checked(known, producer)
-    if known.status is not Status.ONGOING:
+    transaction = _checked(transaction, producer)
+    if transaction.status is not Status.ONGOING:
         return replace(
-            known,
+            transaction,
             status=Status.ONGOING,
             partitions=partitions,
-            began_ms=now_ms,
-            changed_ms=now_ms,
+            start_ms=now_ms,
+            last_update_ms=now_ms,
             previous_producer_id=NO_ID,
             version=version,
         )
-    if partitions <= known.partitions:
-        return known
-    return replace(known, partitions=known.partitions | partitions, changed_ms=now_ms)
+    if partitions <= transaction.partitions:
+        return transaction
+    return replace(
+        transaction, partitions=transaction.partitions | partitions, last_update_ms=now_ms
+    )
 
 
 def check_partition(
-    known: Transaction | None, producer: ProducerEpoch, partition: TopicPartition
+    transaction: Transaction | None, producer: ProducerEpoch, partition: TopicPartition
 ) -> ErrorCode:
     """Whether the partition belongs to the producer's open transaction. Returns NONE or
     TRANSACTION_ABORTABLE.
 
     Raises:
-        ApiError: As `added`; CONCURRENT_TRANSACTIONS: the transaction is being completed.
+        ApiError: As `add_partitions`; CONCURRENT_TRANSACTIONS: the transaction is being completed.
     """
-    known = _checked(known, producer)
-    if known.status in PREPARED:
+    transaction = _checked(transaction, producer)
+    if transaction.status in PREPARED:
         raise ApiError(ErrorCode.CONCURRENT_TRANSACTIONS, "the transaction is being completed")
-    is_in = known.status is Status.ONGOING and partition in known.partitions
+    is_in = transaction.status is Status.ONGOING and partition in transaction.partitions
     return ErrorCode.NONE if is_in else ErrorCode.TRANSACTION_ABORTABLE
 
 
-def ended(
-    known: Transaction | None,
+def end_transaction(
+    transaction: Transaction | None,
     producer: ProducerEpoch,
     is_commit: bool,
     version: int,
@@ -200,7 +207,7 @@ def ended(
     """EndTxn: commit or abort. A retry, whose first response was lost, changes nothing.
 
     Args:
-        known: The transactional id's state, which must not be in PREPARED.
+        transaction: The transactional id's state, which must not be in PREPARED.
         producer: The producer id and epoch in the request.
         is_commit: True to commit, False to abort.
         version: The transaction version that the producer uses.
@@ -208,99 +215,106 @@ def ended(
         now_ms: Milliseconds since the Unix epoch.
 
     Raises:
-        ApiError: As `added`; INVALID_TXN_STATE: no transaction is open, or the producer has ended
-            the last one the other way.
+        ApiError: As `add_partitions`; INVALID_TXN_STATE: no transaction is open, or the producer
+            has ended the last one the other way.
     """
-    if known is None:
+    if transaction is None:
         raise _unknown(producer)
     is_v2 = version >= TRANSACTION_V2
     status = Status.PREPARE_COMMIT if is_commit else Status.PREPARE_ABORT
     complete = Status.COMPLETE_COMMIT if is_commit else Status.COMPLETE_ABORT
-    if is_v2 and known.status in COMPLETE and producer == known.previous_producer:
-        if known.status is complete:
-            return known
+    if is_v2 and transaction.status in COMPLETE and producer == transaction.previous_producer:
+        if transaction.status is complete:
+            return transaction
         if is_commit:
             # The coordinator has aborted the transaction. Applications recover from being fenced,
             # but not from INVALID_TXN_STATE (KAFKA-20785).
-            raise _fenced(known)
-        raise ApiError(ErrorCode.INVALID_TXN_STATE, f"the transaction is {known.status.title}")
-    known = _checked(known, producer)
-    if known.status is not Status.ONGOING:
-        if not is_v2 and known.status is complete:
-            return known
+            raise _fenced(transaction)
+        raise ApiError(
+            ErrorCode.INVALID_TXN_STATE, f"the transaction is {transaction.status.title}"
+        )
+    transaction = _checked(transaction, producer)
+    if transaction.status is not Status.ONGOING:
+        if not is_v2 and transaction.status is complete:
+            return transaction
         if not is_v2 or is_commit:
             raise ApiError(ErrorCode.INVALID_TXN_STATE, "no transaction is open")
         # A producer may abort without knowing whether a partition was added.
-        known = replace(known, partitions=frozenset())
-    made = replace(known, status=status, changed_ms=now_ms, version=version)
-    return _with_next_epoch(made, new_id) if is_v2 else made
+        transaction = replace(transaction, partitions=frozenset())
+    updated = replace(transaction, status=status, last_update_ms=now_ms, version=version)
+    return _with_next_epoch(updated, new_id) if is_v2 else updated
 
 
-def _with_next_epoch(known: Transaction, new_id: int) -> Transaction:
+def _with_next_epoch(transaction: Transaction, new_id: int) -> Transaction:
     """Raise the epoch for the markers, so that partitions refuse late batches of this
     transaction."""
-    next_id = new_id if is_last_epoch(known.epoch) else NO_ID
+    next_id = new_id if is_last_epoch(transaction.epoch) else NO_ID
     return replace(
-        known,
-        epoch=known.epoch + 1,
-        previous_producer_id=known.producer_id,
+        transaction,
+        epoch=transaction.epoch + 1,
+        previous_producer_id=transaction.producer_id,
         next_producer_id=next_id,
     )
 
 
-def fenced(known: Transaction, new_id: int, now_ms: int) -> Transaction:
+def fence_producer(transaction: Transaction, new_id: int, now_ms: int) -> Transaction:
     """Abort an open transaction because it has timed out, or because a producer is initializing.
     Its own producer can continue with the next epoch, unless another one initializes.
 
     `new_id` is an unused producer id, if there are no epochs left.
     """
-    assert known.status is Status.ONGOING, f"nothing to abort: {known.status.title}"
-    aborted = replace(known, status=Status.PREPARE_ABORT, changed_ms=now_ms, version=TRANSACTION_V2)
+    assert transaction.status is Status.ONGOING, f"nothing to abort: {transaction.status.title}"
+    aborted = replace(
+        transaction, status=Status.PREPARE_ABORT, last_update_ms=now_ms, version=TRANSACTION_V2
+    )
     return _with_next_epoch(aborted, new_id)
 
 
-def completed(known: Transaction, now_ms: int) -> Transaction:
+def complete_transaction(transaction: Transaction, now_ms: int) -> Transaction:
     """Return the state after all partitions have received their markers."""
-    is_commit = known.status is Status.PREPARE_COMMIT
-    made = replace(
-        known,
+    is_commit = transaction.status is Status.PREPARE_COMMIT
+    updated = replace(
+        transaction,
         status=Status.COMPLETE_COMMIT if is_commit else Status.COMPLETE_ABORT,
         partitions=frozenset(),
-        changed_ms=now_ms,
+        last_update_ms=now_ms,
     )
-    if known.next_producer_id == NO_ID:
-        return made
+    if transaction.next_producer_id == NO_ID:
+        return updated
     return replace(
-        made,
-        producer_id=known.next_producer_id,
+        updated,
+        producer_id=transaction.next_producer_id,
         epoch=0,
-        previous_producer_id=known.producer_id,
+        previous_producer_id=transaction.producer_id,
         next_producer_id=NO_ID,
     )
 
 
-def is_late(known: Transaction, now_ms: int) -> bool:
+def is_timed_out(transaction: Transaction, now_ms: int) -> bool:
     """Whether the transaction has exceeded its timeout."""
-    return known.status is Status.ONGOING and now_ms - known.began_ms >= known.timeout_ms
+    return (
+        transaction.status is Status.ONGOING
+        and now_ms - transaction.start_ms >= transaction.timeout_ms
+    )
 
 
-def is_unused(known: Transaction, now_ms: int, expiration_ms: int) -> bool:
+def is_expired(transaction: Transaction, now_ms: int, expiration_ms: int) -> bool:
     """Whether the transactional id was not used for `expiration_ms`, so that it may be deleted."""
-    is_idle = known.status is not Status.ONGOING and known.status not in PREPARED
-    return is_idle and now_ms - known.changed_ms >= expiration_ms
+    is_idle = transaction.status is not Status.ONGOING and transaction.status not in PREPARED
+    return is_idle and now_ms - transaction.last_update_ms >= expiration_ms
 
 
-def _checked(known: Transaction | None, producer: ProducerEpoch) -> Transaction:
-    """`known`, after checking that it belongs to this producer id and epoch.
+def _checked(transaction: Transaction | None, producer: ProducerEpoch) -> Transaction:
+    """`transaction`, after checking that it belongs to this producer id and epoch.
 
     Raises:
         ApiError.
     """
-    if known is None or known.producer_id != producer.producer_id:
+    if transaction is None or transaction.producer_id != producer.producer_id:
         raise _unknown(producer)
-    if known.epoch != producer.epoch:
-        raise _fenced(known)
-    return known
+    if transaction.epoch != producer.epoch:
+        raise _fenced(transaction)
+    return transaction
 
 
 def _unknown(producer: ProducerEpoch) -> ApiError:
@@ -308,9 +322,9 @@ def _unknown(producer: ProducerEpoch) -> ApiError:
     return ApiError(ErrorCode.INVALID_PRODUCER_ID_MAPPING, why)
 
 
-def _fenced(known: Transaction) -> ApiError:
+def _fenced(transaction: Transaction) -> ApiError:
     why = (
-        f"fenced by epoch {known.epoch}: another producer has started, or this producer's "
+        f"fenced by epoch {transaction.epoch}: another producer has started, or this producer's "
         "transaction timed out"
     )
     return ApiError(ErrorCode.PRODUCER_FENCED, why)

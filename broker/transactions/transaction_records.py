@@ -50,26 +50,26 @@ class CorruptTransactionRecordError(ValueError):
     """A record of `__transaction_state` that cannot be decoded."""
 
 
-def transaction_record(transactional_id: str, known: Transaction | None) -> NewRecord:
+def transaction_record(transactional_id: str, transaction: Transaction | None) -> NewRecord:
     """The record for the state of a transactional id; None deletes the id."""
     name = transactional_id.encode()
     key = _KEY.pack(0, len(name)) + name
-    if known is None:
+    if transaction is None:
         return NewRecord(key=key, value=None)
     value = TransactionLogValue(
-        producer_id=known.producer_id,
-        previous_producer_id=known.previous_producer_id,
-        next_producer_id=known.next_producer_id,
-        producer_epoch=known.epoch,
-        transaction_timeout_ms=known.timeout_ms,
-        transaction_status=known.status,
+        producer_id=transaction.producer_id,
+        previous_producer_id=transaction.previous_producer_id,
+        next_producer_id=transaction.next_producer_id,
+        producer_epoch=transaction.epoch,
+        transaction_timeout_ms=transaction.timeout_ms,
+        transaction_status=transaction.status,
         transaction_partitions=[
             PartitionsOfTopic(topic=name, partition_ids=numbers)
-            for name, numbers in by_topic(known.partitions).items()
+            for name, numbers in by_topic(transaction.partitions).items()
         ],
-        transaction_last_update_timestamp_ms=known.changed_ms,
-        transaction_start_timestamp_ms=known.began_ms,
-        client_transaction_version=known.version,
+        transaction_last_update_timestamp_ms=transaction.last_update_ms,
+        transaction_start_timestamp_ms=transaction.start_ms,
+        client_transaction_version=transaction.version,
     )
     return NewRecord(key=key, value=_FLEXIBLE.write(value))
 
@@ -102,14 +102,14 @@ def _transaction(value: bytes) -> Transaction | None:
         producer_id=stored.producer_id,
         epoch=stored.producer_epoch,
         timeout_ms=stored.transaction_timeout_ms,
-        changed_ms=stored.transaction_last_update_timestamp_ms,
+        last_update_ms=stored.transaction_last_update_timestamp_ms,
         status=Status(stored.transaction_status),
         partitions=frozenset(
             TopicPartition(transaction_partition.topic, number)
             for transaction_partition in stored.transaction_partitions or ()
             for number in transaction_partition.partition_ids
         ),
-        began_ms=stored.transaction_start_timestamp_ms,
+        start_ms=stored.transaction_start_timestamp_ms,
         previous_producer_id=stored.previous_producer_id,
         next_producer_id=stored.next_producer_id,
         version=stored.client_transaction_version,

@@ -148,9 +148,13 @@ class Verification:
         try:
             if coordinator == self._node_id:
                 if adds:
-                    found = await self._coordinator.add(transactional_id, producer, partitions, 2)
+                    found = await self._coordinator.add_partitions(
+                        transactional_id, producer, partitions, 2
+                    )
                 else:
-                    found = await self._coordinator.verify(transactional_id, producer, partitions)
+                    found = await self._coordinator.verify_partitions(
+                        transactional_id, producer, partitions
+                    )
             else:
                 async with self._while_leading(partitions):
                     found = await self._call_peer(

@@ -49,7 +49,7 @@ _send = MarkerSender.send
 _aborted_between = ProducerStateManager.aborted_between
 _on_ended = GroupPartition._on_ended
 _commit = GroupPartition.commit_in_transaction
-_begun = state.begun
+_begun = state.init_producer
 _write = TransactionPartition.write
 _at = LedPartitions.at
 
@@ -130,7 +130,7 @@ def _replayed_late(
     self: TransactionPartition, entry: TransactionEntry, changes: Sequence[Change]
 ) -> None:
     """Adds partitions only when the record is committed, and lets others decide meanwhile."""
-    is_addition = entry.known is not None and any(
+    is_addition = entry.transaction is not None and any(
         to is not None and to.status is Status.ONGOING for _, to in changes
     )
     if not is_addition:
@@ -190,13 +190,13 @@ MUTANTS = (
     Mutant(
         "producers are not fenced",
         "InitProducerId does not raise the producer epoch",
-        _patch(state, "begun", _same_epoch),
+        _patch(state, "init_producer", _same_epoch),
         "rivals",
     ),
     Mutant(
         "open transaction is not aborted",
         "a new producer's transactional id loses the open transaction of the last one",
-        _patch(state, "fenced", _forgotten),
+        _patch(state, "fence_producer", _forgotten),
     ),
     Mutant(
         "transactions are not verified",
@@ -228,7 +228,7 @@ MUTANTS = (
     Mutant(
         "timed-out transactions stay open",
         "the coordinator aborts no transaction because of its timeout",
-        _patch(state, "is_late", lambda *_: False),
+        _patch(state, "is_timed_out", lambda *_: False),
     ),
     Mutant(
         "coordinators answer too early",

@@ -52,7 +52,7 @@ class TransactionsWorld(World):
 
     def state(self) -> State:
         entries = self._coordinator.partitions.at(0).transactions
-        return {(name, "transaction"): entry.known for name, entry in entries.items()}
+        return {(name, "transaction"): entry.transaction for name, entry in entries.items()}
 
     def steps(self) -> Mapping[Step, int]:
         return {
@@ -67,7 +67,7 @@ class TransactionsWorld(World):
     def _some_producer(self) -> tuple[str, ProducerEpoch]:
         """Return a transactional id with its current producer, or sometimes the previous one."""
         name = self.random.choice(TRANSACTIONAL_IDS)
-        known = self._coordinator.partitions.at(0).entry(name).known
+        known = self._coordinator.partitions.at(0).entry(name).transaction
         if known is None:
             return name, ProducerEpoch(0, 0)
         if known.previous_producer is not None and self.random.random() < 0.2:
@@ -81,17 +81,21 @@ class TransactionsWorld(World):
         name, producer = self._some_producer()
         previous = self.random.choice((None, producer))
         timeout_ms = self.random.choice((5_000, 60_000))
-        await self.send(self._coordinator.begin(name, previous, timeout_ms))
+        await self.send(self._coordinator.init_producer_id(name, previous, timeout_ms))
 
     async def _add(self) -> None:
         name, producer = self._some_producer()
         partitions = self.random.sample(PARTITIONS, 2)
-        await self.send(self._coordinator.add(name, producer, partitions, self._some_version()))
+        await self.send(
+            self._coordinator.add_partitions(name, producer, partitions, self._some_version())
+        )
 
     async def _end(self) -> None:
         name, producer = self._some_producer()
         is_commit = self.random.random() < 0.6
-        await self.send(self._coordinator.end(name, producer, is_commit, self._some_version()))
+        await self.send(
+            self._coordinator.end_transaction(name, producer, is_commit, self._some_version())
+        )
 
     async def _deliver_markers(self) -> None:
         self._markers_arrive.set()
@@ -104,8 +108,8 @@ class TransactionsWorld(World):
 
         async def write() -> None:
             entry = await partition.wait_until_changeable(self.random.choice(TRANSACTIONAL_IDS))
-            if entry.known is not None and entry.known.status in COMPLETE:
-                last = replace(entry.known, epoch=EPOCH_MAX - 1)
+            if entry.transaction is not None and entry.transaction.status in COMPLETE:
+                last = replace(entry.transaction, epoch=EPOCH_MAX - 1)
                 await partition.execute(entry, entry.change(last))
 
         await self.send(write())
@@ -113,7 +117,7 @@ class TransactionsWorld(World):
     async def _wait(self) -> None:
         """Let transactions time out, or transactional ids expire."""
         self.clock.now_ms += self.random.choice((1_000, 10_000, WEEK_MS))
-        await self.send(self._coordinator._abort_all_late())
+        await self.send(self._coordinator._abort_all_timed_out())
         await self.send(self._coordinator._delete_expired_ids())
 
 

@@ -110,13 +110,13 @@ async def add_expired_offsets(one: OneBroker) -> None:
 def add_old_transactions(one: OneBroker, status: Status) -> None:
     for producer_id, name in enumerate((ODD, "other"), ODD_PRODUCER_ID):
         transaction = Transaction(
-            producer_id=producer_id, epoch=0, timeout_ms=1, changed_ms=0, status=status
+            producer_id=producer_id, epoch=0, timeout_ms=1, last_update_ms=0, status=status
         )
         one.transactions.coordinator.partitions.at(0).write(Entry(), [(name, transaction)])
 
 
 def status_of(one: OneBroker, name: str) -> Status | None:
-    known = one.transactions.coordinator.partitions.at(0).entry(name).known
+    known = one.transactions.coordinator.partitions.at(0).entry(name).transaction
     return None if known is None else known.status
 
 
@@ -172,9 +172,9 @@ async def test_offsets_expire_although_the_tombstones_of_another_group_are_rejec
 @pytest.mark.parametrize(
     ("function", "before", "after", "event"),
     [
-        ("is_late", Status.ONGOING, Status.COMPLETE_ABORT, "abort a timed-out transaction"),
-        ("fenced", Status.ONGOING, Status.COMPLETE_ABORT, "abort a timed-out transaction"),
-        ("is_unused", Status.EMPTY, None, "expire a transactional id"),
+        ("is_timed_out", Status.ONGOING, Status.COMPLETE_ABORT, "abort a timed-out transaction"),
+        ("fence_producer", Status.ONGOING, Status.COMPLETE_ABORT, "abort a timed-out transaction"),
+        ("is_expired", Status.EMPTY, None, "expire a transactional id"),
     ],
 )
 async def test_transactions_expire_although_one_cannot(
@@ -202,7 +202,7 @@ async def test_loaded_transactions_are_completed_although_one_fails_for_a_while(
     monkeypatch.setattr(transaction_partition, "WRITE_AGAIN_S", 0.001)
     add_old_transactions(one, Status.PREPARE_COMMIT)
     with monkeypatch.context() as while_broken:
-        plant(while_broken, state, "completed", is_odd_transaction)
+        plant(while_broken, state, "complete_transaction", is_odd_transaction)
         await steps.next_coordinator(one)
         await wait_until(lambda: status_of(one, "other") is Status.COMPLETE_COMMIT)
         assert status_of(one, ODD) is Status.PREPARE_COMMIT

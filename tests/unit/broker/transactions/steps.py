@@ -254,8 +254,8 @@ async def in_epoch(one: OneBroker, epoch: int, timeout_ms: int) -> ProducerEpoch
     mine = await begin(one, transaction_timeout_ms=timeout_ms)
     partition = one.transactions.coordinator.partitions.of(ID)
     entry = await partition.wait_until_changeable(ID)
-    assert entry.known is not None
-    await partition.execute(entry, entry.change(replace(entry.known, epoch=epoch)))
+    assert entry.transaction is not None
+    await partition.execute(entry, entry.change(replace(entry.transaction, epoch=epoch)))
     return ProducerEpoch(mine.producer_id, epoch)
 
 

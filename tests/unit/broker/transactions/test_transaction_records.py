@@ -18,10 +18,10 @@ KNOWN = Transaction(
     producer_id=7,
     epoch=3,
     timeout_ms=60_000,
-    changed_ms=12,
+    last_update_ms=12,
     status=Status.ONGOING,
     partitions=frozenset([TopicPartition("ab", 1), TopicPartition("ab", 0)]),
-    began_ms=11,
+    start_ms=11,
     version=2,
 )
 

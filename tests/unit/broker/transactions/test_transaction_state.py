@@ -26,8 +26,8 @@ def known(status: Status = Status.EMPTY, **more: Any) -> Transaction:
         producer_id=ID,
         epoch=EPOCH,
         timeout_ms=60,
-        changed_ms=NOW_MS,
-        began_ms=NOW_MS,
+        last_update_ms=NOW_MS,
+        start_ms=NOW_MS,
         status=status,
         partitions=partitions,
     )
@@ -35,7 +35,7 @@ def known(status: Status = Status.EMPTY, **more: Any) -> Transaction:
 
 
 def begun(before: Transaction | None, asked: ProducerEpoch | None = None) -> Transaction:
-    return state.begun(before, asked, 70, NEW_ID, NOW_MS)
+    return state.init_producer(before, asked, 70, NEW_ID, NOW_MS)
 
 
 @pytest.mark.parametrize(
@@ -77,14 +77,14 @@ def test_a_fenced_producer_cannot_begin_again(asked: ProducerEpoch) -> None:
 
 
 def test_partitions_are_added() -> None:
-    made = state.added(known(), MINE, frozenset([ONE]), 0, 7)
-    assert (made.status, made.partitions, made.began_ms) == (Status.ONGOING, frozenset([ONE]), 7)
-    assert state.added(made, MINE, frozenset([ONE]), 0, 8) is made, (
+    made = state.add_partitions(known(), MINE, frozenset([ONE]), 0, 7)
+    assert (made.status, made.partitions, made.start_ms) == (Status.ONGOING, frozenset([ONE]), 7)
+    assert state.add_partitions(made, MINE, frozenset([ONE]), 0, 8) is made, (
         "an unchanged transaction must not be written"
     )
-    more = state.added(made, MINE, frozenset([TWO]), 0, 9)
-    assert (more.partitions, more.began_ms) == (frozenset([ONE, TWO]), 7)
-    after = state.added(known(Status.COMPLETE_ABORT), MINE, frozenset([TWO]), 0, 9)
+    more = state.add_partitions(made, MINE, frozenset([TWO]), 0, 9)
+    assert (more.partitions, more.start_ms) == (frozenset([ONE, TWO]), 7)
+    after = state.add_partitions(known(Status.COMPLETE_ABORT), MINE, frozenset([TWO]), 0, 9)
     assert after.partitions == {TWO}
 
 
@@ -101,9 +101,9 @@ def test_wrong_producer_ids_and_epochs_are_refused(
     before: Transaction | None, producer: ProducerEpoch, code: ErrorCode
 ) -> None:
     for ask in (
-        lambda: state.added(before, producer, frozenset([ONE]), 0, NOW_MS),
-        lambda: state.ended(before, producer, True, 0, NEW_ID, NOW_MS),
-        lambda: state.ended(before, producer, True, 2, NEW_ID, NOW_MS),
+        lambda: state.add_partitions(before, producer, frozenset([ONE]), 0, NOW_MS),
+        lambda: state.end_transaction(before, producer, True, 0, NEW_ID, NOW_MS),
+        lambda: state.end_transaction(before, producer, True, 2, NEW_ID, NOW_MS),
         lambda: state.check_partition(before, producer, ONE),
     ):
         with pytest.raises(ApiError) as raised:
@@ -160,10 +160,10 @@ def test_the_end_of_a_transaction_in_version_0(
     before = known(status)
     if after is None:
         with pytest.raises(ApiError) as raised:
-            state.ended(before, MINE, is_commit, 0, state.NO_ID, NOW_MS)
+            state.end_transaction(before, MINE, is_commit, 0, state.NO_ID, NOW_MS)
         assert raised.value.code is ErrorCode.INVALID_TXN_STATE
         return
-    made = state.ended(before, MINE, is_commit, 0, state.NO_ID, NOW_MS)
+    made = state.end_transaction(before, MINE, is_commit, 0, state.NO_ID, NOW_MS)
     assert made.status is after
     assert made.producer == MINE, "the epoch must not change"
     assert (made is before) == (status is after)
@@ -172,56 +172,58 @@ def test_the_end_of_a_transaction_in_version_0(
 @pytest.mark.parametrize("is_commit", [COMMIT, ABORT])
 def test_in_version_2_the_epoch_increases_with_each_transaction(is_commit: bool) -> None:
     opened = known(Status.ONGOING, version=2)
-    made = state.ended(opened, MINE, is_commit, 2, state.NO_ID, NOW_MS)
+    made = state.end_transaction(opened, MINE, is_commit, 2, state.NO_ID, NOW_MS)
     assert made.producer == (ID, 6)
     assert made.epoch == 6, "markers need the new epoch, so that late records are refused"
-    done = state.completed(made, NOW_MS)
-    assert state.ended(done, MINE, is_commit, 2, state.NO_ID, NOW_MS) is done, (
+    done = state.complete_transaction(made, NOW_MS)
+    assert state.end_transaction(done, MINE, is_commit, 2, state.NO_ID, NOW_MS) is done, (
         "a retry must succeed"
     )
     with pytest.raises(ApiError) as raised:
-        state.ended(done, MINE, not is_commit, 2, state.NO_ID, NOW_MS)
+        state.end_transaction(done, MINE, not is_commit, 2, state.NO_ID, NOW_MS)
     expected = ErrorCode.INVALID_TXN_STATE if is_commit else ErrorCode.PRODUCER_FENCED
     assert raised.value.code is expected
     # The next transaction has begun, and the request is late.
-    later = state.added(done, done.producer, frozenset([TWO]), 2, NOW_MS)
+    later = state.add_partitions(done, done.producer, frozenset([TWO]), 2, NOW_MS)
     with pytest.raises(ApiError) as raised:
-        state.ended(later, MINE, is_commit, 2, state.NO_ID, NOW_MS)
+        state.end_transaction(later, MINE, is_commit, 2, state.NO_ID, NOW_MS)
     assert raised.value.code is ErrorCode.PRODUCER_FENCED
 
 
 def test_in_version_2_an_empty_transaction_can_be_aborted() -> None:
     """The producer may not know whether any of its records were stored."""
-    made = state.ended(known(version=2), MINE, ABORT, 2, state.NO_ID, NOW_MS)
+    made = state.end_transaction(known(version=2), MINE, ABORT, 2, state.NO_ID, NOW_MS)
     assert (made.status, made.partitions, made.epoch) == (Status.PREPARE_ABORT, frozenset(), 6)
     with pytest.raises(ApiError) as raised:
-        state.ended(known(version=2), MINE, COMMIT, 2, state.NO_ID, NOW_MS)
+        state.end_transaction(known(version=2), MINE, COMMIT, 2, state.NO_ID, NOW_MS)
     assert raised.value.code is ErrorCode.INVALID_TXN_STATE
 
 
 def test_in_version_2_a_new_producer_id_follows_the_last_epoch() -> None:
     last = ProducerEpoch(ID, EPOCH_MAX - 1)
     opened = known(Status.ONGOING, epoch=last.epoch, version=2)
-    made = state.ended(opened, last, COMMIT, 2, NEW_ID, NOW_MS)
+    made = state.end_transaction(opened, last, COMMIT, 2, NEW_ID, NOW_MS)
     assert (made.producer_id, made.epoch) == (ID, EPOCH_MAX), "the markers need the last epoch"
     assert made.producer == (NEW_ID, 0)
-    done = state.completed(made, NOW_MS)
+    done = state.complete_transaction(made, NOW_MS)
     assert (done.producer, done.producer_id) == ((NEW_ID, 0), NEW_ID)
-    assert state.ended(done, last, COMMIT, 2, state.NO_ID, NOW_MS) is done, "a retry must succeed"
+    assert state.end_transaction(done, last, COMMIT, 2, state.NO_ID, NOW_MS) is done, (
+        "a retry must succeed"
+    )
 
 
 def test_fencing_aborts_the_transaction() -> None:
-    made = state.fenced(known(Status.ONGOING), state.NO_ID, NOW_MS)
+    made = state.fence_producer(known(Status.ONGOING), state.NO_ID, NOW_MS)
     assert (made.status, made.epoch, made.partitions) == (Status.PREPARE_ABORT, 6, frozenset([ONE]))
-    done = state.completed(made, NOW_MS)
+    done = state.complete_transaction(made, NOW_MS)
     assert (done.status, done.partitions) == (Status.COMPLETE_ABORT, frozenset())
     assert begun(done).producer == (ID, 7), "the former producer may have epoch 6"
 
 
 def aborted(epoch: int) -> Transaction:
     """A transaction that took too long was aborted."""
-    made = state.fenced(known(Status.ONGOING, epoch=epoch), NEW_ID, NOW_MS)
-    return state.completed(made, NOW_MS)
+    made = state.fence_producer(known(Status.ONGOING, epoch=epoch), NEW_ID, NOW_MS)
+    return state.complete_transaction(made, NOW_MS)
 
 
 @pytest.mark.parametrize(("epoch", "after"), [(EPOCH, (ID, 6)), (EPOCH_MAX - 1, (NEW_ID, 0))])
@@ -233,17 +235,19 @@ def test_a_producer_goes_on_after_its_transaction_took_too_long(
     first = begun(done, late)
     assert (first.producer, first.status) == (after, Status.EMPTY)
     assert begun(first, late).producer == after, "a retry must succeed"
-    assert state.ended(done, late, ABORT, 2, state.NO_ID, NOW_MS).producer == after
+    assert state.end_transaction(done, late, ABORT, 2, state.NO_ID, NOW_MS).producer == after
     with pytest.raises(ApiError) as raised:
-        state.ended(done, late, COMMIT, 2, state.NO_ID, NOW_MS)
+        state.end_transaction(done, late, COMMIT, 2, state.NO_ID, NOW_MS)
     assert raised.value.code is ErrorCode.PRODUCER_FENCED, "Kafka Streams recovers from this one"
-    assert state.added(done, ProducerEpoch(*after), frozenset([TWO]), 2, NOW_MS).partitions == {TWO}
+    assert state.add_partitions(
+        done, ProducerEpoch(*after), frozenset([TWO]), 2, NOW_MS
+    ).partitions == {TWO}
 
 
 def test_a_producer_is_fenced_when_another_has_begun() -> None:
     """Whatever it did before."""
-    prepared = state.ended(known(Status.ONGOING), MINE, COMMIT, 2, state.NO_ID, NOW_MS)
-    committed = state.completed(prepared, NOW_MS)
+    prepared = state.end_transaction(known(Status.ONGOING), MINE, COMMIT, 2, state.NO_ID, NOW_MS)
+    committed = state.complete_transaction(prepared, NOW_MS)
     for before, old in (
         (known(), MINE),
         (committed, MINE),
@@ -254,7 +258,7 @@ def test_a_producer_is_fenced_when_another_has_begun() -> None:
         other = begun(before)
         for is_commit in (COMMIT, ABORT):
             with pytest.raises(ApiError) as raised:
-                state.ended(other, old, is_commit, 2, state.NO_ID, NOW_MS)
+                state.end_transaction(other, old, is_commit, 2, state.NO_ID, NOW_MS)
             assert raised.value.code is ErrorCode.PRODUCER_FENCED, before
         with pytest.raises(ApiError) as raised:
             begun(other, old)
@@ -270,10 +274,10 @@ def test_a_producer_is_fenced_although_its_id_was_used_up() -> None:
 
 
 def test_when_transactions_time_out_and_ids_expire() -> None:
-    assert not state.is_late(known(Status.ONGOING), NOW_MS + 59)
-    assert state.is_late(known(Status.ONGOING), NOW_MS + 60)
-    assert not state.is_late(known(Status.COMPLETE_COMMIT), NOW_MS + 60)
+    assert not state.is_timed_out(known(Status.ONGOING), NOW_MS + 59)
+    assert state.is_timed_out(known(Status.ONGOING), NOW_MS + 60)
+    assert not state.is_timed_out(known(Status.COMPLETE_COMMIT), NOW_MS + 60)
     for status in Status:
         idle = status not in (Status.ONGOING, *state.PREPARED)
-        assert state.is_unused(known(status), NOW_MS + 100, 100) == idle
-        assert not state.is_unused(known(status), NOW_MS + 99, 100)
+        assert state.is_expired(known(status), NOW_MS + 100, 100) == idle
+        assert not state.is_expired(known(status), NOW_MS + 99, 100)

@@ -118,7 +118,7 @@ async def test_concurrently_added_partitions_are_all_added(one: OneBroker) -> No
         assert await add(one, mine, 1) is ALL
         assert await first is ALL
         both = [TopicPartition("t", 0), TopicPartition("t", 1)]
-        verified = await coordinator.verify(ID, mine, both)
+        verified = await coordinator.verify_partitions(ID, mine, both)
         assert set(verified.values()) == {ErrorCode.NONE}, steps
 
 
@@ -311,7 +311,7 @@ async def test_many_ids_expire_in_portions(one: OneBroker, monkeypatch: pytest.M
     monkeypatch.setattr(turns, "TURN_MS", 0)
     coordinator = one.transactions.coordinator
     partition = coordinator.partitions.at(0)
-    unused = Transaction(producer_id=1, epoch=0, timeout_ms=1, changed_ms=0)
+    unused = Transaction(producer_id=1, epoch=0, timeout_ms=1, last_update_ms=0)
     partition.write(Entry(), [(f"job-{number}", unused) for number in range(2_000)])
     expiring = asyncio.create_task(coordinator.do_what_is_due())
     counts = set()
@@ -359,8 +359,8 @@ async def test_clients_try_again_while_the_transaction_coordinator_is_away(
         raise ApiError(code, "away")
 
     mine = await begin(one)
-    monkeypatch.setattr(one.transactions.coordinator, "add", refuse)
-    monkeypatch.setattr(one.transactions.coordinator, "verify", refuse)
+    monkeypatch.setattr(one.transactions.coordinator, "add_partitions", refuse)
+    monkeypatch.setattr(one.transactions.coordinator, "verify_partitions", refuse)
     for version in (3, 5):
         assert await commit(one, mine, 5, version) is ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
     for version in (PRODUCE_VERSION, ADDS_VERSION):
