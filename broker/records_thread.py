@@ -11,14 +11,14 @@ from functools import partial
 from typing import ParamSpec, TypeVar
 
 Parameters = ParamSpec("Parameters")
-Answer = TypeVar("Answer")
+Result = TypeVar("Result")
 
 _thread = ThreadPoolExecutor(1, thread_name_prefix="records")
 
 
 async def run(
-    work: Callable[Parameters, Answer], *args: Parameters.args, **more: Parameters.kwargs
-) -> Answer:
+    work: Callable[Parameters, Result], *args: Parameters.args, **more: Parameters.kwargs
+) -> Result:
     """Queue `work` for the thread and return its result. `work` must not use shared state."""
     loop = asyncio.get_running_loop()
     return await loop.run_in_executor(_thread, partial(work, *args, **more))

@@ -14,7 +14,7 @@ from typing import Protocol
 
 from tenacity import AsyncRetrying, retry_if_exception_type, wait_random
 
-from broker.replica.isr import IsrAnswer, IsrChange
+from broker.replica.isr import IsrChange, IsrResponse
 from klamm.common.errors import ErrorCode, KlammError
 from klamm.common.ids import Epoch, NodeId, Offset, TopicId, TopicPartition
 from klamm.common.turns import Turns
@@ -32,7 +32,7 @@ RETRY_PAUSE_S = (0.02, 0.08)
 _log = logger(__name__)
 
 PartitionKey = tuple[TopicId, int]
-Answered = Callable[[IsrAnswer], None]
+OnResponse = Callable[[IsrResponse], None]
 
 
 class Controller(Protocol):
@@ -65,19 +65,19 @@ class AlterPartitionManager:
         self._controller = controller
         self._broker_id = broker_id
         self._epoch_source = epoch_source
-        self._waiting: dict[PartitionKey, tuple[IsrChange, Answered]] = {}
-        self._out: dict[PartitionKey, tuple[IsrChange, Answered]] = {}
+        self._waiting: dict[PartitionKey, tuple[IsrChange, OnResponse]] = {}
+        self._out: dict[PartitionKey, tuple[IsrChange, OnResponse]] = {}
         self._changed = asyncio.Event()
 
     def submit(
-        self, topic_id: TopicId, partition: int, change: IsrChange, answered: Answered
+        self, topic_id: TopicId, partition: int, change: IsrChange, on_response: OnResponse
     ) -> None:
         key = (topic_id, partition)
         if key in self._waiting or key in self._out:
-            refusal = IsrAnswer(error=ErrorCode.OPERATION_NOT_ATTEMPTED)
-            asyncio.get_running_loop().call_soon(answered, refusal)
+            refusal = IsrResponse(error=ErrorCode.OPERATION_NOT_ATTEMPTED)
+            asyncio.get_running_loop().call_soon(on_response, refusal)
             return
-        self._waiting[key] = (change, answered)
+        self._waiting[key] = (change, on_response)
         self._changed.set()
 
     async def run(self) -> None:
@@ -89,14 +89,14 @@ class AlterPartitionManager:
                 keys = tuple(islice(self._waiting, PARTITIONS_MAX))
                 self._out = {key: self._waiting.pop(key) for key in keys}
                 self._log_proposals()
-                answers = await self._send_with_retries()
-                self._log_refusals(answers)
+                responses = await self._send_with_retries()
+                self._log_refusals(responses)
                 out = self._out
                 self._out = {}
-                for key, (_, answered) in out.items():
+                for key, (_, on_response) in out.items():
                     await turns.wait()
-                    lost = IsrAnswer(error=ErrorCode.UNKNOWN_SERVER_ERROR)
-                    answered(answers.get(key, lost))
+                    lost = IsrResponse(error=ErrorCode.UNKNOWN_SERVER_ERROR)
+                    on_response(responses.get(key, lost))
             self._changed.clear()
 
     def _log_proposals(self) -> None:
@@ -110,12 +110,12 @@ class AlterPartitionManager:
                 partition_epoch=change.partition_epoch,
             )
 
-    def _log_refusals(self, answers: dict[PartitionKey, IsrAnswer]) -> None:
+    def _log_refusals(self, responses: dict[PartitionKey, IsrResponse]) -> None:
         accepted = (ErrorCode.NONE, ErrorCode.NEW_LEADER_ELECTED)
         errors = {
-            key: answer.error.name
-            for key, answer in answers.items()
-            if answer.error not in accepted
+            key: response.error.name
+            for key, response in responses.items()
+            if response.error not in accepted
         }
         log = log_for_each(_log, len(errors), "isrs refused", errors=sorted({*errors.values()}))
         for key, error in errors.items():
@@ -125,23 +125,23 @@ class AlterPartitionManager:
         topic_id, partition = key
         return TopicPartition(self._topic_name(topic_id), partition)
 
-    async def _send_with_retries(self) -> dict[PartitionKey, IsrAnswer]:
+    async def _send_with_retries(self) -> dict[PartitionKey, IsrResponse]:
         retries = RetryLog(_log, "send AlterPartition to the controller")
         retrying = AsyncRetrying(
             retry=retry_if_exception_type(KlammError),
             wait=wait_random(*RETRY_PAUSE_S),
             before_sleep=retries.before_sleep,
         )
-        answers: dict[PartitionKey, IsrAnswer] = await retrying(self._send)
+        responses: dict[PartitionKey, IsrResponse] = await retrying(self._send)
         retries.succeeded()
-        return answers
+        return responses
 
-    async def _send(self) -> dict[PartitionKey, IsrAnswer]:
+    async def _send(self) -> dict[PartitionKey, IsrResponse]:
         changes = ((key, change) for key, (change, _) in self._out.items())
         request = _request(self._broker_id, self._epoch_source.broker_epoch, changes)
         response = await self._controller.alter_partition(request, ATTEMPT_MS_MAX)
         # The results are in request order.
-        return dict(zip(self._out, map(_answer, response.results), strict=False))
+        return dict(zip(self._out, map(_to_response, response.results), strict=False))
 
 
 def _request(
@@ -166,9 +166,9 @@ def _request(
     )
 
 
-def _answer(result: pb.AlterPartitionResult) -> IsrAnswer:
+def _to_response(result: pb.AlterPartitionResult) -> IsrResponse:
     known = result.error_code in ErrorCode._value2member_map_
-    return IsrAnswer(
+    return IsrResponse(
         error=ErrorCode(result.error_code) if known else ErrorCode.UNKNOWN_SERVER_ERROR,
         leader_epoch=Epoch(result.leader_epoch),
         partition_epoch=result.partition_epoch,

@@ -81,13 +81,13 @@ async def download(
                     observer=True,
                 )
             )
-            answer = await _chunk(stream, position)
+            response = await _chunk(stream, position)
             chunk_bytes = _sized(chunk_bytes, clock.monotonic_ms() - began_ms)
-            position += len(answer.chunk)
-            rest += answer.chunk
+            position += len(response.chunk)
+            rest += response.chunk
             await _read(reader, rest, snapshot_id)
             on_chunk(position)
-            if position >= answer.size_bytes:
+            if position >= response.size_bytes:
                 break
     finally:
         stream.close()
@@ -118,13 +118,13 @@ def raise_if_refused(error: pb.QuorumError.ValueType, address: str) -> None:
 async def _chunk(stream: SnapshotStream, position: int) -> pb.FetchSnapshotResponse:
     try:
         async with asyncio.timeout(CHUNK_MS_MAX / 1_000):
-            answer = await stream.receive()
+            response = await stream.receive()
     except TimeoutError:
         raise ConnectionLostError(f"no chunk received within {CHUNK_MS_MAX} ms") from None
-    raise_if_refused(answer.error, stream.address)
-    if answer.position != position or not answer.chunk:
+    raise_if_refused(response.error, stream.address)
+    if response.position != position or not response.chunk:
         raise ConnectionLostError(f"sent no chunk at position {position}")
-    return answer
+    return response
 
 
 def _sized(chunk_bytes: int, took_ms: int) -> int:

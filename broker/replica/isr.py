@@ -2,7 +2,7 @@
 
     leader.py ──ProposeIsr──▶ Partition ──submit──▶ AlterPartition ──gRPC──▶ controller
          ▲                                                │
-         └───────────── on_isr_answered ◀── IsrAnswer ────┘
+         └───────────── on_isr_response ◀── IsrResponse ────┘
 
 This module has only the types; `broker/control` implements the interfaces. Source: KIP-497,
 KIP-841, KIP-903.
@@ -41,7 +41,7 @@ class IsrChange:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class IsrAnswer:
+class IsrResponse:
     """The controller's answer to a proposal. The other fields are valid only if `error` is NONE."""
 
     error: ErrorCode
@@ -58,9 +58,9 @@ class AlterPartition(Protocol):
         topic_id: TopicId,
         partition: int,
         change: IsrChange,
-        answered: Callable[[IsrAnswer], None],
+        on_response: Callable[[IsrResponse], None],
     ) -> None:
-        """Send a proposal; `answered` is called exactly once, later, on the event loop.
+        """Send a proposal; `on_response` is called exactly once, later, on the event loop.
 
         The implementation sends proposals of several partitions in one request, with one request in
         flight at a time. It retries for as long as the controller cannot be reached. There is no

@@ -110,7 +110,7 @@ def _follows(sequence: int, earlier: int) -> bool:
     return 0 < (sequence - earlier) % (SEQUENCE_MAX + 1) <= SEQUENCE_MAX // 2
 
 
-Place = tuple[str | TopicId, int]
+PartitionRef = tuple[str | TopicId, int]
 """A partition. Its topic is given by id if the broker did not know the name."""
 
 
@@ -118,7 +118,7 @@ class RefusedBatches:
     """The refusals of one broker, for producers that the partitions do not know."""
 
     def __init__(self) -> None:
-        self._refusals: dict[Place, dict[int, Refusal]] = {}
+        self._refusals: dict[PartitionRef, dict[int, Refusal]] = {}
         """Keyed by partition and then by producer id, with the most recently used partition
         last."""
         self._count = 0
@@ -126,15 +126,17 @@ class RefusedBatches:
     def __len__(self) -> int:
         return self._count
 
-    def on_refused(self, place: Place, batch: Incoming, code: ErrorCode, now_ms: int) -> None:
+    def on_refused(
+        self, partition: PartitionRef, batch: Incoming, code: ErrorCode, now_ms: int
+    ) -> None:
         """Record that a batch was rejected with `code`, and that the partition does not know its
         producer."""
-        topic, _ = place
+        topic, _ = partition
         if code not in RETRIABLE or (isinstance(topic, str) and len(topic) > NAME_CHARACTERS_MAX):
             return
-        refusals = self._take(place)
+        refusals = self._take(partition)
         refusals[batch.producer_id] = refused(refusals.get(batch.producer_id), batch, now_ms)
-        self._put(place, refusals)
+        self._put(partition, refusals)
         if self._count > REFUSALS_MAX:
             self._forget_one()
 
@@ -163,18 +165,18 @@ class RefusedBatches:
         return self._refusals.get(name, {})
 
     def _forget_one(self) -> None:
-        place, refusals = next(iter(self._refusals.items()))
+        partition, refusals = next(iter(self._refusals.items()))
         del refusals[next(iter(refusals))]
         self._count -= 1
         if not refusals:
-            del self._refusals[place]
+            del self._refusals[partition]
 
-    def _take(self, place: Place) -> dict[int, Refusal]:
-        refusals = self._refusals.pop(place, {})
+    def _take(self, partition: PartitionRef) -> dict[int, Refusal]:
+        refusals = self._refusals.pop(partition, {})
         self._count -= len(refusals)
         return refusals
 
-    def _put(self, place: Place, refusals: dict[int, Refusal]) -> None:
+    def _put(self, partition: PartitionRef, refusals: dict[int, Refusal]) -> None:
         if refusals:
-            self._refusals[place] = refusals
+            self._refusals[partition] = refusals
             self._count += len(refusals)

@@ -166,7 +166,7 @@ class DeadLetters:
             topic_data=[TopicProduceData(name=name, partition_data=[partition_data])],
         )
         leader = topic.partitions[index].leader
-        response = await self._peers.ask(leader, PRODUCE_VERSION, request)
+        response = await self._peers.send(leader, PRODUCE_VERSION, request)
         result = response.responses[0].partition_responses[0]
         if result.error_code:
             raise _refusal(result.error_code, result.error_message, name, "WRITE")
@@ -198,7 +198,7 @@ class DeadLetters:
             configs=[CreatableTopicConfig(name=key, value=value) for key, value in configs.items()],
         )
         request = CreateTopicsRequest(topics=[topic], timeout_ms=TIMEOUT_MS)
-        response = await self._peers.ask(config.node_id, CREATE_TOPICS_VERSION, request)
+        response = await self._peers.send(config.node_id, CREATE_TOPICS_VERSION, request)
         result = response.topics[0]
         if result.error_code not in (ErrorCode.NONE, ErrorCode.TOPIC_ALREADY_EXISTS):
             raise _refusal(result.error_code, result.error_message, name, "CREATE")

@@ -131,7 +131,7 @@ class StoredState:
         key = request.api_key
         try:
             # Both brokers run the same release.
-            return await self._peers[key].ask(coordinator, key.max_version, request)
+            return await self._peers[key].send(coordinator, key.max_version, request)
         except OSError as error:
             raise ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, str(error)) from error
 

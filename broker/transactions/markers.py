@@ -125,7 +125,7 @@ class MarkerSender:
         while waiting := self._waiting[leader][:MARKERS_MAX]:
             del self._waiting[leader][:MARKERS_MAX]
             try:
-                response = await self._peers.ask(leader, VERSION, _request(waiting))
+                response = await self._peers.send(leader, VERSION, _request(waiting))
                 by_producer = {marker.producer_id: _outcomes(marker) for marker in response.markers}
             except OSError:  # `Peers` has logged it.
                 by_producer = {}

@@ -215,7 +215,7 @@ class Verification:
                 )
             ]
         )
-        response = await self._peers.ask(coordinator, ADD_PARTITIONS_VERSION, request)
+        response = await self._peers.send(coordinator, ADD_PARTITIONS_VERSION, request)
         if response.error_code:
             raise ApiError(ErrorCode(response.error_code), "the coordinator rejected the request")
         return {

@@ -55,7 +55,7 @@ class FeatureUpdates:
         me = self._quorum.node_id
         if self._quorum.leader != me:
             raise NotControllerError(self._quorum.leader, self._quorum.epoch)
-        supported_by = await self._ask_voters(timeout_ms)
+        supported_by = await self._query_voters(timeout_ms)
 
         def make_decision(view: View, _: Offset) -> Decision[tuple[FeatureChange, ...]]:
             # A voter that was added after we asked is treated as not having responded.
@@ -74,14 +74,16 @@ class FeatureUpdates:
                 _log.info("feature level changed", feature=change.feature, level=change.level)
         return changes, end
 
-    async def _ask_voters(self, timeout_ms: int) -> dict[NodeId, Supported | None]:
+    async def _query_voters(self, timeout_ms: int) -> dict[NodeId, Supported | None]:
         others = [peer for peer in self._quorum.peers if peer.node_id != self._quorum.node_id]
         supported_by = await asyncio.gather(
-            *(self._ask_voter(other, timeout_ms) for other in others)
+            *(self._query_voter(other, timeout_ms) for other in others)
         )
-        return {peer.node_id: answer for peer, answer in zip(others, supported_by, strict=True)}
+        return {
+            peer.node_id: supported for peer, supported in zip(others, supported_by, strict=True)
+        }
 
-    async def _ask_voter(self, voter: Peer, timeout_ms: int) -> Supported | None:
+    async def _query_voter(self, voter: Peer, timeout_ms: int) -> Supported | None:
         try:
             return await self._quorum.supported_by(voter, timeout_ms)
         except ApiError as error:

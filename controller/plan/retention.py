@@ -124,7 +124,7 @@ def log_begins_at(
             break
         total -= oldest.size_bytes
         gone += 1
-    damaged = [place for place, snapshot in enumerate(kept) if snapshot.damaged]
+    damaged = [index for index, snapshot in enumerate(kept) if snapshot.damaged]
     if damaged:
         gone = max(_first_intact(kept, gone), _first_intact(kept, damaged[0]))
     return kept[gone].snapshot_id if gone else None
@@ -136,10 +136,10 @@ def log_begins_at_for_room(kept: Sequence[Kept]) -> OffsetAndEpoch | None:
     return intact[-1] if intact else None
 
 
-def _first_intact(kept: Sequence[Kept], place: int) -> int:
-    """Return the index of the first intact snapshot at or after `place`.
+def _first_intact(kept: Sequence[Kept], index: int) -> int:
+    """Return the index of the first intact snapshot at or after `index`.
 
     Falls back to the last intact snapshot, or to 0 if all are damaged.
     """
     intact = [at for at, snapshot in enumerate(kept) if not snapshot.damaged]
-    return next((at for at in intact if at >= place), intact[-1] if intact else 0)
+    return next((at for at in intact if at >= index), intact[-1] if intact else 0)

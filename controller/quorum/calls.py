@@ -19,7 +19,7 @@ from controller.quorum.proposals import Group, Proposals
 from controller.raft.effects import (
     AcceptChange,
     AcceptProposal,
-    AnswerRead,
+    AcceptRead,
     Claim,
     Commit,
     HandOver,
@@ -60,7 +60,7 @@ from klamm.telemetry import metrics
 PROPOSALS_TIMED_MAX = 4_096
 """Maximum number of uncommitted proposals whose commit latency is being measured."""
 
-Answer = SendRecords | SendResponse | SendChunk
+ResponseEffect = SendRecords | SendResponse | SendChunk
 
 
 _T = TypeVar("_T")
@@ -144,7 +144,7 @@ class Calls:
 
     # Called by the driver.
 
-    def respond(self, effect: Answer, log_end: Offset) -> None:
+    def respond(self, effect: ResponseEffect, log_end: Offset) -> None:
         """Send the consensus code's response to the replica whose request is waiting for it."""
         caller = self._requests.get(effect.call)
         if caller is None:
@@ -152,10 +152,12 @@ class Calls:
         if isinstance(effect, SendResponse):
             resolve(caller, effect.response)
         elif isinstance(effect, SendChunk):
-            answer = effect.response
-            chunk = self._store.read_chunk(answer.snapshot_id, answer.position, effect.max_bytes)
+            response = effect.response
+            chunk = self._store.read_chunk(
+                response.snapshot_id, response.position, effect.max_bytes
+            )
             refusal = Refusal.NONE if chunk else Refusal.SNAPSHOT_NOT_FOUND
-            resolve(caller, replace(answer, refusal=refusal, data=chunk, length=len(chunk)))
+            resolve(caller, replace(response, refusal=refusal, data=chunk, length=len(chunk)))
         else:
             data = self._store.read(effect.start_offset, effect.max_bytes, log_end)
             resolve(caller, replace(effect.response, data=data))
@@ -169,7 +171,7 @@ class Calls:
                 self.proposals.accept(call)
             case RefuseProposal(call):
                 self.proposals.refuse(call, lambda: proposal_refused(state, effect))
-            case AnswerRead(call, index):
+            case AcceptRead(call, index):
                 resolve(self._reads.get(call), index)
             case RefuseRead(call):
                 fail(self._reads.get(call), NotControllerError(state.leader, state.epoch))

@@ -443,7 +443,7 @@ class Quorum:
         def is_over() -> bool:
             if self.leader != self.node_id or self.epoch != epoch:
                 return True
-            return not self.preview_voters(change, roll_call).awaits_answers
+            return not self.preview_voters(change, roll_call).awaits_responses
 
         await self._driver.wait_until(is_over, timeout_ms)
         return roll_call
@@ -563,13 +563,13 @@ class Quorum:
         # request to end.
         try:
             await asyncio.wait((request, replaced), return_when=asyncio.FIRST_COMPLETED)
-            answer = request.result() if request.done() else None
+            response = request.result() if request.done() else None
         finally:
             request.cancel()
             replaced.cancel()
-        if answer is None or answer.error != pb.QUORUM_ERROR_UNSPECIFIED:
+        if response is None or response.error != pb.QUORUM_ERROR_UNSPECIFIED:
             return None
-        return Offset(answer.offset)
+        return Offset(response.offset)
 
     def read_committed(self, start_offset: Offset, max_bytes: int) -> bytes:
         """Read whole committed batches, beginning with the one that contains `start_offset`.
@@ -631,9 +631,9 @@ class Quorum:
         """
         leader = self.leader
         if timeout_ms > 0 and leader not in (NO_NODE, self.node_id):
-            answer = await self._peers.describe(leader, timeout_ms / 1_000)
-            if answer is not None and answer.leader_id == leader:
-                return answer
+            response = await self._peers.describe(leader, timeout_ms / 1_000)
+            if response is not None and response.leader_id == leader:
+                return response
         return self._service.describe()
 
     async def transfer(self, to: NodeId, timeout_ms: int) -> Transferred:
@@ -670,9 +670,9 @@ class Quorum:
     async def _transfer(self, epoch: Epoch, to: NodeId, timeout_ms: int) -> None:
         try:
             async with asyncio.timeout(timeout_ms / 1_000):
-                answer = await self._driver.calls.transfer(epoch, to)
-                if isinstance(answer, TransferRefusal):
-                    raise self._not_transferred(to, answer)
+                result = await self._driver.calls.transfer(epoch, to)
+                if isinstance(result, TransferRefusal):
+                    raise self._not_transferred(to, result)
                 end = self.log_end.offset
                 while self.leader == NO_NODE or self.epoch == epoch or self.high_watermark <= end:
                     await self._driver.changed.wait()
@@ -724,8 +724,8 @@ class Quorum:
         deadline_ms = self._clock.monotonic_ms() + timeout_ms
         try:
             async with asyncio.timeout(timeout_ms / 2_000):
-                answer = await self._driver.calls.transfer(epoch, None)
-            handed_over = not isinstance(answer, TransferRefusal)
+                result = await self._driver.calls.transfer(epoch, None)
+            handed_over = not isinstance(result, TransferRefusal)
         except (KlammError, TimeoutError):
             handed_over = False
         if not handed_over:

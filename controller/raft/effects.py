@@ -248,7 +248,7 @@ class RefuseChange:
 
 
 @dataclass(frozen=True, slots=True)
-class AnswerRead:
+class AcceptRead:
     """Give the caller its read index: the offset to apply the log up to before serving the read."""
 
     call: int
@@ -318,7 +318,7 @@ Reply = (
     | RefuseProposal
     | AcceptChange
     | RefuseChange
-    | AnswerRead
+    | AcceptRead
     | RefuseRead
     | RefuseTransfer
     | HandOver

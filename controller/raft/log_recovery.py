@@ -106,7 +106,7 @@ def finish_recovery(state: RaftState) -> RaftState:
     return replace(state, recovering=None) if complete else state
 
 
-def ask_for_empty_logs(state: RaftState) -> Effects:
+def query_empty_logs(state: RaftState) -> Effects:
     """If our log is empty, ask the other voters whether their logs are empty too.
 
     The question is sent as a pre-vote, which every voter answers without changing its epoch or
@@ -146,9 +146,9 @@ def on_vote_response(
     if not _is_recovering_empty_log(state):
         return state
     assert state.recovering is not None
-    says_so = response.log_is_empty and state.admits(disk)
+    reports_empty_log = response.log_is_empty and state.admits(disk)
     empty = state.recovering.empty_logs - {disk.node_id}
-    empty |= {disk.node_id} if says_so else frozenset()
+    empty |= {disk.node_id} if reports_empty_log else frozenset()
     if not empty.issuperset(state.others):
         return replace(state, recovering=replace(state.recovering, empty_logs=empty))
     role = state.role

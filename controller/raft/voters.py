@@ -93,9 +93,9 @@ class VoterSet:
         if voter is None:
             return False
         known = voter.directory_id
-        given = key.directory_id
+        directory_id = key.directory_id
         # Usually it is the same object, and comparing UUIDs is slow.
-        return known is given or known is None or known == given
+        return known is directory_id or known is None or known == directory_id
 
     def with_disk(self, key: ReplicaKey) -> "VoterSet":
         """Return a copy with this replica's directory id filled in, if it was unknown."""

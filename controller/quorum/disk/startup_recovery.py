@@ -160,7 +160,7 @@ class _StartupRecovery:
         self._config = replace(
             config, on_corruption=OnCorruption.REFUSE, epochs_checksummed=True, stays_loaded=True
         )
-        self._ask_peers = has_peers
+        self._has_peers_in = has_peers
         self._is_voter = is_voter
         self._notices: list[str] = []
         self._damaged = False
@@ -205,7 +205,7 @@ class _StartupRecovery:
     @cached_property
     def _has_peers(self) -> bool:
         """Whether other voters may have the records that this disk has lost."""
-        return self._ask_peers(latest_voters(self._files, self._directory))
+        return self._has_peers_in(latest_voters(self._files, self._directory))
 
     def _open_log(self) -> Log:
         known = None if self._known is None else self._known.end_offset

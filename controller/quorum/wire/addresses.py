@@ -31,7 +31,7 @@ class Addresses:
         yet."""
         self._configured = {} if configured is None else _by_id(configured)
         self._bootstrap = {
-            NodeId(FIRST_BOOTSTRAP - place): address for place, address in enumerate(bootstrap)
+            NodeId(FIRST_BOOTSTRAP - index): address for index, address in enumerate(bootstrap)
         }
         self._named: dict[NodeId, str] = {}
         self._chosen: dict[NodeId, str] = {}

@@ -145,7 +145,7 @@ def observe(
         ValueError: The request is invalid.
     """
     wanted = log_end(request.snapshot_id)
-    answer = pb.FetchSnapshotResponse(
+    response = pb.FetchSnapshotResponse(
         epoch=state.epoch,
         leader_id=state.leader,
         snapshot_id=end_to_wire(wanted),
@@ -153,14 +153,14 @@ def observe(
     )
     sizes = {snapshot.snapshot_id: snapshot.size_bytes for snapshot in state.snapshots}
     if wanted not in sizes:
-        answer.error = pb.QUORUM_ERROR_SNAPSHOT_NOT_FOUND
-        return answer
-    answer.size_bytes = sizes[wanted]
-    if request.position >= answer.size_bytes:
-        answer.error = pb.QUORUM_ERROR_POSITION_OUT_OF_RANGE
-        return answer
+        response.error = pb.QUORUM_ERROR_SNAPSHOT_NOT_FOUND
+        return response
+    response.size_bytes = sizes[wanted]
+    if request.position >= response.size_bytes:
+        response.error = pb.QUORUM_ERROR_POSITION_OUT_OF_RANGE
+        return response
     max_bytes = max(1, min(request.max_bytes, CHUNK_BYTES_MAX))
-    answer.chunk = read(wanted, request.position, max_bytes)
-    if not answer.chunk:
-        answer.error = pb.QUORUM_ERROR_SNAPSHOT_NOT_FOUND
-    return answer
+    response.chunk = read(wanted, request.position, max_bytes)
+    if not response.chunk:
+        response.error = pb.QUORUM_ERROR_SNAPSHOT_NOT_FOUND
+    return response

@@ -481,15 +481,15 @@ async def _unless_failed(call: Awaitable[Message]) -> Message | None:
         return None
 
 
-def _count_and_decode(answer: WireResponse) -> Response:
+def _count_and_decode(wire_response: WireResponse) -> Response:
     """Decode a response, and count it in the metrics.
 
     Raises:
         ValueError: The response is invalid.
     """
     metrics.RAFT_RESPONSES.inc()
-    metrics.RAFT_RECEIVED_BYTES.inc(answer.ByteSize())
-    return response_from_wire(answer)
+    metrics.RAFT_RECEIVED_BYTES.inc(wire_response.ByteSize())
+    return response_from_wire(wire_response)
 
 
 def _ends_fetch(event: Event) -> bool:
@@ -552,10 +552,14 @@ class _Peer:
     async def call(self, request: Request, wire: WireRequest, timeout_s: float) -> None:
         """Make a unary call, and post its response or failure."""
         try:
-            answer = await self._unary(request, wire, timeout_s)
-            response = _count_and_decode(answer)
-            if isinstance(answer, pb.VoteResponse) and answer.HasField("leader_endpoint"):
-                self._on_endpoint(response.leader, endpoint_from_wire(answer.leader_endpoint))
+            wire_response = await self._unary(request, wire, timeout_s)
+            response = _count_and_decode(wire_response)
+            if isinstance(wire_response, pb.VoteResponse) and wire_response.HasField(
+                "leader_endpoint"
+            ):
+                self._on_endpoint(
+                    response.leader, endpoint_from_wire(wire_response.leader_endpoint)
+                )
             led = response.leader != NO_NODE and response.epoch < request.epoch
             self.earlier_leader = (response.leader, response.epoch) if led else None
             self._is_denied = False
@@ -600,10 +604,10 @@ class _Peer:
         try:
             async with asyncio.timeout(timeout_s):
                 await call.write(wire)
-                answer = await call.read()
-            if not isinstance(answer, pb.FetchSnapshotResponse):
+                wire_response = await call.read()
+            if not isinstance(wire_response, pb.FetchSnapshotResponse):
                 raise ValueError("the snapshot stream ended")
-            response = _count_and_decode(answer)
+            response = _count_and_decode(wire_response)
         except (grpc.aio.AioRpcError, asyncio.InvalidStateError, TimeoutError, ValueError) as error:
             _log.debug("failed to fetch a snapshot chunk", peer=self.label, reason=str(error))
             call.cancel()
@@ -772,11 +776,11 @@ class _FetchStream:
     async def _read(self) -> None:
         """Read responses and post each one as it arrives."""
         with suppress(grpc.aio.AioRpcError, asyncio.InvalidStateError, asyncio.CancelledError):
-            while isinstance(answer := await self._call.read(), pb.FetchResponse):
-                self._on_answer(answer)
+            while isinstance(wire_response := await self._call.read(), pb.FetchResponse):
+                self._on_response(wire_response)
         self.end(LossReason.CONNECTION_CLOSED)
 
-    def _on_answer(self, answer: pb.FetchResponse) -> None:
+    def _on_response(self, wire_response: pb.FetchResponse) -> None:
         request = self._pending_request
         self._pending_request = None
         if self._timer is not None:
@@ -785,9 +789,9 @@ class _FetchStream:
             self.end(LossReason.FETCH_FAILED)  # A response without a request.
             return
         try:
-            response = _count_and_decode(answer)
-            has_endpoint = answer.HasField("leader_endpoint")
-            endpoint = endpoint_from_wire(answer.leader_endpoint) if has_endpoint else None
+            response = _count_and_decode(wire_response)
+            has_endpoint = wire_response.HasField("leader_endpoint")
+            endpoint = endpoint_from_wire(wire_response.leader_endpoint) if has_endpoint else None
         except ValueError as error:
             _log.warning("invalid response from a leader", peer=self._peer, error=error)
             self.end(LossReason.FETCH_FAILED)

@@ -31,8 +31,8 @@ async def check_endpoint(
             to a different cluster, or INVALID_REQUEST if it has a different node id.
     """
     address = format_address(endpoint.host, endpoint.port)
-    answer = await _ask(connect, address, timeout_ms)
-    _check_answer(answer, cluster_id, voter, address)
+    response = await _describe_quorum(connect, address, timeout_ms)
+    _check_response(response, cluster_id, voter, address)
 
 
 async def supported_by(
@@ -43,21 +43,23 @@ async def supported_by(
     Raises:
         ApiError: See `check_endpoint`.
     """
-    answer = await _ask(connect, peer.address, timeout_ms)
-    _check_answer(answer, cluster_id, peer.node_id, peer.address)
-    return features_from_proto(answer.responder_features)
+    response = await _describe_quorum(connect, peer.address, timeout_ms)
+    _check_response(response, cluster_id, peer.node_id, peer.address)
+    return features_from_proto(response.responder_features)
 
 
 async def has_metadata(connect: Connect, *, cluster_id: str, address: str, timeout_ms: int) -> bool:
     """Whether a controller of this cluster responds at `host:port`, and its log is not empty."""
     try:
-        answer = await _ask(connect, address, timeout_ms)
+        response = await _describe_quorum(connect, address, timeout_ms)
     except ApiError:
         return False
-    return answer.cluster_id == cluster_id and answer.responder_log_end_offset > 0
+    return response.cluster_id == cluster_id and response.responder_log_end_offset > 0
 
 
-async def _ask(connect: Connect, address: str, timeout_ms: int) -> pb.DescribeQuorumResponse:
+async def _describe_quorum(
+    connect: Connect, address: str, timeout_ms: int
+) -> pb.DescribeQuorumResponse:
     timeout_ms = max(1, min(PROBE_MS, timeout_ms))
     channel = connect(address)
     try:
@@ -73,16 +75,16 @@ async def _ask(connect: Connect, address: str, timeout_ms: int) -> pb.DescribeQu
         await channel.close()
 
 
-def _check_answer(
-    answer: pb.DescribeQuorumResponse, cluster_id: str, voter: NodeId, address: str
+def _check_response(
+    response: pb.DescribeQuorumResponse, cluster_id: str, voter: NodeId, address: str
 ) -> None:
-    if answer.cluster_id != cluster_id:
+    if response.cluster_id != cluster_id:
         raise ApiError(
             ErrorCode.INCONSISTENT_CLUSTER_ID,
-            f"{address} belongs to a controller of another cluster, {answer.cluster_id!r}",
+            f"{address} belongs to a controller of another cluster, {response.cluster_id!r}",
         )
-    if answer.responder_id != voter:
+    if response.responder_id != voter:
         raise ApiError(
             ErrorCode.INVALID_REQUEST,
-            f"{address} belongs to controller {answer.responder_id}, not to {voter}",
+            f"{address} belongs to controller {response.responder_id}, not to {voter}",
         )

@@ -24,7 +24,7 @@ from broker.groups.coordinator import GroupCoordinator
 from broker.listener.dispatch import Client, ConnectionFault, Dispatcher
 from broker.long_work import LongWork
 from broker.replica.disk_watch import DiskWatch
-from broker.replica.isr import IsrAnswer, IsrChange
+from broker.replica.isr import IsrChange, IsrResponse
 from broker.replica.manager import ReplicaManager
 from broker.replica.partition import Partition
 from broker.shares.partition_manager import SharePartitions
@@ -539,7 +539,7 @@ class SimBroker:
         topic_id: TopicId,
         partition: int,
         change: IsrChange,
-        answered: Callable[[IsrAnswer], None],
+        answered: Callable[[IsrResponse], None],
     ) -> None:
         async def ask() -> None:
             """Repeat a request to the controllers until it is answered. It may have been carried

@@ -5,7 +5,7 @@ from collections.abc import Callable, Mapping
 from random import Random
 from uuid import UUID
 
-from broker.replica.isr import IsrAnswer, IsrChange
+from broker.replica.isr import IsrChange, IsrResponse
 from controller.active.id_allocator import ProducerIdAllocator
 from controller.plan import (
     brokers,
@@ -212,7 +212,7 @@ class SimulatedControllers:
 
     def alter_partition(
         self, sender: NodeId, uptime: Offset, topic_id: TopicId, partition: int, change: IsrChange
-    ) -> IsrAnswer:
+    ) -> IsrResponse:
         asked = isr.IsrChange(
             topic_id=topic_id,
             partition=partition,
@@ -226,7 +226,7 @@ class SimulatedControllers:
         try:
             decision = isr.alter(self._view, sender, uptime, (asked,), self.silent_brokers())
         except ApiError:
-            return IsrAnswer(error=ErrorCode.FENCED_LEADER_EPOCH)
+            return IsrResponse(error=ErrorCode.FENCED_LEADER_EPOCH)
         before = self.image.topics
         self._write(*decision.records)
         if decision.records:
@@ -234,7 +234,7 @@ class SimulatedControllers:
                 if member not in before.by_id[topic_id].partitions[partition].isr:
                     self.on_joined(topic_id, partition, change.leader_epoch, member)
         (result,) = decision.results
-        return IsrAnswer(
+        return IsrResponse(
             error=result.error,
             leader_epoch=result.leader_epoch,
             partition_epoch=result.partition_epoch,

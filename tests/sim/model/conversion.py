@@ -271,7 +271,7 @@ DEEDS: dict[type, Callable[[Any], Action | None]] = {
     ef.SendRecords: _sends,
     ef.SendChunk: lambda effect: Answers(effect.call),
     ef.Claim: lambda effect: Claims(effect.epoch),
-    ef.AnswerRead: lambda effect: Reads(effect.call, effect.index),
+    ef.AcceptRead: lambda effect: Reads(effect.call, effect.index),
     ef.HandOver: lambda effect: HandsOver(effect.successor),
     ef.RefuseTransfer: lambda _: Keeps(),
 }

@@ -2,7 +2,7 @@
 
 from dataclasses import replace
 
-from broker.replica.isr import IsrAnswer
+from broker.replica.isr import IsrResponse
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import Epoch, NodeId, Offset
 from klamm.common.persistent_map import Map
@@ -103,7 +103,7 @@ class Cluster:
             self.leader.partition, node.partition, node.id, node.broker_epoch, max_bytes
         )
         self.note_committed()
-        code = node.partition.on_fetch_answered(answer, records)
+        code = node.partition.on_fetch_response(answer, records)
         assert code is ErrorCode.NONE, f"broker {node.id} cannot apply {answer}: {code.name}"
         node.save_offsets_if_due()
         self._accept_proposals()
@@ -113,7 +113,7 @@ class Cluster:
         while proposals:
             change, on_answer = proposals.pop(0)
             if change.partition_epoch != self.image.partition_epoch:
-                on_answer(IsrAnswer(error=ErrorCode.INVALID_UPDATE_VERSION))
+                on_answer(IsrResponse(error=ErrorCode.INVALID_UPDATE_VERSION))
                 continue
             self.image = self.image._replace(isr=change.isr)
             self.publish()

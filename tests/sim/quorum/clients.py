@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 
 from controller.raft.effects import (
     AcceptProposal,
-    AnswerRead,
+    AcceptRead,
     HandOver,
     RefuseProposal,
     RefuseRead,
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from tests.sim.quorum.node import Node
     from tests.sim.quorum.world import QuorumWorld
 
-Told = AcceptProposal | RefuseProposal | AnswerRead | RefuseRead
+Told = AcceptProposal | RefuseProposal | AcceptRead | RefuseRead
 
 
 @dataclass(slots=True)
@@ -152,7 +152,7 @@ class Clients:
                 self._open.setdefault(node.id, []).append(asked)
             case RefuseProposal(), Write():
                 self._refused.append(asked)
-            case AnswerRead(index=index), Read():
+            case AcceptRead(index=index), Read():
                 self._answered(node, asked, index)
 
     def _answered(self, leader: "Node", read: Read, index: Offset) -> None:

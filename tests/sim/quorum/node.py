@@ -9,7 +9,7 @@ from uuid import UUID
 from controller.raft.effects import (
     AcceptChange,
     AcceptProposal,
-    AnswerRead,
+    AcceptRead,
     AppendChunk,
     AppendControl,
     AppendFetched,
@@ -342,7 +342,7 @@ class Node:
                 self.world.clients.renounced(self)
             case AcceptChange() | RefuseChange():
                 pass
-            case AcceptProposal() | RefuseProposal() | AnswerRead() | RefuseRead():
+            case AcceptProposal() | RefuseProposal() | AcceptRead() | RefuseRead():
                 self.world.clients.told(self, effect)
             case RefuseTransfer() | HandOver():
                 self.world.clients.transferred(self, effect)

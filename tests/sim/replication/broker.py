@@ -10,7 +10,7 @@ from uuid import UUID
 
 from broker.replica import follower, leader, loss_verdict
 from broker.replica.directory_state import State
-from broker.replica.follower import FetchAnswer, FollowerState
+from broker.replica.follower import FollowerState, PartitionResponse
 from broker.replica.leader import Active, LeaderState
 from broker.replica.loss_verdict import Evidence, LossVerdict, Saved, Standing
 from controller.plan.losses import LostReplica, ReportedEnd
@@ -296,14 +296,14 @@ def fetch(process: Process, disk: Disk, leading: Process, leaders_log: Log, acti
         leading.take(leader.on_follower_fetched(leading.leading, request, NOW_MS, active))
         rest = leaders_log[len(log) :]
         records = tuple(epoch for epoch in rest if epoch == rest[0])
-    response = FetchAnswer(
+    response = PartitionResponse(
         position=follower.position_of(process.following, own),
         high_watermark=leading.high_watermark,
         diverging=shared if has_diverged else None,
         has_records=bool(records),
     )
     _forget_former_losses(process)
-    state, effects = follower.on_fetch_answered(process.following, response, own)
+    state, effects = follower.on_fetch_response(process.following, response, own)
     for effect in effects:
         match effect:
             case follower.AppendRecords():

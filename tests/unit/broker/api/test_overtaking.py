@@ -6,7 +6,7 @@ from uuid import UUID
 
 import pytest
 
-from broker.replica.follower import FetchAnswer
+from broker.replica.follower import PartitionResponse
 from broker.replica.refused_batches import GIVEN_UP_MS
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import Epoch, Offset, TopicId
@@ -96,7 +96,7 @@ async def test_the_refusal_ends_when_the_batch_is_replicated(tmp_path: Path) -> 
     position = follower.fetch_position()
     assert position is not None
     assign_offsets(fetched, Offset(0), Epoch(1))
-    response = FetchAnswer(position=position, has_records=True, high_watermark=Offset(1))
-    assert follower.on_fetch_answered(response, fetched) is ErrorCode.NONE
+    response = PartitionResponse(position=position, has_records=True, high_watermark=Offset(1))
+    assert follower.on_fetch_response(response, fetched) is ErrorCode.NONE
     lead(replicas, TopicId(UUID(int=5)))
     assert produce(replicas, 1) == ErrorCode.NONE

@@ -31,7 +31,7 @@ async def test_requests_that_wait_for_a_silent_broker_fail_with_the_first() -> N
 
     peer = Peer(("broker", 9092), connect)
     async with asyncio.timeout(DEADLINE_S):
-        asked = [peer.ask(12, ProduceRequest(), timeout_ms=10) for _ in range(3)]
+        asked = [peer.send(12, ProduceRequest(), timeout_ms=10) for _ in range(3)]
         for result in await asyncio.gather(*asked, return_exceptions=True):
             with pytest.raises(ConnectionError, match="no response to PRODUCE within 10 ms"):
                 raise result if isinstance(result, BaseException) else AssertionError(result)
@@ -52,7 +52,7 @@ def test_requests_fail_soon_after_their_broker_is_fenced() -> None:
         peers = Peers(config, lambda: image, connect)
         began_s = loop.time()
         loop.call_later(3, setattr, broker, "fenced", True)
-        asked = [peers.ask(NodeId(2), 12, ProduceRequest()) for _ in range(3)]
+        asked = [peers.send(NodeId(2), 12, ProduceRequest()) for _ in range(3)]
         errors = await asyncio.gather(*asked, return_exceptions=True)
         assert 3 <= loop.time() - began_s < 4
         assert all(isinstance(error, ConnectionError) for error in errors)
@@ -91,11 +91,11 @@ def test_a_broker_at_the_address_of_a_lost_one_gets_a_new_connection(successor_i
     async def ask() -> None:
         image = Mock(brokers=registration(2, broker_epoch=10))
         peers = Peers(Mock(replica_socket_timeout_ms=30_000), lambda: image, connect)
-        await peers.ask(NodeId(2), 12, ProduceRequest())
+        await peers.send(NodeId(2), 12, ProduceRequest())
         connections[0].is_lost = True
         image.brokers = registration(successor_id, broker_epoch=20)
-        await peers.ask(NodeId(successor_id), 12, ProduceRequest())
-        await peers.ask(NodeId(successor_id), 12, ProduceRequest())
+        await peers.send(NodeId(successor_id), 12, ProduceRequest())
+        await peers.send(NodeId(successor_id), 12, ProduceRequest())
 
     SimulatedLoop(random.Random(0)).run_world(ask())
     assert [connection.is_closed for connection in connections] == [True, False]

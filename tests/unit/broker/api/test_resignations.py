@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from broker.replica import resignation
-from broker.replica.isr import IsrAnswer
+from broker.replica.isr import IsrResponse
 from klamm.common.errors import ErrorCode
 from tests.unit.broker.api.produce_and_fetch import follow, request, row, send
 from tests.unit.broker.api.worlds import ME, THREE, TWO, Replicas, batch, partition_image
@@ -74,7 +74,7 @@ async def test_acks_1_waits_for_the_isr_whatever_the_controller_responds(
     """Even after a refusal, the controller could accept a delayed copy of the request."""
     assert await has_resigned_after(replicas, SILENCE_MS)
     ((_, respond),) = replicas.proposals.asked
-    respond(IsrAnswer(error=error))
+    respond(IsrResponse(error=error))
     write = send(replicas, request(batch(b"a"), acks=1))
     replicas.manager.on_lease()
     assert not write.done()

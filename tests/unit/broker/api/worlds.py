@@ -10,7 +10,7 @@ from uuid import UUID
 from broker.api.context import ConnectionState, RequestContext
 from broker.long_work import LongWork
 from broker.quotas.clients import ClientQuotas
-from broker.replica.isr import IsrAnswer, IsrChange
+from broker.replica.isr import IsrChange, IsrResponse
 from broker.replica.manager import ReplicaManager, TopicsDelta
 from broker.replica.partition import Partition
 from klamm.common.ids import NO_EPOCH, Epoch, NodeId, Offset, TopicId
@@ -42,14 +42,14 @@ class Proposals:
     """Records AlterPartition requests, for the test to answer."""
 
     def __init__(self) -> None:
-        self.asked: list[tuple[IsrChange, Callable[[IsrAnswer], None]]] = []
+        self.asked: list[tuple[IsrChange, Callable[[IsrResponse], None]]] = []
 
     def submit(
         self,
         topic_id: TopicId,
         partition: int,
         change: IsrChange,
-        answered: Callable[[IsrAnswer], None],
+        answered: Callable[[IsrResponse], None],
     ) -> None:
         self.asked.append((change, answered))
 

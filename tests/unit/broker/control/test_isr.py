@@ -7,7 +7,7 @@ from uuid import UUID
 import pytest
 
 from broker.control.isr import AlterPartitionManager
-from broker.replica.isr import IsrAnswer, IsrChange, IsrMember
+from broker.replica.isr import IsrChange, IsrMember, IsrResponse
 from klamm.common.errors import ApiError, ErrorCode, UnreachableError
 from klamm.common.ids import Epoch, NodeId, Offset, TopicId
 from klamm.v1 import controller_pb2 as pb
@@ -54,7 +54,7 @@ class ProposingLeader:
         self.alter_partition = AlterPartitionManager(
             self.controller, NodeId(1), BrokerEpochSource()
         )
-        self.answers: dict[int, list[IsrAnswer]] = {}
+        self.answers: dict[int, list[IsrResponse]] = {}
 
     def submit(self, partition: int) -> None:
         answers = self.answers.setdefault(partition, [])
@@ -86,7 +86,7 @@ async def test_proposals_made_together_share_a_request(world: ProposingLeader) -
     assert (request.broker_id, request.broker_epoch) == (1, 5)
     assert [row.partition for row in request.partitions] == list(range(100))
     assert world.answers[7] == [
-        IsrAnswer(
+        IsrResponse(
             error=ErrorCode.NONE,
             leader_epoch=Epoch(3),
             partition_epoch=8,

@@ -10,7 +10,7 @@ from uuid import UUID
 from broker.api import fetch
 from broker.replica import leader
 from broker.replica.context import PartitionFetchParams
-from broker.replica.follower import FetchAnswer
+from broker.replica.follower import PartitionResponse
 from broker.replica.leader import LeaderState
 from broker.replica.link import Link
 from broker.replica.partition import Partition
@@ -64,9 +64,9 @@ async def started(replicas: Replicas) -> Replicas:
 
 def response_to_fetch(
     leader: Partition, follower: Partition, broker_id: NodeId, broker_epoch: int, max_bytes: int
-) -> tuple[FetchAnswer, bytes]:
+) -> tuple[PartitionResponse, bytes]:
     """Let a leader respond to a follower's next fetch. Returns the arguments for the follower's
-    `on_fetch_answered`."""
+    `on_fetch_response`."""
     position = follower.fetch_position()
     assert position is not None, f"broker {broker_id} does not fetch: {follower.offline}"
     row = PartitionFetchParams(
@@ -84,9 +84,9 @@ def response_to_fetch(
         if error.code is not ErrorCode.OFFSET_OUT_OF_RANGE:
             raise
         start = leader.log_start_offset
-        return FetchAnswer(position=position, error=error.code, log_start_offset=start), b""
+        return PartitionResponse(position=position, error=error.code, log_start_offset=start), b""
     assert isinstance(fetched.records, bytes)
-    response = FetchAnswer(
+    response = PartitionResponse(
         position=position,
         high_watermark=fetched.high_watermark,
         log_start_offset=fetched.log_start_offset,

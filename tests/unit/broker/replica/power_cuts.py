@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from broker.replica import recovery_points
-from broker.replica.follower import FetchAnswer
+from broker.replica.follower import PartitionResponse
 from broker.replica.partition import Partition
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import LOG_START, Epoch, Offset, OffsetAndEpoch, TopicPartition
@@ -103,12 +103,14 @@ class Broker:
         if error is ErrorCode.NONE:
             self.give_up(offset, self.partition.log.end_offset)
             diverging = OffsetAndEpoch(epoch=Epoch(1), offset=Offset(offset))
-            answer = FetchAnswer(position=position, diverging=diverging)
+            answer = PartitionResponse(position=position, diverging=diverging)
         else:
             self.give_up(0, self.partition.log.end_offset)
-            answer = FetchAnswer(position=position, error=error, log_start_offset=Offset(offset))
+            answer = PartitionResponse(
+                position=position, error=error, log_start_offset=Offset(offset)
+            )
         self.promises.deleted_before = min(self.promises.deleted_before, Offset(offset))
-        self.partition.on_fetch_answered(answer, b"")
+        self.partition.on_fetch_response(answer, b"")
 
 
 def batch_of(key: bytes, value: int) -> memoryview:

@@ -12,7 +12,7 @@ import pytest
 from broker.replica import verification
 from broker.replica.context import PartitionFetchParams
 from broker.replica.disk.checkpoint_files import HIGH_WATERMARKS
-from broker.replica.follower import FetchAnswer
+from broker.replica.follower import PartitionResponse
 from klamm.common.errors import ApiError, ErrorCode, StorageError
 from klamm.common.ids import NO_NODE, NodeId, Offset
 from klamm.storage.checkpoint import write_offsets
@@ -283,8 +283,10 @@ class TestDamage:
             records = self.read(again, follower.log.end_offset, by=TWO)
             position = follower.fetch_position()
             assert position is not None
-            answer = FetchAnswer(position=position, has_records=True, high_watermark=Offset(3))
-            assert follower.on_fetch_answered(answer, records) is ErrorCode.NONE
+            answer = PartitionResponse(
+                position=position, has_records=True, high_watermark=Offset(3)
+            )
+            assert follower.on_fetch_response(answer, records) is ErrorCode.NONE
         other.losses.reported.clear()
         other.publish(partition_image(isr=(TWO,), replicas=(ME, TWO), leader=TWO, leader_epoch=2))
         assert self.read(other, 0) == self.read(again, 0)

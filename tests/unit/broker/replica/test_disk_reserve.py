@@ -11,7 +11,7 @@ import pytest
 
 from broker.replica.context import NO_ROOM_MS
 from broker.replica.disk_reserve import PARTITION_BYTES, DiskReserve, Priority
-from broker.replica.follower import FetchAnswer
+from broker.replica.follower import PartitionResponse
 from klamm.common.errors import DISK_FULL, ApiError, ErrorCode, NoSpaceError
 from klamm.common.ids import Epoch, Offset
 from klamm.storage.record_batch import assign_offsets
@@ -131,12 +131,12 @@ def test_a_follower_stops_later_than_a_leader(tmp_path: Path) -> None:
     assert position is not None
     records = batch(b"first")
     assign_offsets(records, Offset(0), Epoch(1))
-    response = FetchAnswer(position=position, has_records=True, high_watermark=Offset(1))
+    response = PartitionResponse(position=position, has_records=True, high_watermark=Offset(1))
     leave_free(replicas, files, 5_000)
-    assert follower.on_fetch_answered(response, records) is ErrorCode.KAFKA_STORAGE_ERROR
+    assert follower.on_fetch_response(response, records) is ErrorCode.KAFKA_STORAGE_ERROR
     leave_free(replicas, files, 10_000)
     refused(replicas.partition(0))
-    assert follower.on_fetch_answered(response, records) is ErrorCode.NONE
+    assert follower.on_fetch_response(response, records) is ErrorCode.NONE
 
 
 def test_new_partitions_wait_for_room(tmp_path: Path) -> None:

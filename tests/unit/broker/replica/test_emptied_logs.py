@@ -95,7 +95,7 @@ class Broker:
             response, records = response_to_fetch(
                 leader.partition, self.partition, self.id, EPOCHS[self.id], max_bytes=1_000
             )
-            self.partition.on_fetch_answered(response, records)
+            self.partition.on_fetch_response(response, records)
             if not (response.error or response.diverging or records):
                 return
         raise AssertionError(f"broker {self.id} does not catch up: {response}")
@@ -269,7 +269,7 @@ async def test_an_emptied_follower_reports_a_leader_that_lacks_its_records(end: 
     two.send_plain(5)
     await one.restart(end, led_by(TWO, 3))
     response, records = response_to_fetch(two.partition, one.partition, ME, EPOCHS[ME], 1_000)
-    one.partition.on_fetch_answered(response, records)
+    one.partition.on_fetch_response(response, records)
     assert (0, 3, False) in one.replicas.losses.reported
     assert one.partition.log.end_offset == 4
 

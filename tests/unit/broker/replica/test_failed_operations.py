@@ -20,7 +20,7 @@ from broker.replica import expiry, verification
 from broker.replica.compaction import Compaction
 from broker.replica.directory_state import State
 from broker.replica.disk.log_directory import PARTITION_METADATA, PRODUCERS_SNAPSHOT
-from broker.replica.follower import FetchAnswer
+from broker.replica.follower import PartitionResponse
 from broker.replica.partition import Partition
 from broker.replica.producer_state import Marker, last_end
 from klamm import node
@@ -137,7 +137,9 @@ async def truncate(broker: Broker) -> None:
     position = broker.partition.fetch_position()
     if position is not None and position.fetch_offset > 10:
         diverging = OffsetAndEpoch(Epoch(1), Offset(10))
-        broker.partition.on_fetch_answered(FetchAnswer(position=position, diverging=diverging), b"")
+        broker.partition.on_fetch_response(
+            PartitionResponse(position=position, diverging=diverging), b""
+        )
 
 
 async def start_anew(broker: Broker) -> None:
@@ -146,8 +148,8 @@ async def start_anew(broker: Broker) -> None:
     position = broker.partition.fetch_position()
     if position is not None and position.fetch_offset < 100:
         code = ErrorCode.OFFSET_OUT_OF_RANGE
-        answer = FetchAnswer(position=position, error=code, log_start_offset=Offset(100))
-        broker.partition.on_fetch_answered(answer, b"")
+        answer = PartitionResponse(position=position, error=code, log_start_offset=Offset(100))
+        broker.partition.on_fetch_response(answer, b"")
 
 
 async def compact(broker: Broker) -> None:

@@ -13,7 +13,7 @@ import pytest
 from broker.api import fetch
 from broker.fetch.session import END_POLL_EPOCH
 from broker.replica.fetcher import Fetcher
-from broker.replica.follower import FetchAnswer, FetchPosition
+from broker.replica.follower import FetchPosition, PartitionResponse
 from broker.replica.link import FETCH_VERSION, Link
 from broker.replica.throttles import FollowerThrottle
 from klamm.common import turns
@@ -225,7 +225,7 @@ async def test_refused_partitions_are_sent_again() -> None:
         throttle=FollowerThrottle(NodeId(1), SlowClock()),
     )
     it = partition(0)
-    it.on_fetch_answered = lambda answer, records: answer.error
+    it.on_fetch_response = lambda answer, records: answer.error
     fetcher.follow(it)
     running = asyncio.create_task(fetcher.run())
     await wait_until(lambda: len(asked) >= 2)
@@ -262,7 +262,7 @@ async def test_partitions_that_move_while_a_request_is_made_leave_the_session(
     moving = partition(1)
     errors: list[ErrorCode] = []
 
-    def on_fetch_answered(answer: FetchAnswer, records: bytes) -> ErrorCode:
+    def on_fetch_response(answer: PartitionResponse, records: bytes) -> ErrorCode:
         if answer.error:
             errors.append(answer.error)
             asyncio.get_running_loop().call_soon(fetcher.unfollow, moving)
@@ -272,7 +272,7 @@ async def test_partitions_that_move_while_a_request_is_made_leave_the_session(
     for followed in (staying, moving):
         followed.topic_id = TOPIC_ID
         followed.fetch_position = lambda: position
-        followed.on_fetch_answered = on_fetch_answered
+        followed.on_fetch_response = on_fetch_response
         fetcher.follow(followed)
     running = asyncio.create_task(fetcher.run())
     await wait_until(lambda: len(asked) >= 5)

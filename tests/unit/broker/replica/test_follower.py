@@ -17,9 +17,9 @@ from broker.replica.follower import (
     AppendRecords,
     BackOff,
     Effect,
-    FetchAnswer,
     FetchPosition,
     FollowerState,
+    PartitionResponse,
     ReportLeader,
     StartAt,
     TruncateTo,
@@ -51,24 +51,24 @@ def test_the_fetch_position() -> None:
     ("answer", "effects", "high_watermark"),
     [
         # With records: the high watermark changes after the append.
-        (FetchAnswer(position=POSITION, has_records=True), (AppendRecords(),), 3),
+        (PartitionResponse(position=POSITION, has_records=True), (AppendRecords(),), 3),
         # Without records: the leader's high watermark, up to our end offset. It does not go back.
-        (FetchAnswer(position=POSITION, high_watermark=Offset(4)), (), 4),
-        (FetchAnswer(position=POSITION, high_watermark=Offset(9)), (), 5),
-        (FetchAnswer(position=POSITION, high_watermark=Offset(1)), (), 3),
+        (PartitionResponse(position=POSITION, high_watermark=Offset(4)), (), 4),
+        (PartitionResponse(position=POSITION, high_watermark=Offset(9)), (), 5),
+        (PartitionResponse(position=POSITION, high_watermark=Offset(1)), (), 3),
         # The leader's epoch 2 ends earlier; it has a last epoch that we lack; it has neither.
-        (FetchAnswer(position=POSITION, diverging=at(2, 4)), (TruncateTo(Offset(4)),), 3),
-        (FetchAnswer(position=POSITION, diverging=at(1, 4)), (TruncateTo(Offset(3)),), 3),
+        (PartitionResponse(position=POSITION, diverging=at(2, 4)), (TruncateTo(Offset(4)),), 3),
+        (PartitionResponse(position=POSITION, diverging=at(1, 4)), (TruncateTo(Offset(3)),), 3),
         # It has our epoch, which ends where ours ends. Another fetch would get the same response.
         (
-            FetchAnswer(position=POSITION, diverging=at(2, 5)),
+            PartitionResponse(position=POSITION, diverging=at(2, 5)),
             (BackOff(ErrorCode.UNKNOWN_LEADER_EPOCH),),
             3,
         ),
         # The leader has lost committed records, so we keep our log.
-        (FetchAnswer(position=POSITION, diverging=at(0, 2)), (ReportLeader(),), 3),
+        (PartitionResponse(position=POSITION, diverging=at(0, 2)), (ReportLeader(),), 3),
         (
-            FetchAnswer(
+            PartitionResponse(
                 position=POSITION, error=ErrorCode.OFFSET_OUT_OF_RANGE, log_start_offset=Offset(0)
             ),
             (ReportLeader(),),
@@ -76,7 +76,7 @@ def test_the_fetch_position() -> None:
         ),
         # Out of range: begin at the leader's log start offset.
         (
-            FetchAnswer(
+            PartitionResponse(
                 position=POSITION,
                 error=ErrorCode.OFFSET_OUT_OF_RANGE,
                 log_start_offset=Offset(70),
@@ -86,16 +86,16 @@ def test_the_fetch_position() -> None:
         ),
         # Refused, to be tried again later.
         (
-            FetchAnswer(position=POSITION, error=ErrorCode.NOT_LEADER_OR_FOLLOWER),
+            PartitionResponse(position=POSITION, error=ErrorCode.NOT_LEADER_OR_FOLLOWER),
             (BackOff(ErrorCode.NOT_LEADER_OR_FOLLOWER),),
             3,
         ),
     ],
 )
 def test_fetch_responses(
-    answer: FetchAnswer, effects: tuple[Effect, ...], high_watermark: int
+    answer: PartitionResponse, effects: tuple[Effect, ...], high_watermark: int
 ) -> None:
-    state, done = follower.on_fetch_answered(STATE, answer, LOG)
+    state, done = follower.on_fetch_response(STATE, answer, LOG)
     assert done == effects
     assert state.high_watermark == high_watermark
 
@@ -105,9 +105,9 @@ def test_committed_records_are_truncated_after_an_unclean_election(
     unclean_epoch: int, given_up: bool
 ) -> None:
     """Epoch 3 began with an unclean election, and the log has no records of it yet."""
-    answer = FetchAnswer(position=POSITION, diverging=at(0, 2))
+    answer = PartitionResponse(position=POSITION, diverging=at(0, 2))
     after_election = replace(STATE, unclean_epoch=Epoch(unclean_epoch))
-    state, effects = follower.on_fetch_answered(after_election, answer, LOG)
+    state, effects = follower.on_fetch_response(after_election, answer, LOG)
     assert effects == ((TruncateTo(Offset(2)),) if given_up else (ReportLeader(),))
     assert state.high_watermark == (2 if given_up else 3)
 
@@ -142,12 +142,12 @@ def test_a_log_whose_first_records_are_deleted_diverges(
     effect: Effect,
 ) -> None:
     state = replace(STATE, high_watermark=Offset(20), unclean_epoch=Epoch(unclean_epoch))
-    answer = FetchAnswer(
+    answer = PartitionResponse(
         position=follower.position_of(state, log),
         diverging=diverging,
         log_start_offset=Offset(leaders_start),
     )
-    assert follower.on_fetch_answered(state, answer, log)[1] == (effect,)
+    assert follower.on_fetch_response(state, answer, log)[1] == (effect,)
 
 
 @pytest.mark.parametrize(
@@ -162,8 +162,8 @@ def test_a_log_whose_first_records_are_deleted_diverges(
     ],
 )
 def test_the_response_to_an_earlier_fetch_is_ignored(position: FetchPosition) -> None:
-    answer = FetchAnswer(position=position, has_records=True)
-    assert follower.on_fetch_answered(STATE, answer, LOG) == (STATE, ())
+    answer = PartitionResponse(position=position, has_records=True)
+    assert follower.on_fetch_response(STATE, answer, LOG) == (STATE, ())
 
 
 chains = st.lists(st.tuples(st.integers(0, 6), st.integers(1, 4)), max_size=5).map(

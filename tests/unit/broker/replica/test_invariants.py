@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from broker.replica import follower, retention
-from broker.replica.follower import FetchAnswer, FollowerState
+from broker.replica.follower import FollowerState, PartitionResponse
 from broker.replica.partition import Partition
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import Epoch, Offset, OffsetAndEpoch
@@ -32,8 +32,8 @@ def respond(partition: Partition, records: bytes = b"", **fields: Any) -> ErrorC
     """Give a follower a response of its leader."""
     position = partition.fetch_position()
     assert position is not None
-    response = FetchAnswer(position=position, has_records=bool(records), **fields)
-    return partition.on_fetch_answered(response, records)
+    response = PartitionResponse(position=position, has_records=bool(records), **fields)
+    return partition.on_fetch_response(response, records)
 
 
 def at_offset(offset: int, *values: bytes) -> memoryview:

@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from broker.replica import leader
-from broker.replica.isr import IsrAnswer, IsrChange
+from broker.replica.isr import IsrChange, IsrResponse
 from broker.replica.leader import (
     AdvanceHighWatermark,
     Effect,
@@ -43,9 +43,9 @@ def fetch(
 
 
 def answer(
-    state: LeaderState, change: IsrChange, given: IsrAnswer
+    state: LeaderState, change: IsrChange, given: IsrResponse
 ) -> tuple[LeaderState, tuple[Effect, ...]]:
-    return leader.on_isr_answered(state, change, given, NOW_MS, ACTIVE)
+    return leader.on_isr_response(state, change, given, NOW_MS, ACTIVE)
 
 
 def proposal(effects: tuple[Effect, ...]) -> IsrChange:
@@ -192,10 +192,10 @@ class TestShrink:
         later = NOW_MS + LAG_MS + 1
         state, _ = fetch(state, TWO, 20, now_ms=later)
         state, effects = leader.on_time_passed(state, later, ACTIVE)
-        committed = IsrAnswer(
+        committed = IsrResponse(
             error=ErrorCode.NONE, leader_epoch=Epoch(3), partition_epoch=8, isr=(ME, TWO)
         )
-        state, effects = leader.on_isr_answered(state, proposal(effects), committed, later, ACTIVE)
+        state, effects = leader.on_isr_response(state, proposal(effects), committed, later, ACTIVE)
         assert effects == (AdvanceHighWatermark(Offset(20)),)
         assert state.epoch_state.partition_epoch == 8
 
@@ -221,13 +221,13 @@ class TestAnswers:
     )
     def test_refusals(self, error: ErrorCode, maximal: set[int], still_proposed: bool) -> None:
         state, change = proposing(epoch_state((1, 2)), THREE)
-        state, _ = answer(state, change, IsrAnswer(error=error))
+        state, _ = answer(state, change, IsrResponse(error=error))
         assert state.epoch_state.maximal_isr == maximal
         assert (state.epoch_state.proposal is not None) is still_proposed
 
     def test_an_unknown_outcome_is_proposed_again(self) -> None:
         state, change = proposing(epoch_state((1, 2)), THREE)
-        state, _ = answer(state, change, IsrAnswer(error=ErrorCode.UNKNOWN_SERVER_ERROR))
+        state, _ = answer(state, change, IsrResponse(error=ErrorCode.UNKNOWN_SERVER_ERROR))
         state, effects = leader.on_time_passed(state, NOW_MS, ACTIVE)
         assert effects == (ProposeIsr(change),)
         assert leader.on_time_passed(state, NOW_MS, ACTIVE)[1] == ()
@@ -236,12 +236,12 @@ class TestAnswers:
         state, change = proposing(epoch_state((1, 2)), THREE)
         state, _ = leader.on_metadata(state, led_image((1, 2, 3), 8), 2, NOW_MS, ACTIVE)
         assert (state.epoch_state.isr, state.epoch_state.proposal) == ((1, 2, 3), None)
-        late = IsrAnswer(error=ErrorCode.INELIGIBLE_REPLICA)
+        late = IsrResponse(error=ErrorCode.INELIGIBLE_REPLICA)
         assert answer(state, change, late) == (state, ())
 
     def test_older_metadata_is_ignored(self) -> None:
         state, change = proposing(epoch_state((1, 2)), THREE)
-        committed = IsrAnswer(
+        committed = IsrResponse(
             error=ErrorCode.NONE, leader_epoch=Epoch(3), partition_epoch=9, isr=(ME, TWO, THREE)
         )
         state, _ = answer(state, change, committed)
@@ -336,7 +336,7 @@ def test_a_follower_that_caught_up_during_a_pending_change_joins_next() -> None:
     state, change = proposing(epoch_state((1,), min_insync=1), TWO)
     state, effects = fetch(state, THREE, 10)
     assert not effects
-    granted = IsrAnswer(
+    granted = IsrResponse(
         error=ErrorCode.NONE, leader_epoch=Epoch(3), partition_epoch=8, isr=(ME, TWO)
     )
     assert proposal(answer(state, change, granted)[1]).isr == (ME, TWO, THREE)
@@ -401,7 +401,7 @@ def test_replicas_added_by_a_reassignment_do_not_count_as_missing() -> None:
         leader.on_metadata(epoch_state((1, 2)), moving, 1, NOW_MS, ACTIVE)[0], THREE
     )
     assert (state.epoch_state.replication_factor, state.epoch_state.moves) == (1, True)
-    there = IsrAnswer(
+    there = IsrResponse(
         error=ErrorCode.NONE, leader_epoch=Epoch(3), partition_epoch=8, isr=change.isr
     )
     state, _ = answer(state, change, there)

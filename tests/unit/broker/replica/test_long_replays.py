@@ -7,7 +7,7 @@ from itertools import islice
 import pytest
 
 from broker.replica import producer_state_manager
-from broker.replica.follower import FetchAnswer
+from broker.replica.follower import PartitionResponse
 from broker.replica.partition import Partition
 from broker.replica.producer_state_manager import PIECE_BYTES, ProducerStateManager
 from klamm.common.errors import ErrorCode
@@ -48,8 +48,8 @@ class Follower:
         position = self.partition.fetch_position()
         assert position is not None
         diverging = OffsetAndEpoch(epoch=position.last_fetched_epoch, offset=Offset(offset))
-        answer = FetchAnswer(position=position, diverging=diverging)
-        return self.partition.on_fetch_answered(answer, b"")
+        answer = PartitionResponse(position=position, diverging=diverging)
+        return self.partition.on_fetch_response(answer, b"")
 
 
 @pytest.fixture

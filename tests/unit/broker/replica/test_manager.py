@@ -8,7 +8,7 @@ from uuid import UUID
 import pytest
 
 from broker.replica import maintenance
-from broker.replica.isr import IsrAnswer
+from broker.replica.isr import IsrResponse
 from broker.replica.loss_verdict import Saved
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import NO_NODE, Epoch, Offset, TopicId, TopicPartition
@@ -358,7 +358,9 @@ class TestReplication:
             ((change, answered),) = one.proposals.asked
             assert change.isr == (ME,)
             answered(
-                IsrAnswer(error=ErrorCode.NONE, leader_epoch=Epoch(1), partition_epoch=2, isr=(ME,))
+                IsrResponse(
+                    error=ErrorCode.NONE, leader_epoch=Epoch(1), partition_epoch=2, isr=(ME,)
+                )
             )
             assert one.partition().high_watermark == 1
             image = partition_image(

@@ -13,7 +13,7 @@ import pytest
 
 from broker.replica import expiry
 from broker.replica.context import PartitionFetchParams
-from broker.replica.follower import FetchAnswer
+from broker.replica.follower import PartitionResponse
 from broker.replica.partition import Partition
 from broker.replica.retention import SegmentSummary, expired_before
 from klamm.common.errors import ApiError, ErrorCode
@@ -196,18 +196,18 @@ def test_a_follower_has_the_log_start_offset_of_its_leader(replicas: Replicas) -
     replicas.publish(partition_image(leader=TWO))
     held = replicas.partition()
 
-    def answer(start: int, **more: Any) -> FetchAnswer:
+    def answer(start: int, **more: Any) -> PartitionResponse:
         position = held.fetch_position()
         assert position is not None
-        return FetchAnswer(position=position, log_start_offset=Offset(start), **more)
+        return PartitionResponse(position=position, log_start_offset=Offset(start), **more)
 
     refused = answer(2, error=ErrorCode.OFFSET_OUT_OF_RANGE)
-    held.on_fetch_answered(refused, b"")
+    held.on_fetch_response(refused, b"")
     assert (held.log_start_offset, held.log.end_offset) == (2, 2)
     three = batch(b"1", b"2", b"3")
-    held.on_fetch_answered(answer(2, has_records=True, high_watermark=Offset(3)), three)
+    held.on_fetch_response(answer(2, has_records=True, high_watermark=Offset(3)), three)
     assert (held.log_start_offset, held.log.end_offset, held.high_watermark) == (2, 3, 3)
-    held.on_fetch_answered(answer(3, high_watermark=Offset(3)), b"")
+    held.on_fetch_response(answer(3, high_watermark=Offset(3)), b"")
     assert held.log_start_offset == 3
 
 
@@ -285,8 +285,10 @@ def test_a_follower_expires_records_only_as_far_as_its_leader_has(replicas: Repl
     assert (held.log_start_offset, files(replicas)) == (0, [0, 1, 2])
     position = held.fetch_position()
     assert position is not None
-    response = FetchAnswer(position=position, log_start_offset=Offset(2), high_watermark=Offset(3))
-    held.on_fetch_answered(response, b"")
+    response = PartitionResponse(
+        position=position, log_start_offset=Offset(2), high_watermark=Offset(3)
+    )
+    held.on_fetch_response(response, b"")
     expire(held)
     assert (held.log_start_offset, files(replicas)) == (2, [2])
 

@@ -17,7 +17,7 @@ from broker.replica.context import NO_ROOM_MS, PartitionFetchParams
 from broker.replica.disk.checkpoint_files import HIGH_WATERMARKS
 from broker.replica.disk.checkpoints import offsets_of
 from broker.replica.disk.log_directory import PARTITION_METADATA, PRODUCERS_SNAPSHOT
-from broker.replica.follower import FetchAnswer
+from broker.replica.follower import PartitionResponse
 from broker.replica.loss_verdict import Saved
 from klamm.common.errors import DISK_FULL, TOO_MANY_OPEN_FILES, ApiError, ErrorCode, StartError
 from klamm.common.ids import Epoch, Offset, TopicPartition
@@ -104,13 +104,13 @@ def test_a_follower_continues_when_there_is_space(
     assert position is not None
     records = batch(b"first")
     assign_offsets(records, Offset(0), Epoch(1))
-    answer = FetchAnswer(position=position, has_records=True, high_watermark=Offset(1))
+    answer = PartitionResponse(position=position, has_records=True, high_watermark=Offset(1))
     files.fail("append", code, once=False)
-    assert follows.on_fetch_answered(answer, records) is ErrorCode.KAFKA_STORAGE_ERROR
+    assert follows.on_fetch_response(answer, records) is ErrorCode.KAFKA_STORAGE_ERROR
     assert follows.fetch_position() == position, "the follower must fetch again"
     assert replicas.manager.no_room(REASONS[code])
     files.heal()
-    assert follows.on_fetch_answered(answer, records) is ErrorCode.NONE
+    assert follows.on_fetch_response(answer, records) is ErrorCode.NONE
     assert (follows.log.end_offset, follows.high_watermark) == (1, 1)
 
 

@@ -4,7 +4,7 @@ import errno
 
 import pytest
 
-from broker.replica.follower import FetchAnswer
+from broker.replica.follower import PartitionResponse
 from broker.replica.partition import Partition
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import Epoch, Offset, OffsetAndEpoch
@@ -44,10 +44,10 @@ def damaged(records: bytes, position: int = -1) -> bytes:
     return bytes(changed)
 
 
-def with_records(partition: Partition) -> FetchAnswer:
+def with_records(partition: Partition) -> PartitionResponse:
     position = partition.fetch_position()
     assert position is not None
-    return FetchAnswer(position=position, has_records=True, high_watermark=Offset(9))
+    return PartitionResponse(position=position, has_records=True, high_watermark=Offset(9))
 
 
 @pytest.mark.parametrize(
@@ -68,9 +68,9 @@ def test_records_that_do_not_continue_the_log_are_not_appended(
     replicas: Replicas, records: bytes
 ) -> None:
     follows = replicas.partition()
-    assert follows.on_fetch_answered(with_records(follows), records) is ErrorCode.CORRUPT_MESSAGE
+    assert follows.on_fetch_response(with_records(follows), records) is ErrorCode.CORRUPT_MESSAGE
     assert (follows.log.end_offset, follows.high_watermark) == (3, 3)
-    assert follows.on_fetch_answered(with_records(follows), at(3)) is ErrorCode.NONE
+    assert follows.on_fetch_response(with_records(follows), at(3)) is ErrorCode.NONE
     assert follows.log.end_offset == 4
 
 
@@ -83,12 +83,12 @@ def test_a_follower_keeps_committed_records_that_its_leader_has_lost(
     follows = replicas.partition()
     follows.log.active_segment.file.is_damaged = is_damaged
     position = with_records(follows).position
-    answer = FetchAnswer(position=position, diverging=OffsetAndEpoch(Epoch(1), Offset(2)))
+    answer = PartitionResponse(position=position, diverging=OffsetAndEpoch(Epoch(1), Offset(2)))
     if is_empty:
         code = ErrorCode.OFFSET_OUT_OF_RANGE
-        answer = FetchAnswer(position=position, error=code, log_start_offset=Offset(0))
+        answer = PartitionResponse(position=position, error=code, log_start_offset=Offset(0))
     for _ in range(2):
-        assert follows.on_fetch_answered(answer, b"") is ErrorCode.OFFSET_OUT_OF_RANGE
+        assert follows.on_fetch_response(answer, b"") is ErrorCode.OFFSET_OUT_OF_RANGE
     assert (follows.log.end_offset, follows.high_watermark) == (3, 3)
     assert replicas.losses.reported == ([] if is_damaged else [(0, 2, False)] * 2)
 
@@ -100,6 +100,6 @@ def test_a_follower_whose_disk_has_failed_acknowledges_nothing_more(
     answer = with_records(follows)
     files.fail("append", errno.EIO, path=".log")
     for _ in range(2):
-        follows.on_fetch_answered(answer, at(3))
+        follows.on_fetch_response(answer, at(3))
         assert follows.fetch_position() is None
         assert (follows.log.end_offset, follows.high_watermark) == (3, 3)

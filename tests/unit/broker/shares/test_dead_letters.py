@@ -68,7 +68,7 @@ async def test_the_log_is_read_on_the_event_loop() -> None:
         "g", partition, [Run(0, 0)]
     )
     assert threads == [threading.current_thread()]
-    request = peers.ask.call_args.args[-1]
+    request = peers.send.call_args.args[-1]
     assert b"original" in bytes(request.topic_data[0].partition_data[0].records)
 
 

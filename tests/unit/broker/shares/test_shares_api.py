@@ -462,7 +462,7 @@ async def test_the_states_of_several_partitions_are_written_in_one_request(
 ) -> None:
     await begin_backlog(one, member)
     sizes = []
-    ask = Peers.ask
+    ask = Peers.send
 
     async def ask_and_count(peers: Peers, broker: Any, version: int, request: Any) -> Any:
         if request.api_key is ApiKey.WRITE_SHARE_GROUP_STATE:
@@ -471,7 +471,7 @@ async def test_the_states_of_several_partitions_are_written_in_one_request(
                 raise ConnectionError("lost")
         return await ask(peers, broker, version, request)
 
-    monkeypatch.setattr(Peers, "ask", ask_and_count)
+    monkeypatch.setattr(Peers, "send", ask_and_count)
     monkeypatch.setattr(stored_state, "PARTITIONS_MAX", 3)
     assert await accept_backlog(member) == [0, 0, 0, 0]
     assert sizes[:2] == [3, 1]

@@ -36,7 +36,7 @@ REMOVAL = RemoveVoter(key=key(3))
 END = Offset(10)
 """The end offset of the change."""
 HEALTHY = Tolerance(voters=3, healthy=3)
-ALLOWED = Preview(before=HEALTHY, after=HEALTHY, voters=AFTER, refused=None, awaits_answers=False)
+ALLOWED = Preview(before=HEALTHY, after=HEALTHY, voters=AFTER, refused=None, awaits_responses=False)
 
 
 class Leader:

@@ -79,9 +79,9 @@ class StreamServer:
 
 async def test_only_a_refusal_names_the_leaders_endpoint() -> None:
     world = StreamServer()
-    assert not (await world.stream.answer(REQUEST)).leader_endpoint.host
+    assert not (await world.stream.respond(REQUEST)).leader_endpoint.host
     world.response = NOT_LEADER
-    assert (await world.stream.answer(REQUEST)).leader_endpoint.host == "there"
+    assert (await world.stream.respond(REQUEST)).leader_endpoint.host == "there"
 
 
 @pytest.mark.parametrize(
@@ -95,7 +95,7 @@ async def test_the_end_of_a_voters_stream_is_reported(
     world = StreamServer()
     world.voter = voter
     world.newest = newest
-    await world.stream.answer(REQUEST)
+    await world.stream.respond(REQUEST)
     world.stream.close()
     assert world.posted == posted
 
@@ -109,10 +109,10 @@ async def test_the_end_of_a_stream_without_requests_is_not_reported() -> None:
 async def test_a_stream_is_registered_when_its_observer_becomes_a_voter() -> None:
     world = StreamServer()
     world.voter = NO_NODE
-    await world.stream.answer(REQUEST)
+    await world.stream.respond(REQUEST)
     world.voter = TWO
-    await world.stream.answer(REQUEST)
-    await world.stream.answer(REQUEST)
+    await world.stream.respond(REQUEST)
+    await world.stream.respond(REQUEST)
     assert world.entered == [True, False], (
         "the stream must be registered once its caller is a voter"
     )
@@ -123,15 +123,15 @@ async def test_a_stream_is_registered_when_its_observer_becomes_a_voter() -> Non
 async def test_a_refused_request_gets_a_response() -> None:
     world = StreamServer()
     world.response = OverloadedError("busy")
-    assert (await world.stream.answer(REQUEST)).error == pb.QUORUM_ERROR_OVERLOADED
+    assert (await world.stream.respond(REQUEST)).error == pb.QUORUM_ERROR_OVERLOADED
     world.wrong = int(pb.QUORUM_ERROR_INCONSISTENT_CLUSTER_ID)
-    answer = await world.stream.answer(REQUEST)
+    answer = await world.stream.respond(REQUEST)
     assert answer.error == pb.QUORUM_ERROR_INCONSISTENT_CLUSTER_ID
 
 
 async def test_the_end_of_an_observers_stream_is_not_reported() -> None:
     world = StreamServer()
-    answer = await world.stream.answer(pb.FetchRequest(observer=True))
+    answer = await world.stream.respond(pb.FetchRequest(observer=True))
     world.stream.close()
     assert (answer.high_watermark, world.entered, world.posted) == (8, [], [])
 

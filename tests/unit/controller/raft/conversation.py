@@ -142,7 +142,7 @@ def _effect(effect: fx.Effect) -> str:
             return f"refuses to hand over: {why.value}"
         case fx.HandOver(successor=successor):
             return f"has handed over to {successor}"
-        case fx.AnswerRead(index=index):
+        case fx.AcceptRead(index=index):
             return f"answers the read: {index}"
     return _snapshot_effect(effect)
 

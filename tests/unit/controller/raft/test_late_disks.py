@@ -10,7 +10,7 @@ from uuid import UUID
 import pytest
 
 from controller.raft import membership
-from controller.raft.effects import AnswerRead, AppendVoters, Commit, Effects
+from controller.raft.effects import AcceptRead, AppendVoters, Commit, Effects
 from controller.raft.events import (
     ProposalMade,
     ReadRequested,
@@ -133,7 +133,7 @@ def test_only_named_disks_confirm_linearizable_reads() -> None:
     for nodes, confirmed in (((1, 2), False), ((1, 2, 3), True)):
         state, _ = step(leading(*nodes), ReadRequested(3), NOW)
         _, effects = fetched(state, 6, recovering=True, read_round=1)
-        assert any(isinstance(effect, AnswerRead) for effect in effects) is confirmed
+        assert any(isinstance(effect, AcceptRead) for effect in effects) is confirmed
 
 
 def test_only_votes_from_named_disks_count() -> None:

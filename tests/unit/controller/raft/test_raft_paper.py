@@ -17,7 +17,7 @@ import pytest
 
 from controller.raft.effects import (
     AcceptProposal,
-    AnswerRead,
+    AcceptRead,
     AppendControl,
     AppendFetched,
     AppendRecords,
@@ -459,13 +459,13 @@ def test_a_read_is_answered_when_a_majority_has_confirmed_its_round() -> None:
     assert isinstance(told.response, FetchResponse)
     assert told.response.read_round == 1
     state, effects = ask(state, 3, fetch(at(6, 5), high_watermark=6, read_round=0))
-    assert not any(isinstance(effect, AnswerRead) for effect in effects)
+    assert not any(isinstance(effect, AcceptRead) for effect in effects)
     state, _ = step(state, ReadRequested(2), NOW)
     state, effects = ask(state, 2, fetch(at(6, 5), high_watermark=6, read_round=1))
-    assert AnswerRead(1, Offset(6)) in effects
-    assert AnswerRead(2, Offset(6)) not in effects, "a fetch from before the round has confirmed it"
+    assert AcceptRead(1, Offset(6)) in effects
+    assert AcceptRead(2, Offset(6)) not in effects, "a fetch from before the round has confirmed it"
     _, effects = ask(state, 3, fetch(at(6, 5), high_watermark=6, read_round=2))
-    assert AnswerRead(2, Offset(6)) in effects
+    assert AcceptRead(2, Offset(6)) in effects
 
 
 def test_a_leader_without_fetches_from_a_majority_resigns() -> None:

@@ -1,6 +1,6 @@
 """Linearizable reads at a leader that was just elected, or that is removing itself."""
 
-from controller.raft.effects import AnswerRead, Effects
+from controller.raft.effects import AcceptRead, Effects
 from controller.raft.events import ReadRequested
 from controller.raft.step import step
 from controller.raft.voters import RemoveVoter
@@ -9,7 +9,7 @@ from tests.unit.controller.raft.voter_changes import change, leading
 
 
 def read_indexes(effects: Effects) -> list[int]:
-    return [effect.index for effect in effects if isinstance(effect, AnswerRead)]
+    return [effect.index for effect in effects if isinstance(effect, AcceptRead)]
 
 
 def test_a_new_leader_answers_reads_only_after_its_first_commit() -> None:

@@ -2,7 +2,7 @@
 
 from controller.raft import membership
 from controller.raft.effects import (
-    AnswerRead,
+    AcceptRead,
     ChangeRefusal,
     RefuseChange,
     SendResponse,
@@ -43,9 +43,9 @@ def test_nothing_waits_for_the_voter_that_is_removed() -> None:
     """Not even if a read waits for it, because it is needed for a majority of the old set."""
     state, _ = step(leading(1, 2, 3, 4, silent=(4,)), ReadRequested(7), NOW)
     state, roll_call = called(state)
-    assert membership.preview(state, REMOVE_2, NOW, roll_call).awaits_answers
+    assert membership.preview(state, REMOVE_2, NOW, roll_call).awaits_responses
     state, _ = fetches(state, 3, roll_call)
-    assert not membership.preview(state, REMOVE_2, NOW, roll_call).awaits_answers
+    assert not membership.preview(state, REMOVE_2, NOW, roll_call).awaits_responses
     _, effects = step(state, VoterChangeRequested(9, REMOVE_2, roll_call), NOW)
     assert appended(effects).ids == (1, 3, 4)
 
@@ -54,7 +54,7 @@ def test_a_roll_call_confirms_the_pending_reads() -> None:
     state, _ = step(leading(1, 2, 3), ReadRequested(7), NOW)
     state, roll_call = called(state)
     _, effects = fetches(state, 2, roll_call)
-    assert AnswerRead(7, state.high_watermark) in effects
+    assert AcceptRead(7, state.high_watermark) in effects
 
 
 def test_an_addition_needs_a_majority_of_the_new_set_and_counts_only_answers() -> None:
@@ -65,4 +65,4 @@ def test_an_addition_needs_a_majority_of_the_new_set_and_counts_only_answers() -
     preview = membership.preview(state, ADD_4, NOW, roll_call)
     assert preview.refused is None
     assert (preview.before.healthy, preview.after.healthy) == (2, 3)
-    assert preview.awaits_answers, "voter 3 has fetched recently, and may still answer"
+    assert preview.awaits_responses, "voter 3 has fetched recently, and may still answer"

@@ -270,7 +270,7 @@ class RaftWorld:
             case fx.Claim(epoch, end_offset):
                 assert self.applied[node] == end_offset == state.log.end_offset
                 self.claims.append((self.now_ms, node, epoch))
-            case fx.AnswerRead(call, index):
+            case fx.AcceptRead(call, index):
                 _, known = self.reads.pop(call)
                 assert index >= known, f"stale read: {index}, although {known} was committed before"
                 self.reads_done += 1
