@@ -27,9 +27,9 @@ from klamm.common.errors import RAISE_LIMIT
 from klamm.config.broker import BrokerConfig
 from klamm.metadata.access import ScramCredential, ScramUser
 from klamm.net import descriptors
+from klamm.net.connection_turns import ConnectionTurns
 from klamm.net.listening import listening
-from klamm.net.strangers import Strangers, TlsServerProtocol
-from klamm.net.turns import ConnectionTurns
+from klamm.net.unauthenticated import TlsServerProtocol, UnauthenticatedConnections
 from klamm.telemetry.logs import RateLimitedLogger, logger
 from klamm.telemetry.metrics import BROKER_CONNECTIONS, BROKER_CONNECTIONS_REFUSED
 
@@ -70,8 +70,8 @@ class Listeners:
         self._config = config
         self._quotas = quotas or ConnectionQuotas()
         self._scratch = Scratch()
-        self._strangers = Strangers(STRANGERS_MAX)
-        self._strange_brokers = Strangers(STRANGERS_MAX)
+        self._strangers = UnauthenticatedConnections(STRANGERS_MAX)
+        self._strange_brokers = UnauthenticatedConnections(STRANGERS_MAX)
         """A separate budget for the listener that only brokers use, so that clients cannot displace
         them."""
         self._queued: QueuedRequests | None = None
@@ -194,7 +194,7 @@ class Listeners:
 
     # Called by connections: see `ListenerCallbacks`.
 
-    def strangers(self, connection: Connection) -> Strangers:
+    def strangers(self, connection: Connection) -> UnauthenticatedConnections:
         return self._strange_brokers if self._is_brokers(connection) else self._strangers
 
     def admit(self, connection: Connection, host: str) -> str | None:
@@ -298,7 +298,7 @@ class Listeners:
             if connection.active_s <= since_s and (connection.is_ending or connection.is_idle):
                 log.debug("idle connection closed", listener=connection.listener)
                 connection.abort()
-        if descriptors.are_few():
+        if descriptors.is_running_low():
             self._close_to_free_descriptors(loop.time())
         if given_up:
             log.warning(

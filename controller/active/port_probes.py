@@ -14,7 +14,7 @@ from controller.active.failure_detector import FailureDetector
 from klamm.common.clock import Clock
 from klamm.common.ids import Offset
 from klamm.metadata.image import BrokerImage
-from klamm.net import names
+from klamm.net import dns_watch
 from klamm.rpc.liveness import PROBE_PAUSES_MS, PROBE_TIMEOUT_MS
 
 
@@ -48,7 +48,7 @@ class PortProbes:
     async def _probe(self, broker: BrokerImage, ended: asyncio.Event) -> None:
         endpoint = broker.endpoints[0]  # The inter-broker listener.
         while True:
-            moved = asyncio.create_task(names.wait_moved(endpoint.host))
+            moved = asyncio.create_task(dns_watch.wait_address_change(endpoint.host))
             closed = asyncio.create_task(ended.wait())
             try:
                 ip = await self._try(broker, endpoint.host)

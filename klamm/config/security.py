@@ -271,7 +271,7 @@ def http_tls(settings: Settings, problems: Problems) -> TlsConfig | None:
     return config
 
 
-def are_nodes_strangers(authorizer: AuthorizerConfig, tls: TlsConfig | None) -> bool:
+def are_nodes_anonymous(authorizer: AuthorizerConfig, tls: TlsConfig | None) -> bool:
     """Whether nodes are ANONYMOUS to the controllers, and ANONYMOUS is not a super user."""
     is_known = tls is not None and tls.client_auth == "required"
     return not is_known and ANONYMOUS not in authorizer.super_users
@@ -282,7 +282,7 @@ def check_nodes_known(
 ) -> None:
     """Check that nodes authenticate to the controllers. An authorizer requires that, unless it
     allows everyone."""
-    if authorizer and are_nodes_strangers(authorizer, tls) and not authorizer.allows_without_acls:
+    if authorizer and are_nodes_anonymous(authorizer, tls) and not authorizer.allows_without_acls:
         problems.add(
             "authorizer.class.name: nodes must authenticate to controllers. Set the protocol of "
             "the controller listener to SSL, and ssl.client.auth=required; or give full access to "

@@ -25,7 +25,7 @@ from klamm.common.ids import NO_NODE, NodeId
 from klamm.config.listeners import parse_address
 from klamm.controller_client.node_channel import Headers, Node
 from klamm.controller_client.observations import Observations
-from klamm.net import names
+from klamm.net import dns_watch
 from klamm.rpc.transport import Transport
 from klamm.telemetry import logs
 
@@ -196,7 +196,9 @@ class Connections:
             self._add_address(address)
         if self.transport.is_outdated(self._nodes[address].channel):
             self._reconnect(address)
-        if address not in self._following and names.is_name(host := parse_address(address)[0]):
+        if address not in self._following and dns_watch.is_host_name(
+            host := parse_address(address)[0]
+        ):
             self._following[address] = asyncio.create_task(self._follow(address, host))
         return self._nodes[address]
 
@@ -206,7 +208,9 @@ class Connections:
 
     async def _follow(self, address: str, host: str) -> None:
         while True:
-            await names.wait_moved(host, is_connected=lambda: self._nodes[address].is_connected)
+            await dns_watch.wait_address_change(
+                host, is_connected=lambda: self._nodes[address].is_connected
+            )
             self._reconnect(address)
 
     def on_wrong_node(self, address: str) -> None:

@@ -28,9 +28,9 @@ OPEN_MAX = 10_240
 """The soft limit on macOS, where the hard limit is infinite but the soft one must not be: see
 setrlimit(2) there."""
 
-ACCEPTED_AT_ONCE = 4
+ACCEPT_BATCH_MAX = 4
 """Connections accepted in one iteration of the event loop. asyncio accepts up to `backlog`
-connections before the first protocol can check `are_scarce`."""
+connections before the first protocol can check `uses_reserve`."""
 
 PAUSE_S = 0.5
 """Less than the second after which asyncio tries to accept again."""
@@ -39,7 +39,7 @@ PAUSE_S = 0.5
 class ListeningSocket(socket.socket):
     """A listening socket that fails only once when too many files are open.
 
-    asyncio handles an error by retrying immediately, up to ACCEPTED_AT_ONCE times, and then once
+    asyncio handles an error by retrying immediately, up to ACCEPT_BATCH_MAX times, and then once
     more per error a second later. That added up to thousands of errors within ten seconds.
     """
 
@@ -62,17 +62,17 @@ async def accept(
     """Start to accept connections.
 
     Args:
-        make: Creates the protocol of a connection, which has to check `are_scarce`.
+        make: Creates the protocol of a connection, which has to check `uses_reserve`.
         sock: A listening socket.
         backlog: How many connections the kernel queues until they are accepted.
     """
     loop = asyncio.get_running_loop()
-    server = await loop.create_server(make, sock=sock, backlog=ACCEPTED_AT_ONCE)
+    server = await loop.create_server(make, sock=sock, backlog=ACCEPT_BATCH_MAX)
     sock.listen(backlog)
     return server
 
 
-def are_few() -> bool:
+def is_running_low() -> bool:
     """Whether so few descriptors are free that no partition may be added."""
     soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft == resource.RLIM_INFINITY:
@@ -85,13 +85,13 @@ def are_few() -> bool:
     return lowest >= soft - _reserve(soft) * 3 // 2
 
 
-def check_not_few() -> None:
+def check_spare() -> None:
     """Check that the process has file descriptors to spare.
 
     Raises:
-        OSError: EMFILE, if `are_few`.
+        OSError: EMFILE, if `is_running_low`.
     """
-    if are_few():
+    if is_running_low():
         raise OSError(errno.EMFILE, os.strerror(errno.EMFILE))
 
 
@@ -111,7 +111,7 @@ def connections_max(wanted: int) -> int:
     return wanted if soft == resource.RLIM_INFINITY else min(wanted, soft // 2)
 
 
-def are_scarce(transport: asyncio.BaseTransport) -> bool:
+def uses_reserve(transport: asyncio.BaseTransport) -> bool:
     """Whether this connection has one of the reserved descriptors, and must be closed.
 
     The kernel assigns the lowest free number, so all lower ones are in use.

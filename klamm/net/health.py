@@ -18,14 +18,18 @@ from functools import partial
 
 from klamm.common.errors import StartError
 from klamm.common.not_ready import NotReady
-from klamm.net.strangers import Strangers, StrangerStream, TlsServerProtocol
-from klamm.net.turns import ConnectionTurns
+from klamm.net.connection_turns import ConnectionTurns
+from klamm.net.unauthenticated import (
+    TlsServerProtocol,
+    UnauthenticatedConnections,
+    UnauthenticatedStream,
+)
 from klamm.telemetry.logs import logger
 
 REQUEST_BYTES_MAX = 8_192
 REQUEST_TIMEOUT_S = 5.0
 CONNECTIONS_MAX = 128
-"""Nobody logs in here, so all connections are `Strangers`."""
+"""Nobody logs in here, so all connections count as unauthenticated."""
 SCRAPES_MAX = 64
 """The most scrapes that may wait for their turn. They keep waiting even if their client has
 left."""
@@ -63,7 +67,7 @@ class HealthServer:
     def __init__(self, pages: Pages) -> None:
         self._pages = pages
         self._server: asyncio.Server | None = None
-        self._connections = Strangers(CONNECTIONS_MAX)
+        self._connections = UnauthenticatedConnections(CONNECTIONS_MAX)
         self._scrapes = asyncio.Semaphore(SCRAPES_MAX)
         self._formatting = asyncio.Lock()
 
@@ -101,7 +105,7 @@ class HealthServer:
             self._server = None
 
     def _protocol(self, tls: ssl.SSLContext | None, turns: ConnectionTurns) -> asyncio.BaseProtocol:
-        plain = StrangerStream(self._connections, self._serve, REQUEST_BYTES_MAX)
+        plain = UnauthenticatedStream(self._connections, self._serve, REQUEST_BYTES_MAX)
         if tls is None:
             return plain
         return TlsServerProtocol(

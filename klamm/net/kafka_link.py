@@ -12,7 +12,7 @@ from typing import Any, Self, cast
 from klamm.common.errors import StartError
 from klamm.config.security import PLAIN_TEXT, LinkSecurity, Login, TlsConfig
 from klamm.metadata.access import ScramMechanism
-from klamm.net import names
+from klamm.net import dns_watch
 from klamm.protocol import codec, header
 from klamm.protocol.api import ApiKey, Request, Response
 from klamm.protocol.errors import MalformedFrameError
@@ -70,7 +70,7 @@ class KafkaLink(asyncio.BufferedProtocol):
             async with asyncio.timeout(timeout_ms / 1_000):
                 if security.tls is not None:
                     context = await asyncio.to_thread(_context, security.tls)
-                _, link = await names.connect(
+                _, link = await dns_watch.connect(
                     host,
                     lambda: loop.create_connection(lambda: cls(client_id), host, port, ssl=context),
                 )
@@ -92,8 +92,8 @@ class KafkaLink(asyncio.BufferedProtocol):
         if self._transport is None or self._transport.is_closing():
             return
         peer = self._transport.get_extra_info("peername")
-        if peer and names.is_name(host):
-            self._following = asyncio.create_task(names.wait_moved(host, peer[0]))
+        if peer and dns_watch.is_host_name(host):
+            self._following = asyncio.create_task(dns_watch.wait_address_change(host, peer[0]))
             self._following.add_done_callback(lambda _: self.close())
 
     async def send(self, version: int, request: Request[Response], timeout_ms: int) -> Response:

@@ -19,7 +19,7 @@ from klamm.common.ids import random_cluster_id
 from klamm.config.load import META_PROPERTIES, read_file
 from klamm.config.settings import Problems, resolve
 from klamm.config.sources import ConfigEntry
-from klamm.net.strangers import Strangers, StrangerStream
+from klamm.net.unauthenticated import UnauthenticatedConnections, UnauthenticatedStream
 from klamm.storage.checkpoint import write_atomically
 from klamm.storage.files import SystemFiles
 from klamm.telemetry.logs import logger
@@ -82,7 +82,7 @@ class ZooKeeperServer:
         self._controller: OwnController | None = None
         self._turn = asyncio.Lock()
         self._last_id = 0
-        self._connections = Strangers(CONNECTIONS_MAX)
+        self._connections = UnauthenticatedConnections(CONNECTIONS_MAX)
         self._responding = asyncio.Semaphore(CONNECTIONS_MAX)
         """Limits the requests that wait for the controller. They keep waiting even if their client
         has left."""
@@ -137,7 +137,7 @@ class ZooKeeperServer:
             StartError: The port cannot be used.
         """
         port = self._ensemble.client_port
-        protocol = partial(StrangerStream, self._connections, self._serve, MESSAGE_BYTES_MAX)
+        protocol = partial(UnauthenticatedStream, self._connections, self._serve, MESSAGE_BYTES_MAX)
         try:
             opened = await asyncio.get_running_loop().create_server(protocol, None, port)
         except OSError as error:

@@ -16,7 +16,7 @@ from starlette.types import Receive, Scope, Send
 from uvicorn.protocols.http.h11_impl import H11Protocol
 
 from klamm.common.errors import IndefiniteError, KlammError
-from klamm.net.strangers import Strangers
+from klamm.net.unauthenticated import UnauthenticatedConnections
 from klamm_tools.http import docs, rest
 from klamm_tools.http.access import ON_ALLOWED, OnlyAllowed, remember_token
 from klamm_tools.http.history_api import history_routes
@@ -32,8 +32,8 @@ KEEP_ALIVE_S = 1.0
 """The longest pause between two events. A page that receives none for five seconds marks its
 content as out of date; see `static/connection.js`."""
 
-STRANGERS_MAX = 128
-STRANGER_S_MAX = 10.0
+UNAUTHENTICATED_MAX = 128
+UNAUTHENTICATED_S_MAX = 10.0
 """Limits for connections on which no request has been allowed yet."""
 
 CONTENT_POLICY = "default-src 'self'; img-src data:; frame-ancestors 'none'"
@@ -133,21 +133,22 @@ async def _events(view: View, open_pages: set[object], *, is_read_only: bool) ->
         open_pages.discard(me)
 
 
-def _limited_protocol(strangers: Strangers) -> type[asyncio.Protocol]:
-    """uvicorn's protocol, changed so that a client is a stranger until one of its requests is
-    allowed. uvicorn itself lets any number of connections wait forever for their first request."""
+def _limited_protocol(unauthenticated: UnauthenticatedConnections) -> type[asyncio.Protocol]:
+    """uvicorn's protocol, changed so that a client counts as unauthenticated until one of its
+    requests is allowed. uvicorn itself lets any number of connections wait forever for their first
+    request."""
 
     class Limited(H11Protocol):
         def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
             super().connection_made(transport)
-            strangers.add(transport)
-            deadline = asyncio.get_running_loop().call_later(STRANGER_S_MAX, transport.abort)
+            unauthenticated.add(transport)
+            deadline = asyncio.get_running_loop().call_later(UNAUTHENTICATED_S_MAX, transport.abort)
             self._deadline = deadline
             app = self.app
 
             def on_allowed() -> None:
                 deadline.cancel()
-                strangers.remove(transport)
+                unauthenticated.remove(transport)
 
             async def app_with_callback(scope: Scope, receive: Receive, send: Send) -> None:
                 await app({**scope, ON_ALLOWED: on_allowed}, receive, send)
@@ -156,7 +157,7 @@ def _limited_protocol(strangers: Strangers) -> type[asyncio.Protocol]:
 
         def connection_lost(self, exc: Exception | None) -> None:
             self._deadline.cancel()
-            strangers.on_closed(self.transport)
+            unauthenticated.on_closed(self.transport)
             super().connection_lost(exc)
 
         def shutdown(self) -> None:
@@ -173,8 +174,8 @@ async def serve(view: View, routes: APIRouter, listener: HttpListener) -> None:
     app = application(view, routes, listener)
     config = uvicorn.Config(
         app,
-        http=_limited_protocol(Strangers(STRANGERS_MAX)),
-        backlog=STRANGERS_MAX,  # asyncio accepts this many before the first is counted.
+        http=_limited_protocol(UnauthenticatedConnections(UNAUTHENTICATED_MAX)),
+        backlog=UNAUTHENTICATED_MAX,  # asyncio accepts this many before the first is counted.
         headers=[("x-frame-options", "DENY")],  # The page is also among the static files.
         log_level="warning",
         timeout_graceful_shutdown=1,

@@ -30,7 +30,7 @@ from klamm.metadata.codec import from_proto, to_proto
 from klamm.metadata.delta import replay
 from klamm.metadata.image import EMPTY, MetadataImage
 from klamm.metadata.loader import MetadataLoader
-from klamm.net import names
+from klamm.net import dns_watch
 from klamm.net.health import HealthServer
 from klamm.rpc.liveness import LEASE_MS
 from tests.sim.disk import SimFiles
@@ -251,7 +251,7 @@ def _simulated(
         (HealthServer, "start", nothing),
         (connection_count, "warn_near_limit", forever),
         (node, "on_started", lambda: None),
-        (names, "is_name", lambda _: False),
+        (dns_watch, "is_host_name", lambda _: False),
         (loop, "create_connection", refuse),
     )
     with ExitStack() as stack:

@@ -354,7 +354,7 @@ class LocalPartitions:
         self, name: TopicPartition, topic_id: TopicId, config: TopicConfig
     ) -> Partition | None:
         try:
-            descriptors.check_not_few()
+            descriptors.check_spare()
             self._context.reserve.take(PARTITION_BYTES, Priority.MAINTENANCE)
             self._checkpoints.forget(name)
             stored = self._log_directory.create(name, topic_id, config)

@@ -49,7 +49,7 @@ from controller.raft.voters import ReplicaKey, VoterSet
 from klamm.common.ids import NO_NODE, Epoch, NodeId
 from klamm.config.listeners import format_address, parse_address
 from klamm.metadata.records import Endpoint
-from klamm.net import names
+from klamm.net import dns_watch
 from klamm.quorum_status.events import LossReason
 from klamm.rpc import status
 from klamm.rpc.liveness import LEADER_SILENCE_MS, PINGS_RETURN_MS
@@ -403,7 +403,7 @@ class GrpcPeers:
         return await stub.ReadIndex(request, timeout=self._timeout_ms / 1_000)
 
     async def _follow_name(self, peer: "_Peer") -> None:
-        await names.wait_moved(
+        await dns_watch.wait_address_change(
             parse_address(peer.address)[0], is_connected=lambda: peer.is_connected
         )
         self._reconnect(peer)

@@ -29,7 +29,7 @@ from typing import Any
 REQUEST_TIMEOUT_S = 10.0
 """For a CONNECT request, and for the relay's confirmation."""
 
-STRANGERS_MAX = 128
+UNAUTHENTICATED_MAX = 128
 """The most connections that may not have sent their request yet. Beyond that, the oldest is
 closed."""
 
@@ -104,7 +104,7 @@ class _Network:
         self._names: dict[str, str] = {}
         self._cut: set[frozenset[str]] = set()
         self._changed = asyncio.Event()
-        self._strangers: dict[asyncio.StreamWriter, None] = {}
+        self._unauthenticated: dict[asyncio.StreamWriter, None] = {}
 
     def update(self, update: Mapping[str, Any]) -> None:
         self._names = update.get("names", self._names)
@@ -139,16 +139,16 @@ class _Network:
                 end.close()
 
     async def _request(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> bytes:
-        if len(self._strangers) >= STRANGERS_MAX:
-            oldest = next(iter(self._strangers))
-            del self._strangers[oldest]
+        if len(self._unauthenticated) >= UNAUTHENTICATED_MAX:
+            oldest = next(iter(self._unauthenticated))
+            del self._unauthenticated[oldest]
             oldest.close()
-        self._strangers[writer] = None
+        self._unauthenticated[writer] = None
         try:
             async with asyncio.timeout(REQUEST_TIMEOUT_S):
                 return await reader.readuntil(b"\r\n\r\n")
         finally:
-            self._strangers.pop(writer, None)
+            self._unauthenticated.pop(writer, None)
 
     async def _forward(
         self, pair: frozenset[str], reader: asyncio.StreamReader, writer: asyncio.StreamWriter

@@ -22,7 +22,7 @@ from klamm.common.errors import CorruptLogError, StartError, StorageError
 from klamm.common.ids import DirectoryId, NodeId
 from klamm.config.listeners import format_address
 from klamm.metadata.records import Endpoint
-from klamm.net import names
+from klamm.net import dns_watch
 from klamm.storage.record_batch import BatchHeader, iter_batches
 from klamm.storage.records import CorruptBatchError
 from tests.sim.disk import SimFiles
@@ -485,7 +485,7 @@ def run(
         world.check()
 
     # Names are looked up in real threads, and none of the simulated ones ever moves.
-    no_lookups = patch.object(names, "is_name", lambda _: False)
+    no_lookups = patch.object(dns_watch, "is_host_name", lambda _: False)
     with no_lookups, with_model_check(lambda: worlds[0].model_check):
         loop.run_world(begin())
     return worlds[0]

@@ -85,7 +85,7 @@ async def test_idle_connections_are_closed_early_when_descriptors_are_few(
 ) -> None:
     """Otherwise they would keep other clients and brokers away."""
     monkeypatch.setattr(listeners, "IDLE_S_MIN", 0.0)
-    monkeypatch.setattr(descriptors, "are_few", lambda: True)
+    monkeypatch.setattr(descriptors, "is_running_low", lambda: True)
     handler = DelayedHandler()
     async with listening({COORDINATOR: handler.handle}, connections_max_idle_ms="100") as it:
         client = await connect(it)

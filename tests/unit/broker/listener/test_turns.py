@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 
 from broker.api import sasl
-from klamm.net import turns
-from klamm.net.turns import SHARE, TURN_S_MAX, ConnectionTurns
+from klamm.net import connection_turns
+from klamm.net.connection_turns import SHARE, TURN_S_MAX, ConnectionTurns
 from klamm.protocol import codec, header
 from klamm.protocol.api import ApiKey
 from klamm.protocol.messages.delete_groups import DeleteGroupsRequest
@@ -110,7 +110,7 @@ async def test_requests_before_the_end_of_a_tls_connection_are_handled(
 ) -> None:
     """For example, a member commits, leaves its group and disconnects. asyncio would close the
     connection at once."""
-    monkeypatch.setattr(turns, "TURN_S_MAX", 0.0)  # One connection in each turn.
+    monkeypatch.setattr(connection_turns, "TURN_S_MAX", 0.0)  # One connection in each turn.
     authority = Authority.new("tests")
     store = tmp_path / "broker.pem"
     issued = authority.issue("CN=broker", ("127.0.0.1",))

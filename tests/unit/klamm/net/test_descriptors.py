@@ -34,7 +34,7 @@ def test_the_last_descriptors_are_reserved(
     soft: int, number: int, scarce: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(resource, "getrlimit", lambda which: (soft, soft))
-    assert descriptors.are_scarce(transport(number)) is scarce
+    assert descriptors.uses_reserve(transport(number)) is scarce
 
 
 @pytest.mark.parametrize(
@@ -62,7 +62,7 @@ def test_no_partition_is_added_if_few_descriptors_are_free(monkeypatch: pytest.M
         free = lowest.fileno()
     for soft, few in ((4 * free, False), (free + 1, True), (resource.RLIM_INFINITY, False)):
         monkeypatch.setattr(resource, "getrlimit", lambda which, soft=soft: (soft, soft))
-        assert descriptors.are_few() is few
+        assert descriptors.is_running_low() is few
 
 
 async def test_a_lack_of_descriptors_is_found_once_a_second(

@@ -1,7 +1,7 @@
-"""A stranger costs little, on each port that Python serves, with and without TLS.
+"""An unauthenticated connection costs little on each port that Python serves, even with TLS.
 
-Strangers connect, send a few bytes or none, and stay. The port keeps only a few of them, and none
-beyond its deadline; and meanwhile it serves its real clients.
+Such clients connect, send a few bytes or none, and stay. The port keeps only a few of them, and
+none beyond its deadline; and meanwhile it serves its real clients.
 """
 
 import asyncio
@@ -16,7 +16,7 @@ import pytest
 
 from broker.listener import frames, listeners
 from klamm.net import descriptors, health
-from klamm.net.strangers import SCARCE_COUNT_MAX, Strangers
+from klamm.net.unauthenticated import SCARCE_COUNT_MAX, UnauthenticatedConnections
 from klamm_tools.container import zookeeper_server
 from klamm_tools.http import server
 from klamm_tools.local_cluster.processes import relay
@@ -30,15 +30,15 @@ LIMITS = (
     (listeners, "STRANGERS_MAX"),
     (health, "CONNECTIONS_MAX"),
     (zookeeper_server, "CONNECTIONS_MAX"),
-    (server, "STRANGERS_MAX"),
-    (relay, "STRANGERS_MAX"),
+    (server, "UNAUTHENTICATED_MAX"),
+    (relay, "UNAUTHENTICATED_MAX"),
 )
 DEADLINES = (
     (listeners, "HANDSHAKE_TIMEOUT_S"),
     (listeners, "AUTHENTICATE_S_MAX"),
     (health, "REQUEST_TIMEOUT_S"),
     (zookeeper_server, "REQUEST_TIMEOUT_S"),
-    (server, "STRANGER_S_MAX"),
+    (server, "UNAUTHENTICATED_S_MAX"),
     (relay, "REQUEST_TIMEOUT_S"),
 )
 
@@ -163,7 +163,7 @@ async def test_a_flood_displaces_only_the_connections_of_its_own_host() -> None:
         made.is_closing.return_value = False
         return made
 
-    strangers = Strangers(COUNT_MAX)
+    strangers = UnauthenticatedConnections(COUNT_MAX)
     probe = transport("10.0.0.1")
     flood = [transport("10.0.0.2") for _ in range(3 * COUNT_MAX)]
     for connection in (probe, *flood):

@@ -13,7 +13,7 @@ from controller.raft.voters import ReplicaKey, Voter, VoterSet
 from klamm.common.ids import DirectoryId, NodeId
 from klamm.controller_client.controllers import Controllers
 from klamm.metadata.records import Endpoint
-from klamm.net import names
+from klamm.net import dns_watch
 from klamm.net.kafka_link import KafkaLink
 from klamm.protocol.messages.api_versions import ApiVersionsRequest
 from klamm.rpc.transport import Transport
@@ -49,7 +49,7 @@ class NameServer:
 def dns(monkeypatch: pytest.MonkeyPatch) -> NameServer:
     server = NameServer()
     monkeypatch.setattr(socket, "getaddrinfo", server.getaddrinfo)
-    monkeypatch.setattr(names, "INTERVAL_S", 0.002)
+    monkeypatch.setattr(dns_watch, "INTERVAL_S", 0.002)
     return server
 
 
@@ -67,7 +67,7 @@ async def test_a_name_has_moved_when_it_resolves_to_something_new(
     dns: NameServer, before: list[str | None], after: str
 ) -> None:
     dns.ip = before[0]
-    moved = asyncio.create_task(names.wait_moved(dns.host))
+    moved = asyncio.create_task(dns_watch.wait_address_change(dns.host))
     for ip in before:
         await dns.respond(ip)
     assert not moved.done()
@@ -76,7 +76,7 @@ async def test_a_name_has_moved_when_it_resolves_to_something_new(
 
 
 async def test_a_failed_lookup_does_not_end_a_connection(dns: NameServer) -> None:
-    moved = asyncio.create_task(names.wait_moved(dns.host, is_connected=lambda: True))
+    moved = asyncio.create_task(dns_watch.wait_address_change(dns.host, is_connected=lambda: True))
     for ip in (OLD, None, OLD):
         await dns.respond(ip)
     assert moved.cancel()
@@ -86,8 +86,8 @@ async def test_a_name_that_does_not_resolve_is_logged_once(
     dns: NameServer, caplog: pytest.LogCaptureFixture
 ) -> None:
     dns.ip = None
-    moved = asyncio.create_task(names.wait_moved(dns.host))
-    await wait_until(lambda: dns.lookups > 3 * names.FAILURES_BEFORE_WARNING)
+    moved = asyncio.create_task(dns_watch.wait_address_change(dns.host))
+    await wait_until(lambda: dns.lookups > 3 * dns_watch.FAILURES_BEFORE_WARNING)
     moved.cancel()
     (said,) = caplog.records
     assert "does not resolve" in said.message
@@ -100,7 +100,7 @@ async def test_an_attempt_to_connect_begins_anew(dns: NameServer) -> None:
             await asyncio.get_running_loop().create_future()
         return dns.ip
 
-    connecting = asyncio.create_task(names.connect(dns.host, attempt))
+    connecting = asyncio.create_task(dns_watch.connect(dns.host, attempt))
     await dns.respond(OLD)
     dns.ip = NEW
     assert await asyncio.wait_for(connecting, DEADLINE_S) == NEW

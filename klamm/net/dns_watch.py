@@ -3,8 +3,8 @@
 An open connection cannot detect this by itself. It may point to a machine that is gone, which takes
 seconds to notice, or to a different node that now has the address. In addition, gRPC waits up to
 two minutes before retrying a name that failed to resolve. Code that keeps a connection to another
-node therefore awaits `wait_moved`, and then reconnects. Each watched name is resolved once per
-second.
+node therefore awaits `wait_address_change`, and then reconnects. Each watched name is resolved once
+per second.
 """
 
 import asyncio
@@ -42,11 +42,11 @@ class _Name:
     failures: int = 0
 
 
-async def wait_moved(
+async def wait_address_change(
     host: str, ip: str | None = None, is_connected: Callable[[], bool] = lambda: False
 ) -> None:
     """Wait until `host` resolves to different IP addresses than before, or resolves again after
-    failing to. This never returns unless `is_name(host)`.
+    failing to. This never returns unless `is_host_name(host)`.
 
     Args:
         host: The host name.
@@ -55,7 +55,7 @@ async def wait_moved(
         is_connected: While this is true, failed lookups are ignored, because a brief name server
             outage is no reason to replace a connection.
     """
-    if not is_name(host):
+    if not is_host_name(host):
         await asyncio.get_running_loop().create_future()
     before = frozenset([ip]) if ip else await _look_up(host)
     while True:
@@ -71,7 +71,7 @@ async def wait_moved(
 async def connect(host: str, attempt: Callable[[], Awaitable[Connection]]) -> Connection:
     """Return the result of `attempt`, which connects to `host`. The attempt is restarted if the
     name moves in the meantime, because an abandoned address may not even refuse connections."""
-    while is_name(host):
+    while is_host_name(host):
         limit = asyncio.timeout(None)
         watch = asyncio.create_task(_expire_when_moved(host, limit))
         try:
@@ -86,11 +86,11 @@ async def connect(host: str, attempt: Callable[[], Awaitable[Connection]]) -> Co
 
 
 async def _expire_when_moved(host: str, limit: asyncio.Timeout) -> None:
-    await wait_moved(host)
+    await wait_address_change(host)
     limit.reschedule(0)
 
 
-def is_name(host: str) -> bool:
+def is_host_name(host: str) -> bool:
     """Whether `host` can move to another IP address, which is true unless it is an IP address or
     localhost."""
     try:

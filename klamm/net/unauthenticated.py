@@ -1,7 +1,7 @@
-"""Limits the number of connections that have not yet authenticated, called *strangers*.
+"""Limits the number of connections that have not yet authenticated.
 
     accept ──▶ TLS handshake ──▶ login ──▶ served
-    └─────────── a stranger ─────────┘
+    └──────── unauthenticated ───────┘
 
 At the limit, an old connection is closed to make room for the new one. Otherwise a few idle
 connections could lock out all clients and health checks. Each server also enforces its own
@@ -32,16 +32,16 @@ OpenSSL does not: it responds to every attempt to renegotiate with an alert."""
 TLS_SHUTDOWN_TIMEOUT_S = 2.0
 
 SCARCE_COUNT_MAX = 8
-"""How many strangers a server allows while only reserved descriptors are left: enough for health
-checks."""
+"""How many unauthenticated connections a server allows while only reserved descriptors are left:
+enough for health checks."""
 
 
-class Strangers:
-    """Tracks one server's strangers. The server calls `on_closed` for each connection that it
-    closes or loses."""
+class UnauthenticatedConnections:
+    """Tracks one server's unauthenticated connections. The server calls `on_closed` for each
+    connection that it closes or loses."""
 
     def __init__(self, count_max: int) -> None:
-        """If the limit on open files is low, strangers get at most a quarter of it."""
+        """If the limit on open files is low, these connections get at most a quarter of it."""
         self._count_max = descriptors.connections_max(2 * count_max) // 2
         self._hosts: dict[asyncio.Transport, object] = {}
         """The client address of each connection, oldest first."""
@@ -50,7 +50,7 @@ class Strangers:
         """Count a connection that was just accepted."""
         assert isinstance(transport, asyncio.Transport), "it is a TCP connection"
         count_max = self._count_max
-        if descriptors.are_scarce(transport):
+        if descriptors.uses_reserve(transport):
             count_max = min(count_max, SCARCE_COUNT_MAX)
         if len(self._hosts) >= count_max:
             self._forget_closed()
@@ -63,14 +63,14 @@ class Strangers:
         self._hosts.pop(transport, None)
 
     def on_closed(self, transport: asyncio.Transport) -> None:
-        """Let go of a closed TCP connection, whether or not it was a stranger."""
+        """Let go of a closed TCP connection, whether or not it had authenticated."""
         self.remove(transport)
         # asyncio's transport stores one of its own methods, which is a reference cycle.
         vars(transport).pop("_read_ready_cb", None)
 
     def close_one(self) -> bool:
         """Close the oldest connection from the host that has the most, so that a flood displaces
-        only itself. Returns False if there are no strangers."""
+        only itself. Returns False if there is none."""
         self._forget_closed()
         if not self._hosts:
             return False
@@ -85,30 +85,30 @@ class Strangers:
             del self._hosts[closed]
 
 
-class StrangerStream(asyncio.StreamReaderProtocol):
+class UnauthenticatedStream(asyncio.StreamReaderProtocol):
     """A connection to a port at which nobody logs in. As with `asyncio.start_server`, a coroutine
     serves it through a reader and a writer."""
 
     def __init__(
         self,
-        strangers: Strangers,
+        connections: UnauthenticatedConnections,
         serve: Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]],
         line_bytes_max: int,
     ) -> None:
         super().__init__(asyncio.StreamReader(line_bytes_max), serve)
-        self._strangers = strangers
+        self._connections = connections
         self._socket: asyncio.Transport | None = None
 
     def on_accepted(self, socket: asyncio.BaseTransport) -> None:
         """Count the TCP connection. With TLS, this is called before the handshake."""
         assert isinstance(socket, asyncio.Transport), "it is a TCP connection"
         self._socket = socket
-        self._strangers.add(socket)
+        self._connections.add(socket)
 
     def on_socket_closed(self, _error: BaseException | None) -> None:
         """The TCP connection has ended, possibly during a TLS handshake."""
         if self._socket is not None:
-            self._strangers.on_closed(self._socket)
+            self._connections.on_closed(self._socket)
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         if self._socket is None:
@@ -146,7 +146,7 @@ class TlsServerProtocol(SSLProtocol):
         on_accepted: Callable[[asyncio.BaseTransport], None],
         on_closed: Callable[[BaseException | None], None],
         take_turn: Callable[[Callable[[], None]], None],
-        is_stranger: Callable[[], bool] = lambda: True,
+        is_unauthenticated: Callable[[], bool] = lambda: True,
     ) -> None:
         """
         Args:
@@ -155,7 +155,7 @@ class TlsServerProtocol(SSLProtocol):
             on_closed: Gets the error that ended it, even if `inner` never received it.
             take_turn: Runs one step of TLS, now or later. A step can take milliseconds, even after
                 the handshake: one read can contain a thousand key updates.
-            is_stranger: Whether the steps after the handshake still have to take turns."""
+            is_unauthenticated: Whether the steps after the handshake still have to take turns."""
         super().__init__(
             asyncio.get_running_loop(),
             inner,
@@ -168,7 +168,7 @@ class TlsServerProtocol(SSLProtocol):
         self._on_accepted = on_accepted
         self._on_closed = on_closed
         self._take_turn = take_turn
-        self._is_stranger = is_stranger
+        self._is_unauthenticated = is_unauthenticated
         self._step_is_due = False
         self._socket: asyncio.Transport | None = None
         """The TCP connection, while it is open."""
@@ -188,14 +188,14 @@ class TlsServerProtocol(SSLProtocol):
         """The base class calls this to decrypt what has arrived."""
         if self._socket is not None and self._outgoing.pending > TLS_UNSENT_BYTES_MAX:
             self._socket.abort()
-        elif self._incoming.pending and self._is_stranger():
+        elif self._incoming.pending and self._is_unauthenticated():
             self._step_in_turn()
         else:
             super()._do_read()  # type: ignore[misc]  # The type stubs lack these methods.
 
     def _do_shutdown(self) -> None:
         """The base class calls this to close TLS. Closing also decrypts any pending input."""
-        if self._incoming.pending and self._is_stranger():
+        if self._incoming.pending and self._is_unauthenticated():
             self._step_in_turn()
         else:
             super()._do_shutdown()  # type: ignore[misc]
