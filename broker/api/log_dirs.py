@@ -85,7 +85,7 @@ def describe_log_dirs(
         name = partition.name
         if partition.usable and (wanted is None or (name.topic, name.partition) in wanted):
             topics.setdefault(name.topic, []).append(_sized(partition))
-    usable_bytes, total_bytes = services.replicas.room()
+    usable_bytes, total_bytes = services.replicas.disk_space()
     topic_results = [
         DescribeLogDirsTopic(name=name, partitions=topics[name]) for name in sorted(topics)
     ]

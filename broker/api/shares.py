@@ -408,7 +408,7 @@ class _Fetch:
     ) -> dict[TopicIdPartition, fetching.PartitionData]:
         wait_ms = min(self._request.max_wait_ms, WAIT_MS_MAX)
         purgatory = self._services.replicas.purgatory
-        if wait_ms <= 0 or not purgatory.has_room_for_fetch():
+        if wait_ms <= 0 or not purgatory.can_park_fetch():
             return self._try(partitions, is_deadline=True) or {}
         loop = asyncio.get_running_loop()
         parked = ParkedFetch(

@@ -5,19 +5,19 @@
       │                                          ▼   │
       ├─ its log can be opened ─▶ LOADED ─OPEN─▶ IN_USE ◀─CREATE─ ABSENT
       │                              ▲                              │ ▲
-      ├─ disk full ─▶ NO_ROOM_TO_OPEN ⇄ OPENING         that failed ▼ │ tried again
-      ├─ disk error ─▶ UNREADABLE                    NO_ROOM_TO_CREATE, CREATION_FAILED
+      ├─ disk full ─▶ NO_SPACE_TO_OPEN ⇄ OPENING        that failed ▼ │ tried again
+      ├─ disk error ─▶ UNREADABLE                    NO_SPACE_TO_CREATE, CREATION_FAILED
       └─ records without a topic id ─▶ UNIDENTIFIED
 
 DELETE and KEEP_AS_STRAY both rename the directory, after which the state is ABSENT. If a thread is
 still using the old path, the state is RENAMED until the thread finishes. If the rename fails, the
-state becomes NO_ROOM_TO_OPEN or UNREADABLE.
+state becomes NO_SPACE_TO_OPEN or UNREADABLE.
 
     state               assigned to this broker     not assigned, or of another topic
     ABSENT              CREATE (1)                  FORGET
     LOADED, SUSPENDED   OPEN (2)                    DELETE (3)
     IN_USE              OPEN                        DELETE (3)
-    NO_ROOM_TO_OPEN     WAIT                        WAIT until it can be deleted (3)
+    NO_SPACE_TO_OPEN     WAIT                        WAIT until it can be deleted (3)
     OPENING, RENAMED    WAIT                        WAIT
     UNREADABLE          WAIT                        KEEP_AS_STRAY
     UNIDENTIFIED        WAIT (4)                    KEEP_AS_STRAY
@@ -36,8 +36,9 @@ followed, for example after the controllers were restored from a backup (`disk/s
 4. KEEP_AS_STRAY once the controllers know about the loss and another broker leads.
 
 An assigned partition is therefore set aside only when its empty replacement cannot be mistaken for
-a complete replica. NO_ROOM_TO_CREATE and CREATION_FAILED are treated like ABSENT. `LocalPartitions`
-holds the states and performs the actions. See docs/decisions/051-one-rule-for-deleting.md.
+a complete replica. NO_SPACE_TO_CREATE and CREATION_FAILED are treated like ABSENT.
+`LocalPartitions` holds the states and performs the actions. See
+docs/decisions/051-one-rule-for-deleting.md.
 """
 
 from enum import Enum, auto
@@ -52,7 +53,7 @@ class State(Enum):
 
     ABSENT = auto()
     """There is no directory."""
-    NO_ROOM_TO_CREATE = auto()
+    NO_SPACE_TO_CREATE = auto()
     """There is no directory, because the disk was full or too many files were open."""
     CREATION_FAILED = auto()
     """There is no directory, because of some other error. The topic's next change retries."""
@@ -64,7 +65,7 @@ class State(Enum):
     """It belongs to a `Partition`, even if that has gone offline after a disk error."""
     SUSPENDED = auto()
     """Its `Partition` has no role, because the log has to be checked again, as at a start."""
-    NO_ROOM_TO_OPEN = auto()
+    NO_SPACE_TO_OPEN = auto()
     """Its log could not be opened because the disk was full. Nothing is lost."""
     OPENING = auto()
     """A thread is retrying to open its log."""
@@ -75,20 +76,22 @@ class State(Enum):
 
 
 NOT_CREATED = frozenset(
-    {State.ABSENT, State.NO_ROOM_TO_CREATE, State.CREATION_FAILED, State.RENAMED}
+    {State.ABSENT, State.NO_SPACE_TO_CREATE, State.CREATION_FAILED, State.RENAMED}
 )
 """The states without a directory."""
 
-NOT_OPENED = frozenset({State.NO_ROOM_TO_OPEN, State.OPENING, State.UNREADABLE, State.UNIDENTIFIED})
+NOT_OPENED = frozenset(
+    {State.NO_SPACE_TO_OPEN, State.OPENING, State.UNREADABLE, State.UNIDENTIFIED}
+)
 """The states of a directory whose log is not open."""
 
 UNCHECKED = frozenset({State.LOADED, State.SUSPENDED})
 """The states of an open log that has not been compared with the metadata yet."""
 
-COMING = frozenset({State.ABSENT, State.RENAMED, State.NO_ROOM_TO_OPEN, State.OPENING})
+COMING = frozenset({State.ABSENT, State.RENAMED, State.NO_SPACE_TO_OPEN, State.OPENING})
 """The states in which the end of an assigned partition's log is not known yet."""
 
-OFFLINE = NOT_OPENED | {State.NO_ROOM_TO_CREATE, State.CREATION_FAILED}
+OFFLINE = NOT_OPENED | {State.NO_SPACE_TO_CREATE, State.CREATION_FAILED}
 """The states in which clients get KAFKA_STORAGE_ERROR, and another replica should lead."""
 
 
@@ -195,7 +198,7 @@ def _check(
 
 
 def _decide_unassigned(state: State, is_history_followed: bool) -> Verdict:
-    if state is State.NO_ROOM_TO_OPEN and is_history_followed:
+    if state is State.NO_SPACE_TO_OPEN and is_history_followed:
         return Verdict(Action.WAIT)
     if state in NOT_OPENED:
         reason = "it cannot be opened and is not assigned to this broker"

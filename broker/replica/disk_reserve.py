@@ -44,19 +44,19 @@ class DiskReserve:
     def __init__(
         self,
         directory: str,
-        room: Callable[[], tuple[int, int]],
+        disk_space: Callable[[], tuple[int, int]],
         reserved_bytes: int,
         partitions: Callable[[], int],
     ) -> None:
         """
         Args:
             directory: The log directory, for error messages.
-            room: Returns the free and the total bytes of the disk, or raises OSError.
+            disk_space: Returns the free and the total bytes of the disk, or raises OSError.
             reserved_bytes: The reserve of a broker without partitions on a large disk.
             partitions: Returns the number of partitions on this broker.
         """
         self._directory = directory
-        self._room = room
+        self._disk_space = disk_space
         self._reserved_bytes = reserved_bytes
         self._partitions = partitions
         self._unchecked_bytes = 0
@@ -97,20 +97,20 @@ class DiskReserve:
 
     def segment_bytes_max(self) -> int:
         """The limit for the size of a segment on this disk."""
-        _, total_bytes = self._read_room()
+        _, total_bytes = self._read_disk_space()
         return max(SEGMENT_BYTES_MIN, total_bytes // SEGMENT_SHARE)
 
     def _measure(self) -> tuple[int, int]:
         """The free bytes, and the size of the reserve."""
-        free_bytes, total_bytes = self._read_room()
+        free_bytes, total_bytes = self._read_disk_space()
         wanted_bytes = self._reserved_bytes + PARTITION_BYTES * self._partitions()
         return free_bytes, min(wanted_bytes, total_bytes // RESERVE_SHARE)
 
-    def _read_room(self) -> tuple[int, int]:
+    def _read_disk_space(self) -> tuple[int, int]:
         """A file system that does not report its size counts as unlimited. Writes will report its
         errors."""
         try:
-            free_bytes, total_bytes = self._room()
+            free_bytes, total_bytes = self._disk_space()
         except OSError:
             return sys.maxsize, sys.maxsize
         return (free_bytes, total_bytes) if total_bytes else (sys.maxsize, sys.maxsize)

@@ -50,12 +50,12 @@ async def expire_all(
     """Delete expired segments until cancelled: periodically, and every few seconds while the disk
     is full."""
     turns = Turns()
-    await context.wait_no_room(min(interval_ms, FIRST_MS) / 1_000)
+    await context.wait_for_shortage(min(interval_ms, FIRST_MS) / 1_000)
     while True:
         for partition in list(partitions):
             await _expire(partition)
             await turns.wait()  # After a start, each partition has to read its indexes.
-        await context.wait_no_room(interval_ms / 1_000)
+        await context.wait_for_shortage(interval_ms / 1_000)
 
 
 async def make_older(

@@ -4,9 +4,9 @@ By default, neither setting triggers a flush, and the broker flushes its logs on
 (`log.flush.offset.checkpoint.interval.ms`). A follower also flushes before it joins the ISR, which
 `FlushQueue` does in background threads.
 
-A flush that fails with a NoRoomError, such as too many open files, does not take the partition
-offline (see `klamm/storage/disk_errors.py`). It is retried with the next record or at the next
-periodic check.
+A flush that fails with a ResourceShortageError, such as too many open files, does not take the
+partition offline (see `klamm/storage/disk_errors.py`). It is retried with the next record or at the
+next periodic check.
 """
 
 import asyncio

@@ -224,7 +224,7 @@ def _judge_at_check(evidence: Evidence) -> LossVerdict:
     saved = evidence.saved or Saved()
     if state in NOT_CREATED and evidence.is_loss_accepted:
         return LossVerdict.COMPLETE  # A report would keep the partition offline.
-    if evidence.is_of_another_topic or state in (State.NO_ROOM_TO_OPEN, State.OPENING):
+    if evidence.is_of_another_topic or state in (State.NO_SPACE_TO_OPEN, State.OPENING):
         return LossVerdict.PERHAPS_LOST
     if state in (State.UNREADABLE, State.UNIDENTIFIED) or saved.is_marked_lost:
         return LossVerdict.DAMAGED
@@ -298,6 +298,6 @@ def is_end_withheld(evidence: Evidence, *, is_awaited: bool) -> bool:
 
 def is_end_damaged(evidence: Evidence) -> bool:
     """Whether a checked replica of a leaderless partition reports its log end as damaged. A log
-    that could not be created for lack of room is merely empty."""
+    that could not be created for lack of resources is merely empty."""
     is_complete = judge(evidence) is LossVerdict.COMPLETE
-    return not is_complete and evidence.state is not State.NO_ROOM_TO_CREATE
+    return not is_complete and evidence.state is not State.NO_SPACE_TO_CREATE

@@ -21,7 +21,7 @@ from broker.shares.configs import ShareConfigs
 from broker.shares.deliveries import Run
 from broker.shares.reading import Originals
 from klamm.common.clock import Clock
-from klamm.common.errors import ApiError, ErrorCode, NoRoomError, StorageError
+from klamm.common.errors import ApiError, ErrorCode, ResourceShortageError, StorageError
 from klamm.common.ids import NO_EPOCH, Offset
 from klamm.config.broker import BrokerConfig
 from klamm.protocol.messages.create_topics import (
@@ -101,7 +101,7 @@ class DeadLetters:
                 attempts = 0
                 retries.succeeded()
                 continue
-            except (_ImpossibleError, OSError, ApiError, NoRoomError) as error:
+            except (_ImpossibleError, OSError, ApiError, ResourceShortageError) as error:
                 attempts += 1
                 if attempts == ATTEMPTS_MAX or isinstance(error, _ImpossibleError):
                     offsets = f"{next_offset} to {runs[-1].last}"
@@ -218,14 +218,14 @@ async def _originals(
     deleted or unreadable record has neither.
 
     Raises:
-        NoRoomError: The log cannot be read at the moment.
+        ResourceShortageError: The log cannot be read at the moment.
     """
     offsets = list(run_of)
     originals = Originals(offsets, max(1, bytes_max))
     try:
         await originals.read(partition)
         end = originals.end
-    except NoRoomError:
+    except ResourceShortageError:
         raise
     except (ApiError, OSError, CorruptBatchError, StorageError) as error:
         _log.warning(

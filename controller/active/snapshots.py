@@ -22,8 +22,8 @@ from controller.plan.retention import (
     Kept,
     Trigger,
     gives_way,
-    log_begins_at,
-    log_begins_at_for_room,
+    snapshot_to_trim_to,
+    snapshot_to_trim_to_when_full,
 )
 from controller.quorum.control_records import snapshot_pieces
 from controller.quorum.quorum import Quorum
@@ -50,7 +50,7 @@ CLEAN_INTERVAL_MS = 60_000
 RETRY_MS = 60_000
 """How long to wait before retrying a failed snapshot."""
 
-NO_ROOM_RETRY_MS = 5_000
+DISK_FULL_RETRY_MS = 5_000
 """The shorter retry delay after a full disk, which gives `clean` time to free some space."""
 
 ENCODE_US_MAX = 500
@@ -98,7 +98,7 @@ class Snapshots:
         self._retry_ms = 0
         self._clean_ms = 0
         self._failures = RepeatedFailures(_log, "failed to write snapshot")
-        self._no_room = False
+        self._is_disk_full = False
         """True if a snapshot failed because the disk was full, and `clean` has not run since."""
         self._timestamps: dict[OffsetAndEpoch, int] = {}
 
@@ -122,7 +122,7 @@ class Snapshots:
         """Write a snapshot and delete old ones when due. Failures are logged and retried later."""
         now_ms = self._clock.monotonic_ms()
         try:
-            if now_ms >= self._clean_ms or self._no_room or self._quorum.is_full():
+            if now_ms >= self._clean_ms or self._is_disk_full or self._quorum.is_full():
                 self._clean_ms = now_ms + CLEAN_INTERVAL_MS
                 await self.clean()
         except (KlammError, OSError) as error:
@@ -137,9 +137,9 @@ class Snapshots:
                 self._clean_ms = 0
             except (KlammError, OSError, ValueError) as error:
                 full = isinstance(error, OSError) and error.errno in NO_SPACE
-                wait_ms = NO_ROOM_RETRY_MS if full else RETRY_MS
+                wait_ms = DISK_FULL_RETRY_MS if full else RETRY_MS
                 self._retry_ms = self._clock.monotonic_ms() + wait_ms
-                self._no_room = full
+                self._is_disk_full = full
                 metrics.SNAPSHOT_ERRORS.inc()
                 self._failures.failed("write", reason=str(error))
             else:
@@ -189,8 +189,8 @@ class Snapshots:
 
     async def clean(self) -> None:
         """Trim the log and delete old snapshots according to `controller.plan.retention`."""
-        full = self._no_room or self._quorum.is_full()
-        self._no_room = False
+        full = self._is_disk_full or self._quorum.is_full()
+        self._is_disk_full = False
         held = self._quorum.snapshots
         if len(held) < 2 and not full:
             return
@@ -210,9 +210,9 @@ class Snapshots:
             for snapshot in held
         ]
         if full:
-            begin = log_begins_at_for_room(kept)
+            begin = snapshot_to_trim_to_when_full(kept)
         else:
-            begin = log_begins_at(
+            begin = snapshot_to_trim_to(
                 kept,
                 self._quorum.log_bytes,
                 now_ms=self._clock.wall_ms(),

@@ -160,15 +160,15 @@ def alter_scram(view: View, changes: Sequence[ScramChange]) -> Decision[tuple[Sc
         by_user.setdefault(change.user[0], []).append(change)
     records: list[UserScramCredentialRecord] = []
     results: list[ScramResult] = []
-    room = max(0, STORED_CREDENTIALS_MAX - len(view.image.scram))
+    capacity = max(0, STORED_CREDENTIALS_MAX - len(view.image.scram))
     for user, of_user in by_user.items():
         result = _refusal(view, of_user)
         new_count = sum(change.user not in view.image.scram for change in of_user)
-        if result.error is ErrorCode.NONE and new_count > room:
+        if result.error is ErrorCode.NONE and new_count > capacity:
             why = f"the cluster can store at most {STORED_CREDENTIALS_MAX} SCRAM credentials"
             result = ScramResult(user, ErrorCode.POLICY_VIOLATION, why)
         if result.error is ErrorCode.NONE:
-            room -= new_count
+            capacity -= new_count
             records += [UserScramCredentialRecord(*change) for change in of_user]
         results.append(result)
     return Decision(tuple(records), tuple(results))

@@ -96,7 +96,7 @@ class Kept:
     """Whether the snapshot is corrupt. If so, it is deleted once a later intact snapshot exists."""
 
 
-def log_begins_at(
+def snapshot_to_trim_to(
     kept: Sequence[Kept],
     log_bytes: int,
     *,
@@ -130,7 +130,7 @@ def log_begins_at(
     return kept[gone].snapshot_id if gone else None
 
 
-def log_begins_at_for_room(kept: Sequence[Kept]) -> OffsetAndEpoch | None:
+def snapshot_to_trim_to_when_full(kept: Sequence[Kept]) -> OffsetAndEpoch | None:
     """Return the snapshot to trim the log to when the disk is full: the newest intact one."""
     intact = [snapshot.snapshot_id for snapshot in kept if not snapshot.damaged]
     return intact[-1] if intact else None

@@ -10,7 +10,7 @@
     ├── IndefiniteError       it may have happened, or may still happen
     │   └── CommitUnknownError  it was appended, but it is unknown whether it will be committed
     └── StorageError          a file cannot be used; each subclass is also definite or indefinite
-        ├── NoRoomError         the disk is full, or too many files are open; the files are intact
+        ├── ResourceShortageError  a full disk, or too many open files; the files are intact
         │   ├── NoSpaceError      definite: nothing was written
         │   └── UnflushedError    indefinite: it was written, but may not be durable yet
         ├── CorruptLogError     indefinite: the stored bytes are damaged
@@ -211,7 +211,7 @@ def timeout_causes(message: str | None) -> set[TimeoutCause]:
 
 def lacks_descriptor(error: BaseException | None) -> bool:
     """Whether an operation failed only because too many files are open, and can be retried."""
-    if isinstance(error, NoRoomError):
+    if isinstance(error, ResourceShortageError):
         error = error.__cause__
     return isinstance(error, OSError) and error.errno in NO_DESCRIPTOR
 
@@ -326,12 +326,12 @@ class StorageFailedError(StorageError, IndefiniteError):
 
 DISK_FULL = "disk full"
 TOO_MANY_OPEN_FILES = "too many open files"
-"""The two values of `NoRoomError.reason`."""
+"""The two values of `ResourceShortageError.reason`."""
 
 
-class NoRoomError(StorageError):
+class ResourceShortageError(StorageError):
     """The disk is full, or too many files are open. The files are intact, and the operation can be
-    repeated as soon as there is room. Only the subclasses are raised."""
+    repeated as soon as the shortage is over. Only the subclasses are raised."""
 
     def __init__(
         self, path: str, needed_bytes: int = 0, error: OSError | None = None, detail: str = ""
@@ -348,13 +348,13 @@ class NoRoomError(StorageError):
         self.path = path
 
 
-class NoSpaceError(NoRoomError, DefiniteError):
-    """There was no room for a write, or no file descriptor for a read. Nothing was written."""
+class NoSpaceError(ResourceShortageError, DefiniteError):
+    """There was no space for a write, or no file descriptor for a read. Nothing was written."""
 
 
-class UnflushedError(NoRoomError, IndefiniteError):
-    """There was no room to flush a log, or to write its indexes or its checkpoint. The records are
-    in the log, but they may not be durable until a later flush succeeds."""
+class UnflushedError(ResourceShortageError, IndefiniteError):
+    """A shortage kept a log from being flushed, or its indexes or checkpoint from being written.
+    The records are in the log, but they may not be durable until a later flush succeeds."""
 
 
 class CorruptLogError(StorageError, IndefiniteError):

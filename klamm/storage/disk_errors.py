@@ -10,9 +10,9 @@ for damage. The meaning of an OSError depends on the operation that failed:
     CHECKPOINT  UnflushedError      UnflushedError        StorageFailedError
     OTHER       StorageFailedError  StorageFailedError    StorageFailedError
 
-`NoSpaceError` and `UnflushedError` are the two kinds of `NoRoomError`: the files are intact, and
-the operation can be repeated. A sync that finds the disk full cannot be repeated, because the
-kernel may have dropped the pages that it could not write.
+`NoSpaceError` and `UnflushedError` are the two kinds of `ResourceShortageError`: the files are
+intact, and the operation can be repeated. A sync that finds the disk full cannot be repeated,
+because the kernel may have dropped the pages that it could not write.
 """
 
 import errno
@@ -20,8 +20,8 @@ from enum import Enum, auto
 
 from klamm.common.errors import (
     NO_DESCRIPTOR,
-    NoRoomError,
     NoSpaceError,
+    ResourceShortageError,
     StorageError,
     StorageFailedError,
     UnflushedError,
@@ -46,7 +46,7 @@ class Operation(Enum):
     """An operation that may have stopped halfway, and cannot be repeated."""
 
 
-_NO_ROOM: dict[Operation, frozenset[int]] = {
+_SHORTAGE_ERRNOS: dict[Operation, frozenset[int]] = {
     Operation.READ: NO_DESCRIPTOR,
     Operation.WRITE: NO_DESCRIPTOR | NO_SPACE,
     Operation.SYNC: NO_DESCRIPTOR,
@@ -55,11 +55,11 @@ _NO_ROOM: dict[Operation, frozenset[int]] = {
 }
 
 
-def lacks_room(error: OSError | StorageError, operation: Operation) -> bool:
+def is_resource_shortage(error: OSError | StorageError, operation: Operation) -> bool:
     """Whether the operation has failed only for lack of disk space or file descriptors."""
     if isinstance(error, OSError):
-        return error.errno in _NO_ROOM[operation]
-    return isinstance(error, NoRoomError)
+        return error.errno in _SHORTAGE_ERRNOS[operation]
+    return isinstance(error, ResourceShortageError)
 
 
 def classify(
@@ -80,7 +80,7 @@ def classify(
     """
     if isinstance(error, StorageError):
         return error
-    if not lacks_room(error, operation):
+    if not is_resource_shortage(error, operation):
         return StorageFailedError(f"cannot {verb} {path}: {error}")
     is_after_write = operation in (Operation.SYNC, Operation.CHECKPOINT)
     return (UnflushedError if is_after_write else NoSpaceError)(str(path), needed_bytes, error)

@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from klamm.common.errors import StorageError, StorageFailedError
-from klamm.storage.disk_errors import Operation, classify, lacks_room
+from klamm.storage.disk_errors import Operation, classify, is_resource_shortage
 
 
 class Failure:
@@ -39,16 +39,16 @@ class Failure:
     @contextmanager
     def writing(self, verb: str, operation: Operation = Operation.OTHER) -> Iterator[None]:
         """Treat an OSError in this context as a failure of the disk, unless the operation only
-        lacks room.
+        lacks disk space or a file descriptor.
 
         Raises:
-            OSError: The operation lacks room.
+            OSError: The operation lacks disk space or a file descriptor.
             StorageFailedError: The disk has failed.
         """
         try:
             yield
         except OSError as error:
-            if lacks_room(error, operation):
+            if is_resource_shortage(error, operation):
                 raise
             raise self.record(verb, error) from error
 
@@ -57,7 +57,7 @@ class Failure:
         """As `writing`, for steps that can be repeated as a whole.
 
         Raises:
-            NoRoomError: The operation lacks room.
+            ResourceShortageError: The operation lacks disk space or a file descriptor.
             StorageFailedError: The disk has failed.
         """
         try:

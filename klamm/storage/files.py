@@ -147,7 +147,7 @@ class Files(Protocol):
         """Flush the names in a directory to the disk."""
         ...
 
-    def room(self, directory: Path) -> tuple[int, int]:
+    def disk_space(self, directory: Path) -> tuple[int, int]:
         """Free bytes and total bytes of the file system."""
         ...
 
@@ -428,7 +428,7 @@ class SystemFiles:
         finally:
             os.close(fd)
 
-    def room(self, directory: Path) -> tuple[int, int]:
+    def disk_space(self, directory: Path) -> tuple[int, int]:
         found = os.statvfs(directory)
         return found.f_bavail * found.f_frsize, found.f_blocks * found.f_frsize
 

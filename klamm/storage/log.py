@@ -27,7 +27,7 @@ from typing import NamedTuple
 
 from klamm.common.errors import ApiError, CorruptLogError, ErrorCode
 from klamm.common.ids import LOG_START, NO_EPOCH, Epoch, Offset, OffsetAndEpoch
-from klamm.storage.disk_errors import Operation, classify, lacks_room
+from klamm.storage.disk_errors import Operation, classify, is_resource_shortage
 from klamm.storage.epochs import EpochChain
 from klamm.storage.failure import Failure
 from klamm.storage.files import Buffer, Files, FileSlice, unless_disk_is_full
@@ -327,12 +327,12 @@ class Log:
         try:
             if self._checkpoint is not None:
                 self._checkpoint.note_epochs(headers)
-            if active.has_room(headers, len(batches), self.config):
+            if active.can_append(headers, len(batches), self.config):
                 active.append(batches, headers)
             else:
                 self._append_with_rolls(memoryview(batches), headers)
         except OSError as error:
-            if not lacks_room(error, Operation.WRITE):
+            if not is_resource_shortage(error, Operation.WRITE):
                 raise self._failure.record("append to", error) from error
             self._take_back(_FailedAppend(active, size_bytes, error))
             raise classify(
@@ -379,7 +379,7 @@ class Log:
         position = 0
         for header in headers:
             batch = batches[position : position + header.size_bytes]
-            if not self._segments.active.has_room([header], len(batch), self.config):
+            if not self._segments.active.can_append([header], len(batch), self.config):
                 self._roll()
             self._segments.active.append(batch, [header])
             position += header.size_bytes

@@ -255,10 +255,10 @@ def is_epoch_intact(header: BatchHeader) -> bool:
 
 def records_fit(header: BatchHeader) -> bool:
     """Whether a batch of this size can have the number of records that its header claims."""
-    room = header.size_bytes - HEADER_BYTES
+    body_bytes = header.size_bytes - HEADER_BYTES
     if header.compression_bits:
-        return header.records_count <= room * COMPRESSED_RECORDS_PER_BYTE_MAX
-    return header.records_count * RECORD_BYTES_MIN <= room
+        return header.records_count <= body_bytes * COMPRESSED_RECORDS_PER_BYTE_MAX
+    return header.records_count * RECORD_BYTES_MIN <= body_bytes
 
 
 def iter_batches(

@@ -123,7 +123,7 @@ class Segment:
 
     # Writes.
 
-    def has_room(self, headers: list[BatchHeader], size_bytes: int, config: LogConfig) -> bool:
+    def can_append(self, headers: list[BatchHeader], size_bytes: int, config: LogConfig) -> bool:
         """Whether these batches, of `size_bytes` together, belong in this segment, and not in a new
         one."""
         if headers and headers[-1].last_offset - self.base_offset > RELATIVE_OFFSET_MAX:

@@ -21,7 +21,7 @@ def show(directory: Path, *, is_ready: bool, expiries_s: Mapping[str, float]) ->
     for listener, seconds in expiries_s.items():
         metrics.CERTIFICATE_EXPIRY.labels(listener).set(seconds)
     try:
-        free_bytes, size_bytes = SystemFiles().room(directory)
+        free_bytes, size_bytes = SystemFiles().disk_space(directory)
     except OSError:
         metrics.DISK_FREE_BYTES.set(math.nan)
         metrics.DISK_SIZE_BYTES.set(math.nan)

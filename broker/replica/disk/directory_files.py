@@ -104,8 +104,8 @@ class DirectoryFiles:
         """This cannot harm a recreated directory, so nobody has to wait for it."""
         self._files.sync_directory(path)
 
-    def room(self, directory: Path) -> tuple[int, int]:
-        return self._files.room(directory)
+    def disk_space(self, directory: Path) -> tuple[int, int]:
+        return self._files.disk_space(directory)
 
     def probe(self, directory: Path) -> None:
         self._call(self._files.probe, directory)

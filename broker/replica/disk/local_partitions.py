@@ -32,13 +32,19 @@ from broker.replica.disk.loss_detection import LossDetector
 from broker.replica.disk_reserve import PARTITION_BYTES, Priority
 from broker.replica.loss_verdict import Evidence, Standing
 from broker.replica.partition import Partition
-from klamm.common.errors import RAISE_LIMIT, NoRoomError, StartError, StorageError, lacks_descriptor
+from klamm.common.errors import (
+    RAISE_LIMIT,
+    ResourceShortageError,
+    StartError,
+    StorageError,
+    lacks_descriptor,
+)
 from klamm.common.ids import LOG_START, NO_EPOCH, Offset, TopicId, TopicPartition
 from klamm.config.topic import TopicConfig
 from klamm.metadata.image import MetadataImage, PartitionImage, TopicImage
 from klamm.metadata.records import LogEnd
 from klamm.net import descriptors
-from klamm.storage.disk_errors import Operation, classify, lacks_room
+from klamm.storage.disk_errors import Operation, classify, is_resource_shortage
 from klamm.storage.log import Log
 from klamm.telemetry.logs import logger
 
@@ -249,7 +255,7 @@ class LocalPartitions:
         try:
             logs = self._log_directory.load(config, boot_id, on_unopened)
             self._checkpoints.load(logs)
-        except (OSError, NoRoomError) as error:
+        except (OSError, ResourceShortageError) as error:
             if lacks_descriptor(error):
                 why = "The partitions on this broker need more open files than the limit allows."
                 raise StartError(f"{why} {RAISE_LIMIT}.") from error
@@ -334,7 +340,7 @@ class LocalPartitions:
         return partition
 
     async def reopen(self, name: TopicPartition, config: TopicConfig) -> None:
-        """Try again to open a log in the state NO_ROOM_TO_OPEN."""
+        """Try again to open a log in the state NO_SPACE_TO_OPEN."""
         self._unused[name].state = State.OPENING
         opened = await asyncio.to_thread(self._log_directory.open, name, config)
         if isinstance(opened, Unopened):
@@ -359,8 +365,8 @@ class LocalPartitions:
             self._checkpoints.forget(name)
             stored = self._log_directory.create(name, topic_id, config)
         except (OSError, StorageError) as error:
-            is_full = lacks_room(error, Operation.WRITE)
-            state = State.NO_ROOM_TO_CREATE if is_full else State.CREATION_FAILED
+            is_full = is_resource_shortage(error, Operation.WRITE)
+            state = State.NO_SPACE_TO_CREATE if is_full else State.CREATION_FAILED
             self._unused[name] = _Unused(state)
             self._report(name, error)
             return None
@@ -432,8 +438,8 @@ class LocalPartitions:
     def _report(self, name: TopicPartition, error: OSError | StorageError) -> None:
         """Log why a directory cannot be used."""
         classified = classify(error, Operation.WRITE, "use", name)
-        if isinstance(classified, NoRoomError):
-            self._context.found_no_room(classified)
+        if isinstance(classified, ResourceShortageError):
+            self._context.on_shortage(classified)
         else:
             _log.error("partition offline", partition=name, error=error)
 
@@ -455,7 +461,9 @@ def _state_after(error: OSError | StorageError) -> State:
     """The state of a directory that could not be opened or renamed."""
     if isinstance(error, UnknownTopicIdError):
         return State.UNIDENTIFIED
-    return State.NO_ROOM_TO_OPEN if lacks_room(error, Operation.WRITE) else State.UNREADABLE
+    return (
+        State.NO_SPACE_TO_OPEN if is_resource_shortage(error, Operation.WRITE) else State.UNREADABLE
+    )
 
 
 def _stored(partition: Partition) -> Stored:

@@ -61,7 +61,7 @@ from klamm.config.keys import LONG_MAX
 from klamm.config.topic import TopicConfig
 from klamm.storage import checkpoint
 from klamm.storage.checksummed_text import decode_lines, encode_lines
-from klamm.storage.disk_errors import Operation, classify, lacks_room
+from klamm.storage.disk_errors import Operation, classify, is_resource_shortage
 from klamm.storage.files import Files, rewrite_whole, unless_disk_is_full
 from klamm.storage.log import Log, LogConfig, Truncation
 from klamm.storage.recovery import Cut
@@ -158,13 +158,13 @@ class LogDirectory:
         checked_mib = self._checked_bytes >> 20
         return f"{opened} of {total} directories opened, {checked_mib} MiB checked after a crash"
 
-    def room(self) -> tuple[int, int]:
+    def disk_space(self) -> tuple[int, int]:
         """Free bytes and total bytes of the disk.
 
         Raises:
             OSError.
         """
-        return self._files.room(self._directory)
+        return self._files.disk_space(self._directory)
 
     def load(
         self,
@@ -181,7 +181,8 @@ class LogDirectory:
         whose log cannot be opened.
 
         Raises:
-            OSError, NoRoomError: The directory cannot be read, or too many files are open.
+            OSError, ResourceShortageError: The directory cannot be read, or too many files are
+                open.
         """
         entries = self._files.list(self._directory)
         self._load_last_use(boot_id, entries)
@@ -361,7 +362,7 @@ class LogDirectory:
             files = self._files_in(name)
             checkpoint.withdraw_cleaned(files, self._path(name), truncation.kept_up_to)
         except OSError as error:
-            if lacks_room(error, Operation.WRITE):
+            if is_resource_shortage(error, Operation.WRITE):
                 raise classify(error, Operation.WRITE, "write to", self._directory) from error
             raise
 

@@ -30,7 +30,7 @@ from klamm.common.errors import StorageFailedError
 from klamm.common.ids import EPOCH_MAX, LOG_START, Epoch, Offset
 from klamm.storage.checkpoint import read_whole, write_atomically
 from klamm.storage.checksummed_text import check_version, decode_json, encode_json
-from klamm.storage.disk_errors import Operation, lacks_room
+from klamm.storage.disk_errors import Operation, is_resource_shortage
 from klamm.storage.files import FSYNC_THREADS, Files
 
 QUORUM_BOUNDS = "quorum-bounds"
@@ -151,7 +151,7 @@ class BoundsFile:
                     await self._write(bounds)
                 except OSError as error:
                     # A full disk is harmless here, because the old bounds remain valid.
-                    if not lacks_room(error, Operation.WRITE):
+                    if not is_resource_shortage(error, Operation.WRITE):
                         raise StorageFailedError(f"cannot write {self._path}: {error}") from error
 
     async def raise_ceiling(self, epoch: Epoch) -> None:

@@ -13,7 +13,7 @@ from functools import partial
 
 from controller.quorum.driver_interfaces import Store
 from controller.raft.events import LogFlushed
-from klamm.common.errors import NoRoomError, StorageError
+from klamm.common.errors import ResourceShortageError, StorageError
 from klamm.common.ids import Offset
 from klamm.telemetry import metrics
 from klamm.telemetry.logs import logger
@@ -56,7 +56,7 @@ class Flusher:
         self._flushing = True
         self._store.flush(partial(self._on_flushed, time.perf_counter(), self.truncations))
 
-    def _retry_later(self, error: NoRoomError) -> None:
+    def _retry_later(self, error: ResourceShortageError) -> None:
         """Schedule another fsync, after one has failed because too many files are open."""
         if not self._out_of_files:
             _log.warning("the log is not durable yet", reason=str(error))
@@ -102,7 +102,7 @@ class Flusher:
         self._flushing = False
         if self._idle is not None and not self._idle.done():
             self._idle.set_result(None)
-        if isinstance(end, NoRoomError):
+        if isinstance(end, ResourceShortageError):
             self._retry_later(end)
             return
         if isinstance(end, BaseException):

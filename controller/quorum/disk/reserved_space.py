@@ -61,7 +61,7 @@ class ReservedSpace:
         return self._free_bytes() < max(self._refused_bytes, 1)
 
     def _free_bytes(self) -> int:
-        free, total = self._files.room(self._directory)
+        free, total = self._files.disk_space(self._directory)
         return free - min(RESERVE_BYTES_MAX, total // RESERVE_SHARE) - self._next_snapshot()
 
     def _next_snapshot(self) -> int:

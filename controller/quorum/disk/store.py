@@ -47,7 +47,7 @@ from klamm.common.clock import Clock
 from klamm.common.errors import StartError, StorageError, StorageFailedError
 from klamm.common.ids import Offset, OffsetAndEpoch
 from klamm.storage.checkpoint import put_in_place, write_beside
-from klamm.storage.disk_errors import Operation, classify, lacks_room
+from klamm.storage.disk_errors import Operation, classify, is_resource_shortage
 from klamm.storage.epochs import EpochChain
 from klamm.storage.files import FSYNC_THREADS, Buffer, Files
 from klamm.storage.log import LogConfig
@@ -323,7 +323,7 @@ class LogStore:
                 replace(bounds, end_offset=self._log.end_offset, epoch=self._epoch)
             )
         except OSError as error:
-            if lacks_room(error, Operation.WRITE):
+            if is_resource_shortage(error, Operation.WRITE):
                 # The old bounds are still valid lower bounds, just as they are after a crash.
                 return
             raise StorageFailedError(

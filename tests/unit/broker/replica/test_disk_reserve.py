@@ -9,7 +9,7 @@ from random import Random
 
 import pytest
 
-from broker.replica.context import NO_ROOM_MS
+from broker.replica.context import SHORTAGE_MS
 from broker.replica.disk_reserve import PARTITION_BYTES, DiskReserve, Priority
 from broker.replica.follower import PartitionResponse
 from klamm.common.errors import DISK_FULL, ApiError, ErrorCode, NoSpaceError
@@ -118,8 +118,8 @@ def leave_free(replicas: Replicas, files: SimFiles, free_bytes: int) -> None:
     files.capacity = SMALL_DISK_BYTES
     ballast = replicas.directory / "ballast"
     files.replace_content(ballast, b"")
-    files.replace_content(ballast, bytes(files.room(ballast)[0] - free_bytes))
-    replicas.manager._context.check_room()
+    files.replace_content(ballast, bytes(files.disk_space(ballast)[0] - free_bytes))
+    replicas.manager._context.check_shortages()
 
 
 def test_a_follower_stops_later_than_a_leader(tmp_path: Path) -> None:
@@ -177,11 +177,11 @@ def test_a_full_disk_is_logged_once_however_long_it_lasts(
     caplog.clear()
     for _ in range(3):
         leave_free(replicas, files, 10_000)
-        assert replicas.manager.no_room(DISK_FULL)
+        assert replicas.manager.shortage_message(DISK_FULL)
         refused(replicas.partition())
-        replicas.clock.now_ms += 2 * NO_ROOM_MS
+        replicas.clock.now_ms += 2 * SHORTAGE_MS
     leave_free(replicas, files, 50_000)
-    assert not replicas.manager.no_room(DISK_FULL)
+    assert not replicas.manager.shortage_message(DISK_FULL)
     assert caplog.messages == ["disk full: rejecting writes", "accepting writes again"]
 
 
@@ -198,7 +198,7 @@ async def test_a_lower_retention_frees_a_full_disk_although_nobody_writes(tmp_pa
     replicas.publish(image, configs={"retention.bytes": "0"})
     running = asyncio.create_task(replicas.manager.run())
     async with asyncio.timeout(20):  # The first regular check comes after 30 s.
-        await wait_until(lambda: files.room(tmp_path)[0] > SMALL_DISK_BYTES / 2)
+        await wait_until(lambda: files.disk_space(tmp_path)[0] > SMALL_DISK_BYTES / 2)
     running.cancel()
     await asyncio.wait([running])
     replicas.partition().append_as_leader(batch(bytes(1_000)), needs_in_sync=False)

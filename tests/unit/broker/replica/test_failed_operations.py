@@ -174,7 +174,7 @@ async def recreate(broker: Broker) -> None:
     broker.topic_id = OTHER_ID
     broker.replicas.publish(LEADS, topic_id=OTHER_ID)
     manager = broker.replicas.manager
-    for name in manager._partitions.unused([State.NO_ROOM_TO_OPEN]):
+    for name in manager._partitions.unused([State.NO_SPACE_TO_OPEN]):
         await manager._reopen(name)
     while manager._pending:
         manager.create_next()

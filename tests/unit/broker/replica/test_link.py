@@ -196,7 +196,7 @@ async def test_a_follower_does_not_acknowledge_what_it_cannot_flush(tmp_path: Pa
         fetcher.follow(copy)
         running = asyncio.create_task(fetcher.run())
         try:
-            await wait_until(lambda: two.manager.no_room(TOO_MANY_OPEN_FILES))
+            await wait_until(lambda: two.manager.shortage_message(TOO_MANY_OPEN_FILES))
             files.heal()
             await wait_until(lambda: one.partition().high_watermark == 1)
             assert any(b"precious" in data for data in files.durable().values())

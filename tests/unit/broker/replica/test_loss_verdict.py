@@ -39,7 +39,7 @@ TABLE = [
     (1, NO_DIRECTORY._replace(saved=SAVED, is_loss_accepted=True), COMPLETE),
     (2, SHORT._replace(is_of_another_topic=True), PERHAPS_LOST),
     (2, SHORT._replace(is_of_another_topic=True, state=State.UNREADABLE), PERHAPS_LOST),
-    (3, NO_DIRECTORY._replace(state=State.NO_ROOM_TO_OPEN, saved=SAVED), PERHAPS_LOST),
+    (3, NO_DIRECTORY._replace(state=State.NO_SPACE_TO_OPEN, saved=SAVED), PERHAPS_LOST),
     (3, NO_DIRECTORY._replace(state=State.OPENING, is_disk_new=True), PERHAPS_LOST),
     (4, NO_DIRECTORY._replace(state=State.UNREADABLE), DAMAGED),
     (4, NO_DIRECTORY._replace(state=State.UNIDENTIFIED, is_loss_accepted=True), DAMAGED),
@@ -59,7 +59,7 @@ TABLE = [
     (12, EMPTY._replace(is_disk_new=True, is_loss_accepted=True), COMPLETE),
     (12, WHOLE._replace(has_lost_power=True), COMPLETE),  # That was reported at an earlier check.
     (13, IN_USE._replace(state=State.UNREADABLE), UNUSABLE),
-    (13, IN_USE._replace(state=State.NO_ROOM_TO_CREATE), UNUSABLE),
+    (13, IN_USE._replace(state=State.NO_SPACE_TO_CREATE), UNUSABLE),
     (13, IN_USE._replace(has_failed=True, has_damaged_batch=True), UNUSABLE),
     (14, IN_USE._replace(state=State.LOADED), PERHAPS_LOST),
     (15, IN_USE._replace(has_missed_purge=True, has_damaged_batch=True), LOST),
@@ -151,7 +151,7 @@ def test_a_failed_disk_is_always_reported_like_a_power_failure(name: str) -> Non
 def test_only_the_end_of_a_whole_log_or_of_one_without_room_is_not_damaged(
     number: int, evidence: Evidence, verdict: LossVerdict
 ) -> None:
-    is_sound = number == 18 or evidence.state is State.NO_ROOM_TO_CREATE
+    is_sound = number == 18 or evidence.state is State.NO_SPACE_TO_CREATE
     assert is_end_damaged(evidence) is not is_sound
 
 

@@ -115,11 +115,11 @@ async def test_an_error_of_a_delayed_read_is_returned_at_once() -> None:
 
 def test_the_number_of_delayed_requests_is_limited() -> None:
     purgatory = Purgatory(produces_max=1, fetches_max=1)
-    assert purgatory.has_room_for_produce()
+    assert purgatory.can_park_produce()
     purgatory.produces = purgatory.fetches = 1
-    assert not purgatory.has_room_for_produce()
-    assert not purgatory.has_room_for_fetch()
+    assert not purgatory.can_park_produce()
+    assert not purgatory.can_park_fetch()
     purgatory.fetches = 0
-    assert purgatory.has_room_for_fetch(PARKED_PARTITIONS_MAX)
+    assert purgatory.can_park_fetch(PARKED_PARTITIONS_MAX)
     purgatory.partition_count = 1
-    assert not purgatory.has_room_for_fetch(PARKED_PARTITIONS_MAX)
+    assert not purgatory.can_park_fetch(PARKED_PARTITIONS_MAX)

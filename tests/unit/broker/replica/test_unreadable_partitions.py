@@ -50,7 +50,7 @@ def files() -> SimFiles:
 
 @pytest.mark.parametrize("file", [PARTITION_METADATA, PRODUCERS_SNAPSHOT])
 @pytest.mark.parametrize(
-    ("code", "state"), [(errno.EIO, State.UNREADABLE), (errno.ENOSPC, State.NO_ROOM_TO_OPEN)]
+    ("code", "state"), [(errno.EIO, State.UNREADABLE), (errno.ENOSPC, State.NO_SPACE_TO_OPEN)]
 )
 async def test_a_partition_with_an_unreadable_file_is_offline(
     files: SimFiles, file: str, code: int, state: State

@@ -2,7 +2,12 @@
 
 import pytest
 
-from controller.plan.retention import Kept, Trigger, log_begins_at, log_begins_at_for_room
+from controller.plan.retention import (
+    Kept,
+    Trigger,
+    snapshot_to_trim_to,
+    snapshot_to_trim_to_when_full,
+)
 from klamm.common.ids import Epoch, Offset, OffsetAndEpoch
 
 MB = 1024 * 1024
@@ -72,9 +77,13 @@ def test_the_oldest_snapshots_are_deleted_by_size_and_by_age(
         )
         for number, age_ms in enumerate(ages_ms, 1)
     ]
-    begin = log_begins_at(kept, log_bytes, now_ms=10**10, retention_bytes=100, retention_ms=1_000)
+    begin = snapshot_to_trim_to(
+        kept, log_bytes, now_ms=10**10, retention_bytes=100, retention_ms=1_000
+    )
     assert (None if begin is None else begin.offset) == begins
-    assert log_begins_at(kept, 10**9, now_ms=10**10, retention_bytes=-1, retention_ms=-1) is None
+    assert (
+        snapshot_to_trim_to(kept, 10**9, now_ms=10**10, retention_bytes=-1, retention_ms=-1) is None
+    )
 
 
 def held(kept: str) -> list[Kept]:
@@ -111,7 +120,9 @@ def test_the_log_never_begins_at_a_damaged_snapshot(
 ) -> None:
     """A damaged snapshot is deleted when a later one is sound."""
     found = held(kept)
-    begin = log_begins_at(found, log_bytes, now_ms=10**10, retention_bytes=100, retention_ms=-1)
+    begin = snapshot_to_trim_to(
+        found, log_bytes, now_ms=10**10, retention_bytes=100, retention_ms=-1
+    )
     assert (None if begin is None else begin.offset) == begins
 
 
@@ -123,5 +134,5 @@ def test_on_a_full_disk_only_the_latest_sound_snapshot_is_kept(
 ) -> None:
     """Even if the retention settings would keep more."""
     found = held(kept)
-    begin = log_begins_at_for_room(found)
+    begin = snapshot_to_trim_to_when_full(found)
     assert (None if begin is None else begin.offset) == begins

@@ -12,13 +12,13 @@ from klamm.common.errors import (
     DefiniteError,
     IndefiniteError,
     LostRecordsError,
-    NoRoomError,
     NoSpaceError,
+    ResourceShortageError,
     StorageError,
     StorageFailedError,
     UnflushedError,
 )
-from klamm.storage.disk_errors import Operation, classify, lacks_room
+from klamm.storage.disk_errors import Operation, classify, is_resource_shortage
 
 COLUMNS = (
     (errno.ENOSPC, errno.EDQUOT),
@@ -50,14 +50,16 @@ def test_the_class_follows_from_the_operation_and_the_error_number(operation: Op
     for codes, expected in zip(COLUMNS, TABLE[operation], strict=True):
         for error in map(os_error, codes):
             assert type(classify(error, operation, "use", "a.log")) is expected, error
-            assert lacks_room(error, operation) is issubclass(expected, NoRoomError), error
+            assert is_resource_shortage(error, operation) is issubclass(
+                expected, ResourceShortageError
+            ), error
 
 
 @pytest.mark.parametrize("operation", Operation)
 def test_an_error_is_classified_only_once(operation: Operation) -> None:
     for error in CLASSIFIED:
         assert classify(error, operation, "use", "b.log") is error
-        assert lacks_room(error, operation) is isinstance(error, NoRoomError)
+        assert is_resource_shortage(error, operation) is isinstance(error, ResourceShortageError)
 
 
 @pytest.mark.parametrize("error", CLASSIFIED, ids=lambda error: type(error).__name__)
@@ -79,6 +81,6 @@ def test_the_message_has_a_size_only_if_it_is_known(
     code: int, needed_bytes: int, reason: str, message: str
 ) -> None:
     error = classify(os_error(code), Operation.WRITE, "append to", "a.log", needed_bytes)
-    assert isinstance(error, NoRoomError)
+    assert isinstance(error, ResourceShortageError)
     assert error.reason == reason
     assert str(error).partition(". ")[0] == message

@@ -13,7 +13,7 @@ import pytest
 
 from broker.api.list_offsets import read_log
 from broker.replica import expiry, maintenance, recovery_points, verification
-from broker.replica.context import NO_ROOM_MS, PartitionFetchParams
+from broker.replica.context import SHORTAGE_MS, PartitionFetchParams
 from broker.replica.disk.checkpoint_files import HIGH_WATERMARKS
 from broker.replica.disk.checkpoints import offsets_of
 from broker.replica.disk.log_directory import PARTITION_METADATA, PRODUCERS_SNAPSHOT
@@ -63,10 +63,10 @@ def test_a_leader_refuses_records_until_there_is_space(
     leads.append_as_leader(batch(b"first"), needs_in_sync=False)
     files.fail("append", code, once=False)
     refused(leads)
-    assert replicas.manager.no_room(REASONS[code])
+    assert replicas.manager.shortage_message(REASONS[code])
     files.heal()
-    replicas.clock.now_ms += NO_ROOM_MS
-    assert not replicas.manager.no_room(REASONS[code])
+    replicas.clock.now_ms += SHORTAGE_MS
+    assert not replicas.manager.shortage_message(REASONS[code])
     done = leads.append_as_leader(batch(b"second"), needs_in_sync=False)
     assert (done.base_offset, leads.high_watermark) == (1, 2)
 
@@ -108,7 +108,7 @@ def test_a_follower_continues_when_there_is_space(
     files.fail("append", code, once=False)
     assert follows.on_fetch_response(answer, records) is ErrorCode.KAFKA_STORAGE_ERROR
     assert follows.fetch_position() == position, "the follower must fetch again"
-    assert replicas.manager.no_room(REASONS[code])
+    assert replicas.manager.shortage_message(REASONS[code])
     files.heal()
     assert follows.on_fetch_response(answer, records) is ErrorCode.NONE
     assert (follows.log.end_offset, follows.high_watermark) == (1, 1)
@@ -123,7 +123,7 @@ def test_a_new_partition_is_created_when_there_is_space(
     """Failed attempts leave no files."""
     files.fail(operation, code, after=after, once=False)
     replicas.publish(partition_image(0, replicas=(ME,)), partition_image(1, replicas=(ME,)))
-    assert replicas.manager.no_room(REASONS[code])
+    assert replicas.manager.shortage_message(REASONS[code])
     last = TopicPartition(TOPIC, 1)
     assert replicas.manager.partition(TOPIC, 1) is None
     assert replicas.manager.absence(last).code is ErrorCode.KAFKA_STORAGE_ERROR
@@ -301,7 +301,7 @@ async def test_a_log_is_opened_when_there_is_space_again(tmp_path: Path, files: 
     assert again.manager.absence(name).code is ErrorCode.KAFKA_STORAGE_ERROR
     await again.manager._reopen(name)
     assert again.manager.partition(TOPIC, 0) is None
-    assert again.manager.no_room(DISK_FULL)
+    assert again.manager.shortage_message(DISK_FULL)
     await again.manager.checkpoints._write(offsets_of(again.manager))
     assert again.manager._log_directory.checkpoint_files.read_high_watermarks() == {
         name: Saved(Offset(2)),
