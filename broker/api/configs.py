@@ -87,15 +87,15 @@ async def replace(
     resources = []
     for resource in request.resources:
         values = {config.name: config.value for config in resource.configs}
-        own: Iterable[str] = ()
+        overrides: Iterable[str] = ()
         if resource.resource_type in set(ResourceType):
-            own = services.image.config(
+            overrides = services.image.config(
                 ResourceType(resource.resource_type), resource.resource_name
             )
         changes = [AlterableConfig(name=name, value=value) for name, value in values.items()]
         changes += [
             AlterableConfig(name=name, config_operation=_DELETE)
-            for name in sorted(own)
+            for name in sorted(overrides)
             if name not in values
         ]
         resources.append(
@@ -185,8 +185,8 @@ def _described(services: BrokerServices, resource: DescribeConfigsResource) -> E
                 raise ApiError(
                     ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"topic {name!r} does not exist"
                 )
-            own = services.image.config(ResourceType.TOPIC, name)
-            return config_entries.of_topic(services, own, keys)
+            overrides = services.image.config(ResourceType.TOPIC, name)
+            return config_entries.of_topic(services, overrides, keys)
         case ResourceType.GROUP:
             _check_named(name, "Group name")
             return config_entries.of_group(services, name, keys)

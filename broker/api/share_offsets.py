@@ -26,7 +26,7 @@ from broker.coordination.confirmation import FINAL_FOR_SHARE_STATE
 from broker.coordination.memory import PARTITION_BYTES
 from broker.groups.assignors import TopicIdPartition
 from broker.groups.share import ShareGroup
-from broker.groups.share_records import NOT_BEGUN, DeliveriesValue
+from broker.groups.share_records import NO_START_OFFSET, DeliveriesValue
 from broker.shares.deliveries import FINISHED
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import TopicId
@@ -94,7 +94,7 @@ async def _offsets(
         (name, index)
         for name, indexes in wanted.items()
         for index in indexes
-        if deliveries_of(name, index).has_begun
+        if deliveries_of(name, index).has_start_offset
     )
     topic_results = []
     for name, indexes in wanted.items():
@@ -107,7 +107,7 @@ async def _offsets(
             value = deliveries_of(name, index)
             log = ends.get((name, index))
             lag = UNKNOWN_LAG
-            if log is not None and value.has_begun:
+            if log is not None and value.has_start_offset:
                 lag = max(0, log.end - value.start_offset - _finished(value))
             topic_result.partitions.append(
                 describing.DescribeShareGroupOffsetsResponsePartition(
@@ -231,7 +231,7 @@ def _refused(
     partitions = [
         describing.DescribeShareGroupOffsetsResponsePartition(
             partition_index=partition.partition_index,
-            start_offset=NOT_BEGUN,
+            start_offset=NO_START_OFFSET,
             lag=UNKNOWN_LAG,
             error_code=code,
             error_message="Topic authorization failed.",

@@ -22,7 +22,7 @@ from broker.api.context import BrokerServices, RequestContext, RespondAndClose
 from broker.api.declaration import GROUP, READ, TOPIC, Api, Role, Rule, on_field
 from broker.api.leaders import LeaderHints
 from broker.replica.purgatory import ParkedFetch
-from broker.shares.deliveries import Acknowledgement, Answer, Wanted
+from broker.shares.deliveries import Acknowledgement, AcknowledgeType, AcquireLimits
 from broker.shares.selection import FetchBudget, Selection
 from broker.shares.sessions import (
     FINAL_EPOCH,
@@ -42,7 +42,7 @@ from klamm.protocol.messages import share_fetch as fetching
 RENEW_VERSION = 2
 """From this version on, members can renew their locks."""
 
-EXACT_MODE = 1
+RECORD_LIMIT_MODE = 1
 """Kafka's number for the acquire mode in which a member never gets more than `max_records`."""
 
 MEMBER_ID_CHARACTERS_MAX = 36
@@ -73,13 +73,13 @@ async def fetch(
         RespondAndClose: There are no records, and the member should ask another broker.
     """
     member = _member(request)
-    given = _given(request)
+    by_partition = _acknowledgements_of(request)
     shares = services.shares
     _check_renewal(context, request)
-    session = await _session(services, context, request, member, given)
+    session = await _session(services, context, request, member, by_partition)
     # Acknowledge before acquiring, or an acknowledgement could apply to a record that the member is
     # only now receiving.
-    acknowledged = _acknowledge(services, context, request, member, given)
+    acknowledged = _acknowledge(services, context, request, member, by_partition)
     fetched = _Fetch(services, context, request, session)
     results = await fetched.results()
     for key, error in (await acknowledged).items():
@@ -114,7 +114,7 @@ async def _session(
     context: RequestContext,
     request: fetching.ShareFetchRequest,
     member: Member,
-    given: Mapping[TopicIdPartition, Sequence[Acknowledgement]],
+    by_partition: Mapping[TopicIdPartition, Sequence[Acknowledgement]],
 ) -> ShareSession:
     """Return the fetch's share session, after adding and removing the requested partitions.
 
@@ -124,11 +124,11 @@ async def _session(
     shares = services.shares
     epoch = request.share_session_epoch
     if epoch == INITIAL_EPOCH:
-        if any(given.values()):
+        if any(by_partition.values()):
             why = "A request that begins a share session cannot acknowledge records."
             raise ApiError(ErrorCode.INVALID_REQUEST, why)
         try:
-            session = shares.begin_session(member, context.client_id or "", given)
+            session = shares.begin_session(member, context.client_id or "", by_partition)
         except ApiError:  # Otherwise, the client would retry immediately.
             await asyncio.sleep(min(request.max_wait_ms, WAIT_MS_MAX) / 1_000)
             raise
@@ -138,7 +138,7 @@ async def _session(
         return session
     session = shares.sessions.next(member, epoch)
     if epoch != FINAL_EPOCH:
-        shares.sessions.add(session, given)
+        shares.sessions.add(session, by_partition)
         for topic in request.forgotten_topics_data:
             for index in topic.partitions:
                 shares.forget(session, (topic.topic_id, index))
@@ -164,7 +164,7 @@ async def acknowledge(
         raise ApiError(ErrorCode.INVALID_SHARE_SESSION_EPOCH, why)
     shares = services.shares
     session = shares.sessions.next(member, epoch)
-    errors = await _acknowledge(services, context, request, member, _given(request))
+    errors = await _acknowledge(services, context, request, member, _acknowledgements_of(request))
     if epoch == FINAL_EPOCH:
         _end_session(services, session)
     results = {
@@ -227,7 +227,7 @@ def _check_renewal(context: RequestContext, request: fetching.ShareFetchRequest)
             raise ApiError(ErrorCode.INVALID_REQUEST, f"{wrong}if isRenewAck is true.")
 
 
-def _given(request: Request) -> dict[TopicIdPartition, list[Acknowledgement]]:
+def _acknowledgements_of(request: Request) -> dict[TopicIdPartition, list[Acknowledgement]]:
     """The acknowledgements of a request."""
     return {
         (topic.topic_id, result.partition_index): [
@@ -244,14 +244,16 @@ def _acknowledge(
     context: RequestContext,
     request: Request,
     member: Member,
-    given: dict[TopicIdPartition, list[Acknowledgement]],
+    by_partition: dict[TopicIdPartition, list[Acknowledgement]],
 ) -> "asyncio.Task[Errors]":
     """Apply acknowledgements immediately. The returned task finishes once they are stored."""
     group_id, member_id = member
     errors: Errors = {}
     waiting: dict[TopicIdPartition, Awaitable[None]] = {}
-    highest = Answer.RENEW if context.api_version >= RENEW_VERSION else Answer.REJECT
-    for key, acknowledgements in given.items():
+    highest = (
+        AcknowledgeType.RENEW if context.api_version >= RENEW_VERSION else AcknowledgeType.REJECT
+    )
+    for key, acknowledgements in by_partition.items():
         if not acknowledgements:
             if isinstance(request, acknowledging.ShareAcknowledgeRequest):
                 errors[key] = None
@@ -277,19 +279,23 @@ async def _with_outcomes(
     return errors
 
 
-def _check_order(given: Iterable[Acknowledgement], highest: int, *, renews: bool) -> None:
+def _check_order(
+    acknowledgements: Iterable[Acknowledgement], highest: int, *, renews: bool
+) -> None:
     """Check that acknowledgements are in order, do not overlap, and have valid types.
 
     Raises:
         ApiError: INVALID_REQUEST.
     """
     end = -1
-    for first, last, answers in given:
+    for first, last, types in acknowledgements:
         is_valid = (
             end <= first <= last
-            and len(answers) in (1, last - first + 1)
-            and all(Answer.GAP <= answer <= highest for answer in answers)
-            and (renews or Answer.RENEW not in answers)
+            and len(types) in (1, last - first + 1)
+            and all(
+                AcknowledgeType.GAP <= acknowledge_type <= highest for acknowledge_type in types
+            )
+            and (renews or AcknowledgeType.RENEW not in types)
         )
         if not is_valid:
             why = f"the acknowledgement of offsets {first} to {last} is invalid"
@@ -462,11 +468,11 @@ class _Fetch:
         results: dict[TopicIdPartition, fetching.PartitionData] = {}
         request = self._request
         left = self._request.max_records
-        is_exact = request.share_acquire_mode == EXACT_MODE
+        is_strict = request.share_acquire_mode == RECORD_LIMIT_MODE
         for key, partition, selection in reads:
             if left <= 0:
                 break
-            wanted = Wanted(left, max(1, request.batch_size), is_exact)
+            wanted = AcquireLimits(left, max(1, request.batch_size), is_strict)
             acquired = partition.acquire(self._member_id, selection, wanted)
             if acquired:
                 left -= sum(part.last - part.first + 1 for part in acquired)

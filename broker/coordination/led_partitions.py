@@ -82,17 +82,17 @@ class LedPartitions(Generic[Led]):
     def _current(self, index: int) -> Led | None:
         """Return the partition's state, or None if this broker does not lead it. The state is
         created or ended here if the leadership has changed."""
-        known = self._led.get(index)
-        if known is not None:
-            if known.leads:
-                return known
+        existing = self._led.get(index)
+        if existing is not None:
+            if existing.leads:
+                return existing
             del self._led[index]
-            known.end()
+            existing.end()
         partition = self._replicas.partition(self._topic, index)
         if partition is None or partition.leader is None or partition.offline is not None:
             return None
-        made = self._led[index] = self._make(partition)
-        return made
+        created = self._led[index] = self._make(partition)
+        return created
 
     def of(self, key: str) -> Led:
         """The partition that coordinates `key`.

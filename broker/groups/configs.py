@@ -23,9 +23,9 @@ class _Allowed(NamedTuple):
     most: int
 
 
-def limits_of(own: Mapping[str, str], config: BrokerConfig) -> GroupLimits:
+def limits_of(overrides: Mapping[str, str], config: BrokerConfig) -> GroupLimits:
     """Return the limits for a group with these config overrides."""
-    values = values_of(own, config)
+    values = values_of(overrides, config)
     return GroupLimits(
         initial_delay_ms=config.group_initial_rebalance_delay_ms,
         size_max=config.group_max_size,
@@ -38,14 +38,14 @@ def limits_of(own: Mapping[str, str], config: BrokerConfig) -> GroupLimits:
     )
 
 
-def values_of(own: Mapping[str, str], config: BrokerConfig) -> dict[str, int]:
+def values_of(overrides: Mapping[str, str], config: BrokerConfig) -> dict[str, int]:
     """Return the values of all numeric keys for a group with these config overrides. The broker's
     bounds may have changed since a value was set, so values are clamped to the current ones."""
     values = {}
     for name, allowed in _allowed(config).items():
         values[name] = allowed.default
-        if name in own:
-            value = GROUP_KEYS[name].parse_integer(own[name])
+        if name in overrides:
+            value = GROUP_KEYS[name].parse_integer(overrides[name])
             values[name] = max(allowed.least, min(value, allowed.most))
     return values
 

@@ -21,7 +21,7 @@ MEMBER = 10
 GROUP = 11
 DELIVERIES = 100
 
-NOT_BEGUN = -1
+NO_START_OFFSET = -1
 """The start offset of a partition that has not been read yet, which `share.auto.offset.reset` will
 determine."""
 
@@ -52,14 +52,14 @@ class DeliveriesValue:
     writes."""
     leader_epoch: Int32 = -1
     """The epoch of the latest leader to read this state. Earlier leaders may no longer write it."""
-    start_offset: Int64 = NOT_BEGUN
+    start_offset: Int64 = NO_START_OFFSET
     """All earlier records are finished."""
     state_batches: list[StateBatch] = array()
 
     @property
-    def has_begun(self) -> bool:
+    def has_start_offset(self) -> bool:
         """Whether there is a start offset. Clients can set any number, and partition leaders treat
-        all negative ones as NOT_BEGUN."""
+        all negative ones as NO_START_OFFSET."""
         return self.start_offset >= 0
 
 

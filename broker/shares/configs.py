@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from typing import NamedTuple
 
 from broker.groups.configs import values_of
-from broker.shares.deliveries import Limits
+from broker.shares.deliveries import DeliveryLimits
 from klamm.config.broker import BrokerConfig
 from klamm.config.group_keys import (
     DEAD_LETTER_COPY,
@@ -22,7 +22,7 @@ from klamm.protocol.messages.list_offsets import EARLIEST, LATEST
 
 
 class ShareConfigs(NamedTuple):
-    limits: Limits
+    limits: DeliveryLimits
     is_committed_only: bool
     """Whether records of open and aborted transactions are left out."""
     offset_reset: str | int
@@ -38,21 +38,21 @@ class ShareConfigs(NamedTuple):
         return EARLIEST if self.offset_reset == "earliest" else LATEST
 
 
-def share_configs(own: Mapping[str, str], config: BrokerConfig) -> ShareConfigs:
-    """`own` holds the group's config overrides."""
+def share_configs(overrides: Mapping[str, str], config: BrokerConfig) -> ShareConfigs:
+    """Resolve the configs of a group with these config `overrides`."""
 
     def string(name: str) -> str:
         key = GROUP_KEYS[name]
-        return key.parse_string(own.get(name, key.default or ""))
+        return key.parse_string(overrides.get(name, key.default or ""))
 
     def boolean(name: str) -> bool:
         key = GROUP_KEYS[name]
-        return key.parse_boolean(own.get(name, key.default or ""))
+        return key.parse_boolean(overrides.get(name, key.default or ""))
 
-    values = values_of(own, config)
+    values = values_of(overrides, config)
     topic = string(DEAD_LETTER_TOPIC)
     return ShareConfigs(
-        Limits(
+        DeliveryLimits(
             lock_ms=values[SHARE_LOCK_DURATION],
             deliveries_max=values[SHARE_DELIVERY_LIMIT],
             locks_max=values[SHARE_LOCKS_MAX],

@@ -19,7 +19,7 @@ from broker.replica.manager import ReplicaManager
 from broker.replica.partition import Partition
 from broker.shares.configs import ShareConfigs
 from broker.shares.deliveries import Run
-from broker.shares.reading import Originals
+from broker.shares.reading import OriginalRecords
 from klamm.common.clock import Clock
 from klamm.common.errors import ApiError, ErrorCode, ResourceShortageError, StorageError
 from klamm.common.ids import NO_EPOCH, Offset
@@ -61,7 +61,7 @@ ENABLED = "errors.deadletterqueue.group.enable"
 """The topic config that allows groups to write dead letters to the topic."""
 
 REJECTED = "Offset rejected by client."
-TOO_OFTEN = "Offset delivery count exceeded the threshold."
+DELIVERY_LIMIT_REACHED = "Offset delivery count exceeded the threshold."
 
 _NO_COPY = NewRecord(None)
 
@@ -221,7 +221,7 @@ async def _originals(
         ResourceShortageError: The log cannot be read at the moment.
     """
     offsets = list(run_of)
-    originals = Originals(offsets, max(1, bytes_max))
+    originals = OriginalRecords(offsets, max(1, bytes_max))
     try:
         await originals.read(partition)
         end = originals.end
@@ -245,7 +245,7 @@ def _headers(group_id: str, partition: Partition, offset: int, run: Run) -> tupl
         "offset": offset,
         "group": group_id,
         "delivery.count": run.deliveries,
-        "message": REJECTED if run.is_rejected else TOO_OFTEN,
+        "message": REJECTED if run.is_rejected else DELIVERY_LIMIT_REACHED,
     }
     return tuple((f"__dlq.errors.{name}", str(value).encode()) for name, value in origin.items())
 

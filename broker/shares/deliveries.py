@@ -2,7 +2,7 @@
 
     available ── acquired by a member ──┬── accepted ───────────────────▶ archived
         ▲                               ├── rejected ───────────────────▶ archived
-        └── released, or not answered ──┴── delivery limit reached ─────▶ archived
+        └── released, or lock expired ──┴── delivery limit reached ─────▶ archived
 
 If the group has a dead-letter topic, a failed record stays in the `archiving` state until it has
 been written there.
@@ -29,7 +29,7 @@ from klamm.common.errors import ApiError, ErrorCode
 NEVER_MS = 1 << 62
 
 
-class State(IntEnum):
+class RecordState(IntEnum):
     """The state of a record, with Kafka's numbers."""
 
     AVAILABLE = 0
@@ -41,10 +41,10 @@ class State(IntEnum):
     ARCHIVED = 4
 
 
-FINISHED = (State.ACKNOWLEDGED, State.ARCHIVED)
+FINISHED = (RecordState.ACKNOWLEDGED, RecordState.ARCHIVED)
 
 
-class Answer(IntEnum):
+class AcknowledgeType(IntEnum):
     """A member's acknowledgement type for a record, with Kafka's numbers."""
 
     GAP = 0
@@ -61,7 +61,7 @@ class Run(NamedTuple):
 
     first: int
     last: int
-    state: State = State.AVAILABLE
+    state: RecordState = RecordState.AVAILABLE
     deliveries: int = 0
     member: str = ""
     """The member that has acquired them."""
@@ -78,7 +78,7 @@ class Run(NamedTuple):
         return self.last - self.first + 1
 
 
-class Limits(NamedTuple):
+class DeliveryLimits(NamedTuple):
     """A group's delivery configs."""
 
     lock_ms: int = 30_000
@@ -103,20 +103,20 @@ class Acquired(NamedTuple):
     """Their delivery count, including this delivery."""
 
 
-class Wanted(NamedTuple):
+class AcquireLimits(NamedTuple):
     """How many records a member wants."""
 
     records_max: int
     batch_size: int
     """Acquired offsets are divided into parts of about this size, which clients acknowledge."""
-    is_exact: bool = False
+    is_strict: bool = False
     """Whether `records_max` is a strict limit. Otherwise the last batch is acquired whole."""
 
 
 class Acknowledgement(NamedTuple):
     first: int
     last: int
-    answers: Sequence[int]
+    types: Sequence[int]
     """One for each offset, or one for all."""
 
 
@@ -147,7 +147,7 @@ class Deliveries:
                 if run.first > end:
                     break
                 yield offset, run.first - 1
-            if run.state is State.AVAILABLE:
+            if run.state is RecordState.AVAILABLE:
                 yield run.first, run.last
             offset = run.last + 1
         if offset < end:
@@ -162,8 +162,8 @@ class Deliveries:
         member: str,
         read: tuple[int, int],
         batches: Sequence[Batch],
-        wanted: Wanted,
-        limits: Limits,
+        wanted: AcquireLimits,
+        limits: DeliveryLimits,
         now_ms: int,
     ) -> list[Acquired]:
         """Lock records for a member.
@@ -181,7 +181,7 @@ class Deliveries:
         offered = [
             run
             for run in runs
-            if run.state is State.AVAILABLE and (run.deliveries or run.first < locks_end)
+            if run.state is RecordState.AVAILABLE and (run.deliveries or run.first < locks_end)
         ]
         chosen, fetch_size = _chosen(offered, wanted, limits)
         until_ms = now_ms + limits.lock_ms
@@ -189,7 +189,7 @@ class Deliveries:
             run.first: Run(
                 run.first,
                 run.last,
-                State.ACQUIRED,
+                RecordState.ACQUIRED,
                 run.deliveries + 1,
                 member,
                 until_ms,
@@ -213,7 +213,7 @@ class Deliveries:
         offset = max(read[0], self.start)
         for first, last in (*batches, (read[1] + 1, read[1])):
             for run in self._spans(offset, first - 1):
-                is_missing = run.state is State.AVAILABLE
+                is_missing = run.state is RecordState.AVAILABLE
                 yield _archived(run) if is_missing else run
             yield from self._spans(max(offset, first), last)
             offset = max(offset, last + 1)
@@ -221,7 +221,11 @@ class Deliveries:
     # Acknowledge.
 
     def acknowledge(
-        self, member: str, given: Iterable[Acknowledgement], limits: Limits, now_ms: int
+        self,
+        member: str,
+        acknowledgements: Iterable[Acknowledgement],
+        limits: DeliveryLimits,
+        now_ms: int,
     ) -> None:
         """Apply a member's acknowledgements for records that it has acquired.
 
@@ -231,7 +235,7 @@ class Deliveries:
         before = self.runs
         self.runs = list(self.runs)
         try:
-            for acknowledgement in given:
+            for acknowledgement in acknowledgements:
                 self._acknowledge(member, acknowledgement, limits, now_ms)
         except ApiError:
             self.runs = before
@@ -239,48 +243,50 @@ class Deliveries:
         self._finish()
 
     def _acknowledge(
-        self, member: str, given: Acknowledgement, limits: Limits, now_ms: int
+        self, member: str, acknowledgement: Acknowledgement, limits: DeliveryLimits, now_ms: int
     ) -> None:
-        if given.last < self.start:
+        if acknowledgement.last < self.start:
             return  # As in Kafka, whether they were deleted, accepted or given up meanwhile.
-        first = max(given.first, self.start)
+        first = max(acknowledgement.first, self.start)
         if not self.runs or first < self.runs[0].first:
             why = "The request batch offsets are not found in the cache."
             raise ApiError(ErrorCode.INVALID_RECORD_STATE, f"Batch record not found. {why}")
-        if given.last > self.runs[-1].last:
+        if acknowledgement.last > self.runs[-1].last:
             which = "first" if first > self.runs[-1].last else "last"
             why = f"The {which} offset in request is past acquired records."
             raise ApiError(ErrorCode.INVALID_REQUEST, f"Batch record not found. {why}")
         after: list[Run] = []
-        for run in self._spans(first, given.last):
-            if run.state is not State.ACQUIRED:
+        for run in self._spans(first, acknowledgement.last):
+            if run.state is not RecordState.ACQUIRED:
                 why = "The offset cannot be acknowledged. The offset is not acquired."
                 raise ApiError(ErrorCode.INVALID_RECORD_STATE, why)
             if run.member != member:
                 why = "Member is not the owner of offset"
                 raise ApiError(ErrorCode.INVALID_RECORD_STATE, why)
-            if len(given.answers) == 1:
-                after.append(_answered(run, given.answers[0], limits, now_ms))
+            if len(acknowledgement.types) == 1:
+                after.append(_acknowledged(run, acknowledgement.types[0], limits, now_ms))
                 continue
             offset = run.first
-            answers = given.answers[run.first - given.first : run.last - given.first + 1]
-            for answer, same in groupby(answers):
+            types = acknowledgement.types[
+                run.first - acknowledgement.first : run.last - acknowledgement.first + 1
+            ]
+            for acknowledge_type, same in groupby(types):
                 part = run._replace(first=offset, last=offset + len(list(same)) - 1)
-                after.append(_answered(part, answer, limits, now_ms))
+                after.append(_acknowledged(part, acknowledge_type, limits, now_ms))
                 offset = part.last + 1
         self._put(after)
 
-    def release(self, member: str, limits: Limits) -> bool:
+    def release(self, member: str, limits: DeliveryLimits) -> bool:
         """Release the records of a member that has left. Returns whether it had any."""
         return self._release(lambda run: run.member == member, limits)
 
-    def expire(self, now_ms: int, limits: Limits) -> bool:
+    def expire(self, now_ms: int, limits: DeliveryLimits) -> bool:
         """Release the records whose locks have expired. Returns whether there were any."""
         return self._release(lambda run: run.until_ms <= now_ms, limits)
 
-    def _release(self, is_gone: Callable[[Run], bool], limits: Limits) -> bool:
+    def _release(self, is_gone: Callable[[Run], bool], limits: DeliveryLimits) -> bool:
         after = [
-            _released(run, limits) if run.state is State.ACQUIRED and is_gone(run) else run
+            _released(run, limits) if run.state is RecordState.ACQUIRED and is_gone(run) else run
             for run in self.runs
         ]
         if after == self.runs:
@@ -292,12 +298,12 @@ class Deliveries:
     @property
     def next_deadline_ms(self) -> int:
         """When the next lock expires."""
-        deadlines = (run.until_ms for run in self.runs if run.state is State.ACQUIRED)
+        deadlines = (run.until_ms for run in self.runs if run.state is RecordState.ACQUIRED)
         return min(deadlines, default=NEVER_MS)
 
     # The log.
 
-    def log_begins_at(self, offset: int) -> None:
+    def advance_to_log_start(self, offset: int) -> None:
         """Note that the records before this offset were deleted."""
         if offset > self.start:
             self.start = offset
@@ -310,9 +316,9 @@ class Deliveries:
         return [
             span
             for run in stored
-            if run.state is State.ARCHIVING
+            if run.state is RecordState.ARCHIVING
             for span in self._spans(run.first, run.last)
-            if span.state is State.ARCHIVING
+            if span.state is RecordState.ARCHIVING
         ]
 
     def archive(self, written: Iterable[Run]) -> None:
@@ -327,8 +333,8 @@ class Deliveries:
         """Return the runs to store. Locks are not stored, so the next leader redelivers those
         records."""
         unlocked = (
-            Run(run.first, run.last, State.AVAILABLE, run.deliveries - 1)
-            if run.state is State.ACQUIRED
+            Run(run.first, run.last, RecordState.AVAILABLE, run.deliveries - 1)
+            if run.state is RecordState.ACQUIRED
             else Run(run.first, run.last, run.state, run.deliveries)
             for run in self.runs
         )
@@ -376,15 +382,17 @@ class Deliveries:
         self.runs = self.runs[done:]
 
 
-def with_reasons(stored: Iterable[Run], limits: Limits) -> Iterator[Run]:
+def with_reasons(stored: Iterable[Run], limits: DeliveryLimits) -> Iterator[Run]:
     """Restore `is_rejected` in stored runs, since Kafka's format has no field for it. A dead letter
     that has not reached the delivery limit must have been rejected."""
     for run in stored:
-        is_rejected = run.state is State.ARCHIVING and run.deliveries < limits.deliveries_max
+        is_rejected = run.state is RecordState.ARCHIVING and run.deliveries < limits.deliveries_max
         yield run._replace(is_rejected=is_rejected)
 
 
-def _chosen(offered: Sequence[Run], wanted: Wanted, limits: Limits) -> tuple[list[Run], int]:
+def _chosen(
+    offered: Sequence[Run], wanted: AcquireLimits, limits: DeliveryLimits
+) -> tuple[list[Run], int]:
     """The records for one fetch, from the beginning of `offered`, and their `Run.fetch_size`.
 
     Suspect records are delivered separately from others, in groups that halve with each delivery,
@@ -396,7 +404,7 @@ def _chosen(offered: Sequence[Run], wanted: Wanted, limits: Limits) -> tuple[lis
     head = offered[0]
     if head.deliveries < limits.suspect_from:
         alike = takewhile(lambda run: run.deliveries < limits.suspect_from, offered)
-        chosen = _up_to(alike, wanted.records_max, is_exact=wanted.is_exact)
+        chosen = _up_to(alike, wanted.records_max, is_strict=wanted.is_strict)
         fetch_size = sum(run.size for run in chosen)
     else:
         suspects = list(takewhile(lambda run: run.deliveries >= limits.suspect_from, offered))
@@ -405,49 +413,49 @@ def _chosen(offered: Sequence[Run], wanted: Wanted, limits: Limits) -> tuple[lis
         is_last = head.deliveries >= limits.deliveries_max - 1
         part_size = 1 if is_last else max(1, fetch_size >> halvings)
         alike = takewhile(lambda run: run.deliveries <= head.deliveries, suspects)
-        part = _up_to(alike, part_size, is_exact=True)
-        chosen = _up_to(part, wanted.records_max, is_exact=wanted.is_exact)
+        part = _up_to(alike, part_size, is_strict=True)
+        chosen = _up_to(part, wanted.records_max, is_strict=wanted.is_strict)
     return chosen, fetch_size
 
 
-def _up_to(runs: Iterable[Run], count: int, *, is_exact: bool) -> list[Run]:
-    """The runs with the first `count` records. Unless `is_exact`, the last run stays whole."""
+def _up_to(runs: Iterable[Run], count: int, *, is_strict: bool) -> list[Run]:
+    """The runs with the first `count` records. Unless `is_strict`, the last run stays whole."""
     taken = []
     for run in runs:
         if count <= 0:
             break
-        is_cut = is_exact and run.size > count
+        is_cut = is_strict and run.size > count
         taken.append(run._replace(last=run.first + count - 1) if is_cut else run)
         count -= run.size
     return taken
 
 
-def _answered(run: Run, answer: int, limits: Limits, now_ms: int) -> Run:
-    if answer == Answer.RELEASE:
+def _acknowledged(run: Run, acknowledge_type: int, limits: DeliveryLimits, now_ms: int) -> Run:
+    if acknowledge_type == AcknowledgeType.RELEASE:
         return _released(run, limits)
-    if answer == Answer.RENEW:
+    if acknowledge_type == AcknowledgeType.RENEW:
         if not limits.renews:
             why = "Renewing acquisition locks is not enabled for the group."
             raise ApiError(ErrorCode.INVALID_RECORD_STATE, why)
         return run._replace(until_ms=now_ms + limits.lock_ms)
-    if answer == Answer.REJECT and limits.has_dead_letters:
-        return Run(run.first, run.last, State.ARCHIVING, run.deliveries, is_rejected=True)
+    if acknowledge_type == AcknowledgeType.REJECT and limits.has_dead_letters:
+        return Run(run.first, run.last, RecordState.ARCHIVING, run.deliveries, is_rejected=True)
     return _archived(run)
 
 
-def _released(run: Run, limits: Limits) -> Run:
+def _released(run: Run, limits: DeliveryLimits) -> Run:
     """Make a run available again, unless it has been delivered too often."""
     if run.deliveries < limits.deliveries_max:
-        return run._replace(state=State.AVAILABLE, member="", until_ms=0)
+        return run._replace(state=RecordState.AVAILABLE, member="", until_ms=0)
     if limits.has_dead_letters:
-        return Run(run.first, run.last, State.ARCHIVING, run.deliveries)
+        return Run(run.first, run.last, RecordState.ARCHIVING, run.deliveries)
     return _archived(run)
 
 
 def _archived(run: Run) -> Run:
     """Finished records keep neither their outcome nor their delivery count, so that they merge.
     Each acknowledgement stores all runs, and thousands of records can finish behind a slow one."""
-    return Run(run.first, run.last, State.ARCHIVED)
+    return Run(run.first, run.last, RecordState.ARCHIVED)
 
 
 def _merged(runs: Iterable[Run]) -> list[Run]:
@@ -455,7 +463,7 @@ def _merged(runs: Iterable[Run]) -> list[Run]:
     differ only in their offsets."""
     merged: list[Run] = []
     for run in runs:
-        if run.state is State.AVAILABLE and not run.deliveries:
+        if run.state is RecordState.AVAILABLE and not run.deliveries:
             continue
         if merged and merged[-1].last + 1 == run.first and merged[-1][2:] == run[2:]:
             merged[-1] = merged[-1]._replace(last=run.last)
@@ -476,10 +484,10 @@ def _joined(batches: Iterable[Batch], new: range) -> list[Batch]:
     return joined
 
 
-def _divided(run: Run, batches: Sequence[Batch], wanted: Wanted) -> Iterator[Acquired]:
+def _divided(run: Run, batches: Sequence[Batch], wanted: AcquireLimits) -> Iterator[Acquired]:
     """Parts of about `wanted.batch_size` offsets, which end with record batches."""
     first = run.first
-    if not wanted.is_exact:
+    if not wanted.is_strict:
         for index in range(bisect_left(batches, first, key=itemgetter(1)), len(batches)):
             last = batches[index][1]
             if last >= run.last:

@@ -8,7 +8,7 @@ from broker.replica.manager import ReplicaManager
 from broker.replica.partition import Partition
 from broker.shares.configs import ShareConfigs, share_configs
 from broker.shares.dead_letters import DeadLetters
-from broker.shares.deliveries import FINISHED, Limits, Run
+from broker.shares.deliveries import FINISHED, DeliveryLimits, Run
 from broker.shares.sessions import Member, ShareSession, ShareSessions, TopicIdPartition
 from broker.shares.share_partition import Services, SharePartition
 from broker.shares.stored_state import StoredState, runs_of
@@ -50,7 +50,7 @@ class SharePartitions:
             for purpose in ("share-loads", "shares", "dead-letters")
         ]
         read_peers, write_peers, letter_peers = self._peers
-        self._of: dict[tuple[str, TopicIdPartition], SharePartition] = {}
+        self._partitions: dict[tuple[str, TopicIdPartition], SharePartition] = {}
         self._configs: dict[str | None, ShareConfigs] = {}
         """Cached by group id. All groups without their own configs share the key None."""
         self._configs_source: object = None
@@ -63,7 +63,9 @@ class SharePartitions:
             limits=self.limits,
             first_offset=self._first_offset,
             write_dead_letters=dead_letters.write,
-            is_read=lambda group_id, partition: self.sessions.is_read(group_id, _key_of(partition)),
+            has_readers=lambda group_id, partition: self.sessions.has_readers(
+                group_id, _key_of(partition)
+            ),
             timeout_ms=config.offsets_commit_timeout_ms,
             on_end=self._on_end,
         )
@@ -74,13 +76,13 @@ class SharePartitions:
         if image.configs is not self._configs_source:
             self._configs.clear()
             self._configs_source = image.configs
-        own = image.config(ResourceType.GROUP, group_id)
-        key = group_id if own else None
+        overrides = image.config(ResourceType.GROUP, group_id)
+        key = group_id if overrides else None
         if key not in self._configs:
-            self._configs[key] = share_configs(own, self._config)
+            self._configs[key] = share_configs(overrides, self._config)
         return self._configs[key]
 
-    def limits(self, group_id: str) -> Limits:
+    def limits(self, group_id: str) -> DeliveryLimits:
         return self.configs(group_id).limits
 
     def of(self, group_id: str, key: TopicIdPartition) -> SharePartition:
@@ -89,11 +91,11 @@ class SharePartitions:
         Raises:
             ApiError: This broker does not lead the partition, or it does not exist.
         """
-        known = self._of.get((group_id, key))
-        if known is not None:
-            known.check_leader()
-            if known.error is None:
-                return known
+        existing = self._partitions.get((group_id, key))
+        if existing is not None:
+            existing.check_leader()
+            if existing.error is None:
+                return existing
         topic_id, index = key
         topic = self._replicas.image.topics.by_id.get(TopicId(topic_id))
         if topic is None:
@@ -102,8 +104,10 @@ class SharePartitions:
         if partition is None or partition.topic_id != topic_id:
             raise self._replicas.absence(TopicPartition(topic.name, index))
         partition.leading()
-        made = self._of[group_id, key] = SharePartition(group_id, partition, self._services)
-        return made
+        created = self._partitions[group_id, key] = SharePartition(
+            group_id, partition, self._services
+        )
+        return created
 
     def begin_session(
         self, member: Member, client_id: str, keys: Iterable[TopicIdPartition]
@@ -126,7 +130,7 @@ class SharePartitions:
         group_id, member_id = member
         ended = self.sessions.end(member)
         for key in () if ended is None else ended.partitions:
-            partition = self._of.get((group_id, key))
+            partition = self._partitions.get((group_id, key))
             if partition is not None:
                 partition.release(member_id)
                 partition.end_if_idle()
@@ -140,19 +144,19 @@ class SharePartitions:
         """Remove a partition from a session. The member can still acknowledge what it has
         acquired."""
         session.partitions.pop(key, None)
-        partition = self._of.get((session.member[0], key))
+        partition = self._partitions.get((session.member[0], key))
         if partition is not None:
             partition.end_if_idle()
 
     def _on_end(self, ended: SharePartition) -> None:
         key = ended.group_id, _key_of(ended.partition)
-        if self._of.get(key) is ended:
-            del self._of[key]
+        if self._partitions.get(key) is ended:
+            del self._partitions[key]
 
     def unfinished(self, group_id: str) -> Iterator[SharedRecords]:
         """Yield what this broker knows, as partition leader or group coordinator, about records
         that the group has received but not finished."""
-        for (of_group, _), partition in self._of.items():
+        for (of_group, _), partition in self._partitions.items():
             if of_group == group_id:
                 yield from self._shown(group_id, partition.partition.name, partition.runs)
         topics = self._replicas.image.topics.by_id
@@ -186,7 +190,7 @@ class SharePartitions:
     async def expire(self) -> None:
         """Release the records whose locks have expired, after a test has advanced the clock."""
         turns = Turns()
-        for partition in list(self._of.values()):
+        for partition in list(self._partitions.values()):
             await turns.wait()
             partition.expire()
 
@@ -201,7 +205,7 @@ class SharePartitions:
         return end if found is None else found
 
     def close(self) -> None:
-        for partition in list(self._of.values()):
+        for partition in list(self._partitions.values()):
             why = "the broker is shutting down"
             partition.end(ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, why))
         self._storage.close()

@@ -51,7 +51,7 @@ def fill(partition: Partition, selection: Selection, *, is_committed_only: bool)
             raise ApiError(ErrorCode.KAFKA_STORAGE_ERROR, f"{partition.name}: {error}") from error
 
 
-class Originals:
+class OriginalRecords:
     """The keys and values of the records at some offsets, up to a limit of bytes."""
 
     def __init__(self, offsets: Sequence[int], bytes_max: int) -> None:

@@ -44,7 +44,7 @@ class ShareSessions:
     """All share sessions of a broker."""
 
     def __init__(self) -> None:
-        self._of: dict[Member, ShareSession] = {}
+        self._by_member: dict[Member, ShareSession] = {}
 
     def begin(
         self,
@@ -58,12 +58,12 @@ class ShareSessions:
         Raises:
             ApiError: SHARE_SESSION_LIMIT_REACHED.
         """
-        if member not in self._of and len(self._of) >= sessions_max:
+        if member not in self._by_member and len(self._by_member) >= sessions_max:
             why = f"too many share sessions: group.share.max.share.sessions is {sessions_max}"
             raise ApiError(ErrorCode.SHARE_SESSION_LIMIT_REACHED, why)
         session = ShareSession(member, client_id)
         self.add(session, partitions)
-        self._of[member] = session
+        self._by_member[member] = session
         return session
 
     def add(self, session: ShareSession, partitions: Iterable[TopicIdPartition]) -> None:
@@ -88,7 +88,7 @@ class ShareSessions:
             ApiError: SHARE_SESSION_NOT_FOUND or INVALID_SHARE_SESSION_EPOCH: the member has to
                 begin a new session.
         """
-        session = self._of.get(member)
+        session = self._by_member.get(member)
         if session is None:
             raise ApiError(ErrorCode.SHARE_SESSION_NOT_FOUND, "The share session was not found.")
         if epoch == FINAL_EPOCH:
@@ -101,29 +101,33 @@ class ShareSessions:
 
     def end(self, member: Member) -> ShareSession | None:
         """End the member's session. Returns the session that has ended; None if there was none."""
-        return self._of.pop(member, None)
+        return self._by_member.pop(member, None)
 
     def members_on(self, connection: object) -> list[Member]:
         """The members whose sessions began on this connection."""
-        return [member for member, session in self._of.items() if session.connection is connection]
+        return [
+            member
+            for member, session in self._by_member.items()
+            if session.connection is connection
+        ]
 
     def partitions_of(self, member: Member) -> Iterable[TopicIdPartition]:
         """Empty if the member has no session."""
-        session = self._of.get(member)
+        session = self._by_member.get(member)
         return () if session is None else session.partitions
 
     def is_open(self, session: ShareSession) -> bool:
         """Whether the session has not ended."""
-        return self._of.get(session.member) is session
+        return self._by_member.get(session.member) is session
 
     def client_id(self, member: Member) -> str:
         """Empty if the member has no session."""
-        session = self._of.get(member)
+        session = self._by_member.get(member)
         return "" if session is None else session.client_id
 
-    def is_read(self, group_id: str, partition: TopicIdPartition) -> bool:
+    def has_readers(self, group_id: str, partition: TopicIdPartition) -> bool:
         """Whether a member of the group reads the partition."""
         return any(
             session.member[0] == group_id and partition in session.partitions
-            for session in self._of.values()
+            for session in self._by_member.values()
         )

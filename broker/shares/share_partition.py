@@ -26,10 +26,10 @@ from broker.shares.deliveries import (
     NEVER_MS,
     Acknowledgement,
     Acquired,
+    AcquireLimits,
     Deliveries,
-    Limits,
+    DeliveryLimits,
     Run,
-    Wanted,
     with_reasons,
 )
 from broker.shares.reading import fill
@@ -59,7 +59,7 @@ _FINAL = {
 
 
 @dataclass(slots=True, kw_only=True)
-class Stored:
+class StoredDeliveries:
     """The delivery state that the coordinator stores."""
 
     state_epoch: int
@@ -71,7 +71,7 @@ class Stored:
 class Storage(Protocol):
     """The group's coordinator; see `stored_state`."""
 
-    async def read(self, group_id: str, partition: Partition) -> Stored:
+    async def read(self, group_id: str, partition: Partition) -> StoredDeliveries:
         """Read the state, and start a new state epoch, so that no earlier write can take effect any
         more.
 
@@ -80,7 +80,7 @@ class Storage(Protocol):
         """
         ...
 
-    async def write(self, group_id: str, partition: Partition, stored: Stored) -> None:
+    async def write(self, group_id: str, partition: Partition, stored: StoredDeliveries) -> None:
         """Store the state of a share partition.
 
         Raises:
@@ -95,13 +95,13 @@ class Services:
 
     storage: Storage
     clock: Clock
-    limits: Callable[[str], Limits]
+    limits: Callable[[str], DeliveryLimits]
     """The configs of a group."""
     first_offset: Callable[[str, Partition], Awaitable[Offset]]
     """Where a group begins to read. It may raise `ApiError`."""
     write_dead_letters: Callable[[str, Partition, Sequence[Run]], Awaitable[None]]
     """Returns once the dead letters are written, or turn out to be unwritable."""
-    is_read: Callable[[str, Partition], bool]
+    has_readers: Callable[[str, Partition], bool]
     """Whether a member of the group reads the partition."""
     on_end: Callable[["SharePartition"], None]
     timeout_ms: int
@@ -195,7 +195,7 @@ class SharePartition:
         """End if no member reads the partition, or can still acknowledge something, and everything
         is stored."""
         is_busy = self._change != self._stored_change or self._is_archiving or self._has_locks
-        if not is_busy and not self._services.is_read(self.group_id, self.partition):
+        if not is_busy and not self._services.has_readers(self.group_id, self.partition):
             why = "no member of the group is consuming the partition"
             self.end(ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, why))
 
@@ -232,7 +232,7 @@ class SharePartition:
             is_lasting = self._lookup_error.code in _UNREADABLE
             await asyncio.sleep(READ_AGAIN_S if is_lasting else TRY_AGAIN_S)
 
-    async def _read(self) -> Stored | None:
+    async def _read(self) -> StoredDeliveries | None:
         """Read the stored state from the coordinator. If the coordinator rejects this leader, end
         the share partition and return None."""
         retries = self._retry_log("load the delivery state")
@@ -262,7 +262,7 @@ class SharePartition:
         return self._services.clock.monotonic_ms()
 
     @property
-    def limits(self) -> Limits:
+    def limits(self) -> DeliveryLimits:
         return self._services.limits(self.group_id)
 
     def read(self, budget: FetchBudget, *, is_committed_only: bool) -> Selection | None:
@@ -281,7 +281,7 @@ class SharePartition:
                 raise ApiError(self._lookup_error.code, self._lookup_error.message)
             return None
         if deliveries.start < self.partition.log_start_offset:
-            deliveries.log_begins_at(self.partition.log_start_offset)
+            deliveries.advance_to_log_start(self.partition.log_start_offset)
             self._on_change()
         offset = deliveries.next_offset(self.limits.locks_max)
         if offset is None:
@@ -299,7 +299,7 @@ class SharePartition:
                 raise
         return selection if selection.examined_batches or selection.is_loading else None
 
-    def acquire(self, member: str, selection: Selection, wanted: Wanted) -> list[Acquired]:
+    def acquire(self, member: str, selection: Selection, wanted: AcquireLimits) -> list[Acquired]:
         """Lock records for a member, and return their offsets. Offsets without a record for the
         group are archived."""
         assert self._deliveries is not None, "records were read"
@@ -319,7 +319,7 @@ class SharePartition:
         return acquired
 
     def acknowledge(
-        self, member: str, given: Iterable[Acknowledgement]
+        self, member: str, acknowledgements: Iterable[Acknowledgement]
     ) -> Coroutine[object, object, None]:
         """Apply a member's acknowledgements immediately. The returned coroutine finishes once they
         are stored, and raises an ApiError if that outcome is unknown.
@@ -334,7 +334,7 @@ class SharePartition:
             raise ApiError(ErrorCode.INVALID_RECORD_STATE, why)
         limits = self.limits
         before = self._deliveries.next_offset(limits.locks_max)
-        self._deliveries.acknowledge(member, given, limits, self._now_ms())
+        self._deliveries.acknowledge(member, acknowledgements, limits, self._now_ms())
         self._set_timer()
         self._on_change()
         if self._deliveries.next_offset(limits.locks_max) != before:
@@ -405,7 +405,7 @@ class SharePartition:
         while self._stored_change < self._change:
             change = self._change
             (start, runs) = self._snapshot()
-            stored = Stored(state_epoch=self._state_epoch, start=start, runs=runs)
+            stored = StoredDeliveries(state_epoch=self._state_epoch, start=start, runs=runs)
             try:
                 await self._services.storage.write(self.group_id, self.partition, stored)
             except ApiError as error:
@@ -424,7 +424,7 @@ class SharePartition:
             self._write_dead_letters()
         self.end_if_idle()
 
-    async def _reads_the_same(self, uncertain: Stored) -> bool:
+    async def _reads_the_same(self, uncertain: StoredDeliveries) -> bool:
         """Reread the stored state after a write with an unknown outcome, so that the write cannot
         take effect later and undo another one. This is also done after a write with an outdated
         state epoch, which may just mean that a read arrived late. If the group's offsets have been

@@ -17,8 +17,8 @@ from broker.groups.coordinator import OFFSETS_TOPIC
 from broker.peers import Peers
 from broker.replica.manager import ReplicaManager
 from broker.replica.partition import Partition
-from broker.shares.deliveries import Run, State
-from broker.shares.share_partition import Stored
+from broker.shares.deliveries import RecordState, Run
+from broker.shares.share_partition import StoredDeliveries
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.protocol.api import ApiKey, Request, Response
 from klamm.protocol.messages import read_share_group_state as reading
@@ -51,7 +51,7 @@ class StoredState:
         """By group. A share partition waits for at most one write."""
         self._senders: dict[str, asyncio.Task[None]] = {}
 
-    async def read(self, group_id: str, partition: Partition) -> Stored:
+    async def read(self, group_id: str, partition: Partition) -> StoredDeliveries:
         partition_data = reading.PartitionData(
             partition=partition.name.partition, leader_epoch=partition.leader_epoch
         )
@@ -61,9 +61,11 @@ class StoredState:
         result = response.results[0].partitions[0]
         _check(result)
         runs = runs_of(result.state_batches)
-        return Stored(state_epoch=result.state_epoch, start=result.start_offset, runs=runs)
+        return StoredDeliveries(
+            state_epoch=result.state_epoch, start=result.start_offset, runs=runs
+        )
 
-    async def write(self, group_id: str, partition: Partition, stored: Stored) -> None:
+    async def write(self, group_id: str, partition: Partition, stored: StoredDeliveries) -> None:
         partition_data = writing.PartitionData(
             partition=partition.name.partition,
             state_epoch=stored.state_epoch,
@@ -158,7 +160,7 @@ def runs_of(batches: Iterable[writing.StateBatch]) -> list[Run]:
         Run(
             batch.first_offset,
             batch.last_offset,
-            State(batch.delivery_state),
+            RecordState(batch.delivery_state),
             batch.delivery_count,
         )
         for batch in batches

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
 from broker.groups.coordinator import OFFSETS_TOPIC
-from broker.shares.deliveries import Answer
+from broker.shares.deliveries import AcknowledgeType
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import NodeId, Offset
 from klamm.protocol.api import ApiKey
@@ -36,7 +36,14 @@ STAYS = 0.97
 """Probability that a member stays in the group at a heartbeat. Otherwise it leaves and joins
 again."""
 
-ANSWERS = *(Answer.ACCEPT,) * 6, Answer.RELEASE, Answer.RELEASE, Answer.REJECT, Answer.RENEW, None
+ANSWERS = (
+    *(AcknowledgeType.ACCEPT,) * 6,
+    AcknowledgeType.RELEASE,
+    AcknowledgeType.RELEASE,
+    AcknowledgeType.REJECT,
+    AcknowledgeType.RENEW,
+    None,
+)
 """What members say about records. None: nothing, until the lock expires."""
 
 WORK_S = 0.01, 0.05, 0.4
@@ -69,7 +76,7 @@ OF_ACKNOWLEDGEMENTS = FROM_LEADERS | {
     ErrorCode.COORDINATOR_NOT_AVAILABLE,
 }
 
-Answers = Mapping[int, Mapping[int, Answer]]
+Answers = Mapping[int, Mapping[int, AcknowledgeType]]
 """What a member says about offsets, by partition."""
 
 
@@ -79,7 +86,7 @@ class Session:
 
     epoch: int = 0
     partitions: frozenset[int] = frozenset()
-    answers: dict[int, dict[int, Answer]] = field(default_factory=dict)
+    answers: dict[int, dict[int, AcknowledgeType]] = field(default_factory=dict)
     """What is still to be sent."""
     deliveries: dict[tuple[int, int], Delivery] = field(default_factory=dict)
     """The last delivery of each partition and offset."""
@@ -223,7 +230,9 @@ class ShareMember(Transactional):
                     )
                     self._histories[index].delivered(offset, values.get(offset), delivery)
                     session.deliveries[index, offset] = delivery
-                    answer = Answer.GAP if values.get(offset) is None else rng.choice(ANSWERS)
+                    answer = (
+                        AcknowledgeType.GAP if values.get(offset) is None else rng.choice(ANSWERS)
+                    )
                     if offset in values and answer is not None:
                         session.answers.setdefault(index, {})[offset] = answer
 
@@ -233,7 +242,7 @@ class ShareMember(Transactional):
         answers = self._take_answers(session, renews=not is_last)
         asked_s = self.world.loop.time()
         request = share_acknowledge.ShareAcknowledgeRequest(
-            is_renew_ack=any(Answer.RENEW in given.values() for given in answers.values()),
+            is_renew_ack=any(AcknowledgeType.RENEW in given.values() for given in answers.values()),
             topics=self._topics(share_acknowledge, answers),
         )
         if is_last:
@@ -246,34 +255,38 @@ class ShareMember(Transactional):
             code = rows[index].error_code
             self._on_acknowledged(index, given, code)
             for offset, answer in given.items():
-                if answer is Answer.RENEW and not code:
+                if answer is AcknowledgeType.RENEW and not code:
                     session.deliveries[index, offset].locked_until_s = asked_s + LOCK_S
-                    session.answers.setdefault(index, {})[offset] = Answer.ACCEPT
+                    session.answers.setdefault(index, {})[offset] = AcknowledgeType.ACCEPT
 
     def _take_answers(self, session: Session, *, renews: bool = False) -> Answers:
         """Some of what is to be sent. Locks are only renewed if `renews`."""
-        taken: dict[int, dict[int, Answer]] = {}
+        taken: dict[int, dict[int, AcknowledgeType]] = {}
         for index, answers in session.answers.items():
             for offset, answer in sorted(answers.items()):
-                if (renews or answer is not Answer.RENEW) and self.world.rng.random() < 0.8:
+                if (
+                    renews or answer is not AcknowledgeType.RENEW
+                ) and self.world.rng.random() < 0.8:
                     taken.setdefault(index, {})[offset] = answers.pop(offset)
-                    if answer is not Answer.RENEW:
+                    if answer is not AcknowledgeType.RENEW:
                         delivery = session.deliveries[index, offset]
                         now_s = self.world.loop.time()
                         delivery.locked_until_s = min(delivery.locked_until_s, now_s)
-                    if answer is Answer.ACCEPT:
+                    if answer is AcknowledgeType.ACCEPT:
                         self._histories[index].accepting.add(offset)
-                    if answer is Answer.REJECT:
+                    if answer is AcknowledgeType.REJECT:
                         self._histories[index].rejecting.add(offset)
         session.answers = {index: answers for index, answers in session.answers.items() if answers}
         return taken
 
-    def _on_acknowledged(self, index: int, answers: Mapping[int, Answer], code: int) -> None:
+    def _on_acknowledged(
+        self, index: int, answers: Mapping[int, AcknowledgeType], code: int
+    ) -> None:
         assert not code or code in OF_ACKNOWLEDGEMENTS, ErrorCode(code)
         for offset, answer in answers.items():
-            if answer is Answer.ACCEPT and not code:
+            if answer is AcknowledgeType.ACCEPT and not code:
                 self._histories[index].accepted(offset)
-            if answer is Answer.REJECT and not code:
+            if answer is AcknowledgeType.REJECT and not code:
                 self._histories[index].rejected(offset)
 
     async def _ask(
@@ -342,7 +355,7 @@ def _values(row: Any, *, is_damaged: bool) -> Mapping[int, bytes | None]:
     return values
 
 
-def _batches(messages: ModuleType, answers: Mapping[int, Answer]) -> list[Any]:
+def _batches(messages: ModuleType, answers: Mapping[int, AcknowledgeType]) -> list[Any]:
     """One for consecutive offsets."""
     batches: list[Any] = []
     for offset, answer in sorted(answers.items()):

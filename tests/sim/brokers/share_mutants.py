@@ -11,10 +11,10 @@ from broker.groups.share import ShareGroup
 from broker.groups.share_records import DELIVERIES, DeliveriesValue, key_of
 from broker.replica.partition import Partition as Replica
 from broker.shares import reading, share_partition
-from broker.shares.deliveries import Deliveries, Run, State
+from broker.shares.deliveries import Deliveries, RecordState, Run
 from broker.shares.partition_manager import SharePartitions
 from broker.shares.selection import Selection
-from broker.shares.share_partition import SharePartition, Stored
+from broker.shares.share_partition import SharePartition, StoredDeliveries
 from broker.shares.stored_state import StoredState
 from klamm.storage.record_batch import BatchHeader, peek_header
 from tests.sim.planting import Mutant, Patch
@@ -33,7 +33,7 @@ def _before_it_is_stored(self: SharePartition, *given: Any) -> Coroutine[object,
     return asyncio.sleep(0)
 
 
-async def _only_the_start(self: StoredState, *partition: Any) -> Stored:
+async def _only_the_start(self: StoredState, *partition: Any) -> StoredDeliveries:
     return replace(await _read(self, *partition), runs=[])
 
 
@@ -45,7 +45,9 @@ def _of_any_leader(
 
 def _without_locks(self: Deliveries, *read: Any) -> Iterator[Run]:
     for run in _readable(self, *read):
-        yield run._replace(state=State.AVAILABLE) if run.state is State.ACQUIRED else run
+        yield (
+            run._replace(state=RecordState.AVAILABLE) if run.state is RecordState.ACQUIRED else run
+        )
 
 
 def _only_new_ones(self: Deliveries, locks_max: int) -> Iterator[tuple[int, int]]:

@@ -11,7 +11,7 @@ from broker.groups import group_records
 from broker.groups.assignors import shared
 from broker.groups.group import Client, GroupLimits, GroupState, Now
 from broker.groups.share import ShareGroup, validate
-from broker.groups.share_records import NOT_BEGUN, DeliveriesValue
+from broker.groups.share_records import NO_START_OFFSET, DeliveriesValue
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.protocol.messages.share_group_heartbeat import (
     ShareGroupHeartbeatRequest,
@@ -138,7 +138,7 @@ def test_new_partitions_of_a_known_topic_are_read_from_the_beginning() -> None:
     coordinator.topics = topics_image(a=3)
     coordinator.heartbeat("one", epoch)
     starts = [value.start_offset for value in coordinator.group.deliveries.values()]
-    assert starts == [NOT_BEGUN, NOT_BEGUN, 0]
+    assert starts == [NO_START_OFFSET, NO_START_OFFSET, 0]
 
 
 def test_only_the_latest_leader_stores_deliveries() -> None:

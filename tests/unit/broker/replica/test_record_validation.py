@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from broker.api import produce
 from broker.api.context import ConnectionState
 from broker.replica.admission import InvalidRecordsError, prepare
-from broker.shares.reading import Originals
+from broker.shares.reading import OriginalRecords
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import Offset
 from klamm.config.topic import TopicConfig
@@ -159,7 +159,7 @@ def _look_up_timestamp(data: memoryview) -> None:
 
 
 def _read_for_dead_letter(data: memoryview) -> None:
-    originals = Originals([0], LIMIT_BYTES)
+    originals = OriginalRecords([0], LIMIT_BYTES)
     list(originals._decode(bytes(data)))
     assert originals.found
 

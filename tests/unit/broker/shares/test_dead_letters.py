@@ -11,7 +11,7 @@ import pytest
 
 from broker.shares.dead_letters import WRITERS_MAX, DeadLetters
 from broker.shares.deliveries import Run
-from broker.shares.reading import Originals
+from broker.shares.reading import OriginalRecords
 from klamm.common.ids import Epoch, Offset
 from klamm.storage.compression import Compression
 from klamm.storage.record_batch import build_batch
@@ -109,7 +109,7 @@ async def test_originals_are_kept_up_to_a_limit_unless_they_were_deleted(
         values = (b"%100d" % offset for offset in range(first, first + 4))
         partition.append_as_leader(batch(*values, compression=Compression.GZIP), False)
     partition.delete_before(Offset(log_start))
-    originals = Originals([1, 3, 9], bytes_max)
+    originals = OriginalRecords([1, 3, 9], bytes_max)
     await originals.read(partition)
     assert originals.found == {offset: NewRecord(b"%100d" % offset) for offset in found}
     assert originals.end == end

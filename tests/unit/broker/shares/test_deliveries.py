@@ -9,24 +9,24 @@ import pytest
 from broker.shares.deliveries import (
     FINISHED,
     Acknowledgement,
+    AcknowledgeType,
     Acquired,
-    Answer,
+    AcquireLimits,
     Deliveries,
-    Limits,
+    DeliveryLimits,
+    RecordState,
     Run,
-    State,
-    Wanted,
 )
 from klamm.common.errors import ApiError, ErrorCode
 
-ACCEPT = Answer.ACCEPT
-RELEASE = Answer.RELEASE
-REJECT = Answer.REJECT
-GAP = Answer.GAP
-RENEW = Answer.RENEW
+ACCEPT = AcknowledgeType.ACCEPT
+RELEASE = AcknowledgeType.RELEASE
+REJECT = AcknowledgeType.REJECT
+GAP = AcknowledgeType.GAP
+RENEW = AcknowledgeType.RENEW
 
 
-LIMITS = Limits()
+LIMITS = DeliveryLimits()
 
 
 def take(
@@ -35,15 +35,15 @@ def take(
     member: str = "a",
     records_max: int = 500,
     *,
-    limits: Limits = LIMITS,
+    limits: DeliveryLimits = LIMITS,
     now_ms: int = 0,
-    is_exact: bool = False,
+    is_strict: bool = False,
 ) -> list[Acquired]:
     """Acquire what there is up to `last`, from batches of 10."""
     first = deliveries.next_offset(limits.locks_max)
     assert first is not None
     batches = [(at, at + 9) for at in range(first // 10 * 10, last + 1, 10)]
-    wanted = Wanted(records_max, 500, is_exact)
+    wanted = AcquireLimits(records_max, 500, is_strict)
     return deliveries.acquire(member, (first, batches[-1][1]), batches, wanted, limits, now_ms)
 
 
@@ -53,7 +53,7 @@ def answer(
     last: int,
     *answers: int,
     member: str = "a",
-    limits: Limits = LIMITS,
+    limits: DeliveryLimits = LIMITS,
     now_ms: int = 0,
 ) -> None:
     deliveries.acknowledge(member, [Acknowledgement(first, last, answers)], limits, now_ms)
@@ -82,7 +82,7 @@ def test_released_and_expired_records_come_again() -> None:
     answer(deliveries, 0, 1, RELEASE)
     assert take(deliveries, 9, "b") == [Acquired(0, 1, 2)]
     assert deliveries.next_deadline_ms == 30_000
-    assert deliveries.expire(30_000, Limits())
+    assert deliveries.expire(30_000, DeliveryLimits())
     assert take(deliveries, 9, "b") == [Acquired(0, 1, 3), Acquired(2, 9, 2)]
 
 
@@ -90,20 +90,20 @@ def test_a_renewed_lock_lasts_longer() -> None:
     deliveries = Deliveries(0)
     take(deliveries, 9)
     answer(deliveries, 0, 9, RENEW, now_ms=20_000)
-    assert not deliveries.expire(30_000, Limits())
+    assert not deliveries.expire(30_000, DeliveryLimits())
     assert deliveries.next_deadline_ms == 50_000
 
 
 def test_a_member_that_is_gone_holds_nothing() -> None:
     deliveries = Deliveries(0)
     take(deliveries, 9)
-    assert deliveries.release("a", Limits())
+    assert deliveries.release("a", DeliveryLimits())
     assert take(deliveries, 9, "b") == [Acquired(0, 9, 2)]
 
 
 @pytest.mark.parametrize("has_dead_letters", [False, True])
 def test_a_record_is_given_up_after_the_last_delivery(has_dead_letters: bool) -> None:
-    limits = Limits(deliveries_max=2, has_dead_letters=has_dead_letters)
+    limits = DeliveryLimits(deliveries_max=2, has_dead_letters=has_dead_letters)
     deliveries = Deliveries(0)
     for _ in range(2):
         take(deliveries, 9, limits=limits)
@@ -116,9 +116,9 @@ def test_a_record_is_given_up_after_the_last_delivery(has_dead_letters: bool) ->
 
 
 def test_suspicious_records_are_delivered_in_smaller_parts_and_then_alone() -> None:
-    deliveries = Deliveries(0, [Run(0, 9, State.AVAILABLE, 3)])
+    deliveries = Deliveries(0, [Run(0, 9, RecordState.AVAILABLE, 3)])
     assert take(deliveries, 9) == [Acquired(0, 4, 4)]
-    deliveries = Deliveries(0, [Run(0, 9, State.AVAILABLE, 4)])
+    deliveries = Deliveries(0, [Run(0, 9, RecordState.AVAILABLE, 4)])
     assert take(deliveries, 9) == [Acquired(0, 0, 5)]
 
 
@@ -128,7 +128,9 @@ def fetches_until_done(jobs: range, fails: Callable[[int, int], bool]) -> dict[i
     deliveries = Deliveries(0)
     batches = [(offset, offset) for offset in jobs]
     sizes: dict[int, list[int]] = {}
-    while parts := deliveries.acquire("a", (0, jobs[-1]), batches, Wanted(500, 500), LIMITS, 0):
+    while parts := deliveries.acquire(
+        "a", (0, jobs[-1]), batches, AcquireLimits(500, 500), LIMITS, 0
+    ):
         (count,) = {part.deliveries for part in parts}
         offsets = [offset for part in parts for offset in range(part.first, part.last + 1)]
         sizes.setdefault(count, []).append(len(offsets))
@@ -149,13 +151,15 @@ def test_scattered_jobs_that_fail_come_together() -> None:
 
 
 def test_a_last_delivery_does_not_join_other_suspicious_records() -> None:
-    deliveries = Deliveries(0, [Run(0, 1, State.AVAILABLE, 3), Run(2, 9, State.AVAILABLE, 4)])
+    deliveries = Deliveries(
+        0, [Run(0, 1, RecordState.AVAILABLE, 3), Run(2, 9, RecordState.AVAILABLE, 4)]
+    )
     assert take(deliveries, 19) == [Acquired(0, 1, 4)]
     assert take(deliveries, 19) == [Acquired(2, 2, 5)]
 
 
 def test_the_parts_are_halved_with_each_further_delivery() -> None:
-    limits = Limits(deliveries_max=10)
+    limits = DeliveryLimits(deliveries_max=10)
     deliveries = Deliveries(0)
     for size in (80, 80, 80, 80, 80, 40, 20, 10, 5, 1):
         (part,) = take(deliveries, 79, limits=limits)
@@ -165,12 +169,12 @@ def test_the_parts_are_halved_with_each_further_delivery() -> None:
 
 def test_whole_batches_unless_the_member_wants_an_exact_number() -> None:
     assert take(Deliveries(0), 29, records_max=12) == [Acquired(0, 19, 1)]
-    assert take(Deliveries(0), 29, records_max=12, is_exact=True) == [Acquired(0, 11, 1)]
+    assert take(Deliveries(0), 29, records_max=12, is_strict=True) == [Acquired(0, 11, 1)]
 
 
 def test_no_more_than_the_limit_of_locks() -> None:
     deliveries = Deliveries(0)
-    limits = Limits(locks_max=20)
+    limits = DeliveryLimits(locks_max=20)
     assert take(deliveries, 49, limits=limits) == [Acquired(0, 19, 1)]
     assert deliveries.next_offset(20) is None
 
@@ -178,7 +182,9 @@ def test_no_more_than_the_limit_of_locks() -> None:
 def test_what_is_not_in_the_log_is_finished() -> None:
     """Compacted records, transaction markers, and aborted transactions."""
     deliveries = Deliveries(0)
-    deliveries.acquire("a", (0, 30), [(5, 9), (20, 29)], Wanted(500, 500), Limits(), 0)
+    deliveries.acquire(
+        "a", (0, 30), [(5, 9), (20, 29)], AcquireLimits(500, 500), DeliveryLimits(), 0
+    )
     assert deliveries.start == 5
     answer(deliveries, 5, 9, ACCEPT)
     assert deliveries.start == 20
@@ -196,7 +202,7 @@ def test_the_next_leader_delivers_locked_records_again() -> None:
 @pytest.mark.parametrize("has_dead_letters", [False, True])
 def test_all_that_is_finished_behind_a_long_job_is_one_run(has_dead_letters: bool) -> None:
     """Each acknowledgement stores all runs."""
-    limits = Limits(deliveries_max=2, has_dead_letters=has_dead_letters)
+    limits = DeliveryLimits(deliveries_max=2, has_dead_letters=has_dead_letters)
     deliveries = Deliveries(0)
     take(deliveries, 9, limits=limits)
     answer(deliveries, 1, 9, *[ACCEPT, REJECT, GAP] * 2, *[RELEASE] * 3, limits=limits)
@@ -208,13 +214,13 @@ def test_all_that_is_finished_behind_a_long_job_is_one_run(has_dead_letters: boo
         pending = deliveries.dead_letters(stored)
         assert [(run.first, run.deliveries) for run in pending] == [(2, 1), (5, 1), (8, 2)]
         deliveries.archive(pending)
-    assert deliveries.stored() == [Run(1, 9, State.ARCHIVED)]
+    assert deliveries.stored() == [Run(1, 9, RecordState.ARCHIVED)]
 
 
 def test_a_late_acceptance_is_refused_until_the_start_has_passed_the_dead_letter() -> None:
     """As in Kafka."""
-    limits = Limits(has_dead_letters=True)
-    deliveries = Deliveries(0, [Run(0, 0, State.AVAILABLE, 4)])
+    limits = DeliveryLimits(has_dead_letters=True)
+    deliveries = Deliveries(0, [Run(0, 0, RecordState.AVAILABLE, 4)])
     take(deliveries, 9, limits=limits)
     deliveries.expire(limits.lock_ms, limits)
     with pytest.raises(ApiError, match="INVALID_RECORD_STATE"):
@@ -227,7 +233,7 @@ def test_a_late_acceptance_is_refused_until_the_start_has_passed_the_dead_letter
 def test_deleted_records_are_finished() -> None:
     deliveries = Deliveries(0)
     take(deliveries, 9)
-    deliveries.log_begins_at(5)
+    deliveries.advance_to_log_start(5)
     answer(deliveries, 0, 9, ACCEPT)
     assert deliveries.start == 10
 
@@ -250,7 +256,7 @@ def test_a_refused_acknowledgement_changes_nothing(
     before = list(deliveries.runs)
     given = [Acknowledgement(0, 1, [ACCEPT]), Acknowledgement(first, last, [ACCEPT])]
     with pytest.raises(ApiError) as refused:
-        deliveries.acknowledge(member, given, Limits(), 0)
+        deliveries.acknowledge(member, given, DeliveryLimits(), 0)
     assert (refused.value.code, deliveries.runs) == (code, before)
 
 
@@ -262,7 +268,7 @@ def test_any_order_of_events(seed: int) -> None:
     deliveries = Deliveries(0)
     end = 0
     now_ms = 0
-    limits = Limits(
+    limits = DeliveryLimits(
         lock_ms=10,
         deliveries_max=rng.choice([2, 3, 5]),
         locks_max=40,
@@ -282,8 +288,8 @@ def test_any_order_of_events(seed: int) -> None:
             first = deliveries.next_offset(limits.locks_max)
             read = [batch for batch in batches if first is not None and batch[1] >= first][:3]
             if first is not None and read:
-                held = {run for run in deliveries.runs if run.state is State.ACQUIRED}
-                wanted = Wanted(rng.randrange(1, 20), 5, rng.random() < 0.5)
+                held = {run for run in deliveries.runs if run.state is RecordState.ACQUIRED}
+                wanted = AcquireLimits(rng.randrange(1, 20), 5, rng.random() < 0.5)
                 member = rng.choice("abc")
                 for part in deliveries.acquire(
                     member, (first, read[-1][1]), read, wanted, limits, now_ms
@@ -294,7 +300,7 @@ def test_any_order_of_events(seed: int) -> None:
                         assert part.deliveries == counts.get(offset, 0) + 1 <= limits.deliveries_max
                         counts[offset] = part.deliveries
         elif event < 0.9:
-            locks = [run for run in deliveries.runs if run.state is State.ACQUIRED]
+            locks = [run for run in deliveries.runs if run.state is RecordState.ACQUIRED]
             if locks:
                 lock = rng.choice(locks)
                 first = rng.randrange(lock.first, lock.last + 1)

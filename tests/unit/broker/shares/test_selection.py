@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from broker.shares.deliveries import Deliveries, Run, State
+from broker.shares.deliveries import Deliveries, RecordState, Run
 from broker.shares.selection import FetchBudget, Piece, Selection
 from klamm.common.ids import Epoch, Offset
 from klamm.storage.record_batch import HEADER_BYTES, build_batch
@@ -24,8 +24,10 @@ def test_exactly_the_batches_with_available_records_are_selected() -> None:
         rng = Random(seed)
         log = [offsets for offsets in batches if rng.random() < 0.7]
         delivered = rng.sample(range(END), rng.randrange(END))
-        runs = [Run(offset, offset, rng.choice(list(State)), 1) for offset in delivered if offset]
-        in_use = {run.first for run in runs if run.state is not State.AVAILABLE}
+        runs = [
+            Run(offset, offset, rng.choice(list(RecordState)), 1) for offset in delivered if offset
+        ]
+        in_use = {run.first for run in runs if run.state is not RecordState.AVAILABLE}
         room = FetchBudget(rng.randint(1, 30), rng.choice((1, 500, 5_000)), rng.randint(1, 30))
         selection = Selection(Deliveries(0, runs).available(rng.randint(1, END)), room)
         while not selection.is_complete and selection.next_offset <= log[-1][1]:

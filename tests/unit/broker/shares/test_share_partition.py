@@ -9,9 +9,17 @@ from pathlib import Path
 import pytest
 
 from broker.replica.partition import Partition
-from broker.shares.deliveries import Acknowledgement, Acquired, Answer, Limits, Run, State, Wanted
+from broker.shares.deliveries import (
+    Acknowledgement,
+    AcknowledgeType,
+    Acquired,
+    AcquireLimits,
+    DeliveryLimits,
+    RecordState,
+    Run,
+)
 from broker.shares.selection import FetchBudget
-from broker.shares.share_partition import Services, SharePartition, Stored
+from broker.shares.share_partition import Services, SharePartition, StoredDeliveries
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import Offset
 from tests.deadline import DEADLINE_MS, wait_until
@@ -24,16 +32,18 @@ GROUP = "workers"
 class Coordinator:
     """Keeps the deliveries of one partition."""
 
-    stored: Stored = field(default_factory=lambda: Stored(state_epoch=0, start=0, runs=[]))
+    stored: StoredDeliveries = field(
+        default_factory=lambda: StoredDeliveries(state_epoch=0, start=0, runs=[])
+    )
     is_away: bool = False
     """Writes fail, and are kept in `late`."""
-    late: list[Stored] = field(default_factory=list)
+    late: list[StoredDeliveries] = field(default_factory=list)
 
-    async def read(self, group_id: str, partition: Partition) -> Stored:
+    async def read(self, group_id: str, partition: Partition) -> StoredDeliveries:
         self.stored = replace(self.stored, state_epoch=self.stored.state_epoch + 1)
         return self.stored
 
-    async def write(self, group_id: str, partition: Partition, stored: Stored) -> None:
+    async def write(self, group_id: str, partition: Partition, stored: StoredDeliveries) -> None:
         if self.is_away:
             self.late.append(stored)
             raise ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, "not known to be written")
@@ -49,11 +59,11 @@ class PartitionLeader:
         self.replicas = Replicas(directory)
         self.coordinator = Coordinator()
         self.ended: list[SharePartition] = []
-        self.limits = Limits()
+        self.limits = DeliveryLimits()
         self.dead: list[tuple[int, int]] = []
         self.rejected: list[int] = []
         """The first offsets of the dead letters whose reason is a rejection."""
-        self.is_read = True
+        self.has_readers = True
         """Whether a member has a session with the partition."""
 
     async def begin(self) -> SharePartition:
@@ -78,7 +88,7 @@ class PartitionLeader:
             limits=lambda _: self.limits,
             first_offset=first_offset,
             write_dead_letters=write_dead_letters,
-            is_read=lambda *_: self.is_read,
+            has_readers=lambda *_: self.has_readers,
             on_end=self.ended.append,
             timeout_ms=DEADLINE_MS,
         )
@@ -88,7 +98,7 @@ class PartitionLeader:
 
 
 async def accept(shared: SharePartition, member: str, first: int, last: int) -> None:
-    await shared.acknowledge(member, [Acknowledgement(first, last, [Answer.ACCEPT])])
+    await shared.acknowledge(member, [Acknowledgement(first, last, [AcknowledgeType.ACCEPT])])
 
 
 def take(shared: SharePartition, member: str, records_max: int) -> list[Acquired] | None:
@@ -96,7 +106,7 @@ def take(shared: SharePartition, member: str, records_max: int) -> list[Acquired
     selection = shared.read(FetchBudget(records_max, 1_000, 100), is_committed_only=False)
     if selection is None:
         return None
-    return shared.acquire(member, selection, Wanted(records_max, 100, is_exact=True))
+    return shared.acquire(member, selection, AcquireLimits(records_max, 100, is_strict=True))
 
 
 @pytest.fixture
@@ -122,7 +132,7 @@ async def test_it_ends_when_nobody_reads_it_or_can_acknowledge_anything(
 ) -> None:
     shared = await leader.begin()
     assert take(shared, "a", 2) == [Acquired(0, 1, 1)]
-    leader.is_read = False
+    leader.has_readers = False
     shared.end_if_idle()
     assert not leader.ended, "the member still has records"
     await accept(shared, "a", 0, 1)
@@ -162,7 +172,7 @@ async def test_it_ends_if_offsets_were_altered_while_the_coordinator_was_away(
     leader.coordinator.is_away = True
     accepting = asyncio.create_task(accept(shared, "a", 0, 0))
     await wait_until(lambda: leader.coordinator.late)
-    leader.coordinator.stored = Stored(state_epoch=9, start=7, runs=[])
+    leader.coordinator.stored = StoredDeliveries(state_epoch=9, start=7, runs=[])
     leader.coordinator.is_away = False
     with pytest.raises(ApiError, match="altered"):
         await accepting
@@ -172,8 +182,8 @@ async def test_it_ends_if_offsets_were_altered_while_the_coordinator_was_away(
 async def test_the_next_leader_writes_the_dead_letters_that_are_left(
     leader: PartitionLeader,
 ) -> None:
-    runs = [Run(1, 2, State.ARCHIVING, 5)]
-    leader.coordinator.stored = Stored(state_epoch=0, start=1, runs=runs)
+    runs = [Run(1, 2, RecordState.ARCHIVING, 5)]
+    leader.coordinator.stored = StoredDeliveries(state_epoch=0, start=1, runs=runs)
     await leader.begin()
     await wait_until(lambda: leader.coordinator.stored.start == 3)
     assert leader.dead == [(1, 2)]
@@ -182,8 +192,8 @@ async def test_the_next_leader_writes_the_dead_letters_that_are_left(
 async def test_the_next_leader_knows_which_dead_letters_were_rejected(
     leader: PartitionLeader,
 ) -> None:
-    runs = [Run(1, 1, State.ARCHIVING, 5), Run(2, 2, State.ARCHIVING, 4)]
-    leader.coordinator.stored = Stored(state_epoch=0, start=1, runs=runs)
+    runs = [Run(1, 1, RecordState.ARCHIVING, 5), Run(2, 2, RecordState.ARCHIVING, 4)]
+    leader.coordinator.stored = StoredDeliveries(state_epoch=0, start=1, runs=runs)
     await leader.begin()
     await wait_until(lambda: leader.coordinator.stored.start == 3)
     assert leader.rejected == [2]

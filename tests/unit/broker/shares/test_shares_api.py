@@ -16,7 +16,7 @@ from broker.api import list_offsets, share_state, shares
 from broker.peers import Peers
 from broker.replica.partition import Partition
 from broker.shares import stored_state
-from broker.shares.reading import Originals
+from broker.shares.reading import OriginalRecords
 from broker.shares.stored_state import StoredState
 from klamm.common.errors import ApiError, ErrorCode, NoSpaceError
 from klamm.common.ids import Epoch, Offset
@@ -185,7 +185,7 @@ async def test_a_fetch_waits_for_records(one: OneBroker, member: Member) -> None
 async def test_a_fetch_of_an_ended_session_acquires_nothing(one: OneBroker, member: Member) -> None:
     """The member has given that request up, so the records would be locked for nobody."""
     waiting = asyncio.create_task(member.fetch(0, max_wait_ms=60_000))
-    await wait_until(lambda: one.shares.sessions.is_read("g", (member.topic_id, 0)))
+    await wait_until(lambda: one.shares.sessions.has_readers("g", (member.topic_id, 0)))
     other = await another(one, "n")  # So that the broker keeps the group's state of the partition.
     assert acquired(await other.fetch(0, max_wait_ms=0)) == []
     again = await another(one, member.member_id)
@@ -270,7 +270,7 @@ async def test_a_session_that_ends_on_another_connection_leaves_nothing_behind(
     """Otherwise, a client with two connections could fill the memory."""
     other = await another(one, "m")
     assert not (await member.fetch(0, max_wait_ms=0)).error_code
-    session = one.shares.sessions._of["g", "m"]
+    session = one.shares.sessions._by_member["g", "m"]
     assert not (await other.acknowledge(-1)).error_code
     gc.collect()
     assert all(map(inspect.iscoroutine, gc.get_referrers(session)))
@@ -576,7 +576,7 @@ async def test_a_dead_letter_waits_for_a_log_that_refuses_reads_for_a_moment(
         monkeypatch.undo()
         raise NoSpaceError("the disk is full")
 
-    monkeypatch.setattr(Originals, "_next_batches", refuse_once)
+    monkeypatch.setattr(OriginalRecords, "_next_batches", refuse_once)
     await member.acknowledge(1, (0, 0, REJECT))
     await wait_until(lambda: dead.high_watermark)
     assert b"original" in dead.log.read(Offset(0), 1_000)
