@@ -23,7 +23,7 @@ from broker.api.declaration import (
     on_cluster,
     on_config,
 )
-from broker.groups.configs import beyond_limits
+from broker.groups.configs import limit_violation
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.request_limits import RESOURCES_MAX, TOTAL_CONFIGS_MAX
 from klamm.metadata import topic_names
@@ -277,7 +277,7 @@ def _check_change(services: BrokerServices, resource: AlterConfigsResource) -> N
             what = f"{config.name}: unknown operation {config.config_operation}"
             raise ApiError(ErrorCode.INVALID_REQUEST, what)
         if kind == ResourceType.GROUP and config.config_operation != _DELETE:
-            why = beyond_limits(config.name, config.value or "", services.config)
+            why = limit_violation(config.name, config.value or "", services.config)
             if why is not None:
                 raise ApiError(ErrorCode.INVALID_CONFIG, why)
 

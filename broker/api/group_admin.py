@@ -21,7 +21,7 @@ from broker.api.declaration import (
     on_name,
 )
 from broker.api.group_confirmation import confirm
-from broker.groups.assignors import NOTHING, Partitions, by_topic
+from broker.groups.assignors import NO_PARTITIONS, Partitions, by_topic
 from broker.groups.classic import ClassicGroup
 from broker.groups.consumer import ConsumerGroup
 from broker.groups.group import GroupState
@@ -206,7 +206,7 @@ def _described_consumer(
         subscribed_topic_names=member.subscribed_topic_names,
         subscribed_topic_regex=member.subscribed_topic_regex or "",
         assignment=_assignment(current.assigned | current.revoking, topics),
-        target_assignment=_assignment(group.targets.get(member_id, NOTHING), topics),
+        target_assignment=_assignment(group.targets.get(member_id, NO_PARTITIONS), topics),
         member_type=0 if member.classic_member_metadata else 1,
     )
 

@@ -28,7 +28,7 @@ from broker.coordination.confirmation import NOT_A_MEMBER
 from broker.coordination.record_writer import resolve
 from broker.groups.classic import ClassicGroup
 from broker.groups.group_partition import GroupEntry, GroupPartition, offsets_bytes
-from broker.groups.group_records import NO_EXPIRY, Committed, SeenTopic
+from broker.groups.group_records import NO_EXPIRY, CommittedOffset, SeenTopic
 from broker.groups.offset_topics import PartitionKey
 from broker.groups.share import ShareGroup
 from klamm.common.errors import ApiError, ErrorCode
@@ -78,9 +78,9 @@ TOPIC_IDS_VERSION = 10
 (KIP-848)."""
 
 _NO_TOPIC = SeenTopic(TopicId(ZERO_UUID), LOG_START)
-NOTHING = Committed(NOTHING_COMMITTED, -1, "", -1, _NO_TOPIC)
+NOTHING = CommittedOffset(NOTHING_COMMITTED, -1, "", -1, _NO_TOPIC)
 
-PENDING = Committed(NOTHING_COMMITTED, -1, "", -1, _NO_TOPIC)
+PENDING = CommittedOffset(NOTHING_COMMITTED, -1, "", -1, _NO_TOPIC)
 """Stands for an offset that an open transaction may change (KIP-447)."""
 
 Wanted = Sequence[tuple[str, Sequence[int]]] | None
@@ -92,14 +92,14 @@ def commit(
 ) -> AnyResponse | Awaitable[AnyResponse]:
     """Commit offsets, for a member of the group or for a client that is not one."""
     is_member = request.generation_id_or_member_epoch >= 0
-    return (_commit_for_member if is_member else _commit_for_outsider)(services, context, request)
+    return (_commit_for_member if is_member else _commit_for_non_member)(services, context, request)
 
 
 def _commit(
     services: BrokerServices, context: RequestContext, request: OffsetCommitRequest
 ) -> OffsetCommitResponse | Awaitable[OffsetCommitResponse]:
     topic_results: list[OffsetCommitResponseTopic] = []
-    offsets: dict[PartitionKey, Committed] = {}
+    offsets: dict[PartitionKey, CommittedOffset] = {}
     by_id = context.api_version >= TOPIC_IDS_VERSION
     now_ms = services.clock.wall_ms()
     for topic in request.topics:
@@ -138,7 +138,7 @@ def _commit(
 
 
 _commit_for_member = confirming(_commit)
-_commit_for_outsider = confirming(_commit, NOT_A_MEMBER)
+_commit_for_non_member = confirming(_commit, NOT_A_MEMBER)
 
 
 def _with_error(response: OffsetCommitResponse, code: ErrorCode) -> OffsetCommitResponse:
@@ -154,7 +154,7 @@ def check_commit(
     services: BrokerServices,
     request: OffsetCommitRequest | TxnOffsetCommitRequest,
     epoch: int,
-    offsets: Mapping[PartitionKey, Committed],
+    offsets: Mapping[PartitionKey, CommittedOffset],
     *,
     in_transaction: bool = False,
     is_old: bool = False,
@@ -184,7 +184,7 @@ def check_commit(
     partition.check_topics(entry, offsets, services.image)
     # Until a transaction ends, its offsets are kept beside the ones that they replace.
     added_bytes = offsets_bytes(offsets.values()) if in_transaction else entry.added_bytes(offsets)
-    services.groups.take_memory(request.group_id, added_bytes)
+    services.groups.reserve_memory(request.group_id, added_bytes)
     return partition
 
 
@@ -225,8 +225,8 @@ def committed(
     topic: SeenTopic,
     now_ms: int,
     retention_ms: int = NO_EXPIRY,
-) -> Committed:
-    return Committed(
+) -> CommittedOffset:
+    return CommittedOffset(
         offset=requested.committed_offset,
         leader_epoch=requested.committed_leader_epoch,
         metadata=requested.committed_metadata or "",
@@ -334,13 +334,13 @@ def _fetched_group(
     )
 
 
-def _of_topic(offset: Committed, topic_id: TopicId) -> Committed:
+def _of_topic(offset: CommittedOffset, topic_id: TopicId) -> CommittedOffset:
     """Return the offset, unless it belongs to a later topic with the same name."""
     return offset if offset is PENDING or offset.topic.topic_id == topic_id else NOTHING
 
 
 def _fetched_topics(
-    found: Mapping[str, list[tuple[int, Committed]]], ids: Mapping[str, TopicId]
+    found: Mapping[str, list[tuple[int, CommittedOffset]]], ids: Mapping[str, TopicId]
 ) -> Iterable[OffsetFetchResponseTopics]:
     for name, offsets in found.items():
         topic_result = OffsetFetchResponseTopics(
@@ -361,7 +361,7 @@ def _fetched_topics(
         yield topic_result
 
 
-def _unstable(offset: Committed) -> ErrorCode:
+def _unstable(offset: CommittedOffset) -> ErrorCode:
     return ErrorCode.UNSTABLE_OFFSET_COMMIT if offset is PENDING else ErrorCode.NONE
 
 
@@ -400,7 +400,7 @@ def name_of(services: BrokerServices, topic_id: UUID) -> str | None:
 
 def _offsets(
     services: BrokerServices, group_id: str, wanted: Wanted, is_stable: bool
-) -> dict[str, list[tuple[int, Committed]]]:
+) -> dict[str, list[tuple[int, CommittedOffset]]]:
     """Return committed offsets by topic. With `is_stable`, an offset that an open transaction may
     change is returned as PENDING.
 
@@ -412,7 +412,7 @@ def _offsets(
     offsets = partition.valid_offsets(group_id, services.image, keys)
     if is_stable:
         offsets |= dict.fromkeys(partition.unstable(group_id, services.image), PENDING)
-    found: dict[str, list[tuple[int, Committed]]] = {}
+    found: dict[str, list[tuple[int, CommittedOffset]]] = {}
     if wanted is None:
         for (name, index), offset in sorted(offsets.items()):
             found.setdefault(name, []).append((index, offset))

@@ -90,7 +90,7 @@ async def _offsets(
 
     # Only a partition with a start offset has a lag. If the leaders were asked about the others
     # too, every made-up group id in a request would cost a connection to each of them.
-    ends = await services.groups.logs(
+    ends = await services.groups.offset_ranges(
         (name, index)
         for name, indexes in wanted.items()
         for index in indexes
@@ -160,7 +160,7 @@ async def alter(
         added_count = sum(partition not in deliveries for partition in offsets)
     else:
         added_count = max(1, len(offsets))  # The group is created even without offsets.
-    services.groups.take_memory(request.group_id, PARTITION_BYTES * added_count)
+    services.groups.reserve_memory(request.group_id, PARTITION_BYTES * added_count)
     coordinated.entry(request.group_id, ShareGroup)
     await decide(services, request.group_id, ShareGroup.alter_offsets, offsets)
     return altering.AlterShareGroupOffsetsResponse(responses=responses)

@@ -71,7 +71,7 @@ class LedPartitions(Generic[Led]):
         self._make = make
         self._led: dict[int, Led] = {}
 
-    def follow(self, image: MetadataImage) -> None:
+    def on_metadata_change(self, image: MetadataImage) -> None:
         """Start coordinating the partitions that this broker now leads, and stop coordinating those
         that it no longer leads."""
         topic = image.topics.named(self._topic)

@@ -80,7 +80,7 @@ class CoordinatorMemory:
         self._is_in_demand = asyncio.Event()
         self._refusals = RateLimitedLogger(logger(__name__))
 
-    def take(self, size_bytes: int, owner: Owner) -> None:
+    def reserve(self, size_bytes: int, owner: Owner) -> None:
         """Account for new state of this size.
 
         Raises:

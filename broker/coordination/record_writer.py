@@ -74,7 +74,7 @@ def resolve(ticket: "asyncio.Future[Result]", result: Result) -> None:
         ticket.set_result(result)
 
 
-class _Soon(NamedTuple):
+class _QueuedWrite(NamedTuple):
     """The arguments of `write_soon`."""
 
     records: Sequence[NewRecord]
@@ -103,7 +103,7 @@ class RecordWriter:
         self._pending_outcomes = 0
         """The number of callbacks for earlier writes that are still pending."""
         self._timeout_s = timeout_ms / 1_000
-        self._soon: list[_Soon] = []
+        self._queued: list[_QueuedWrite] = []
 
     def write_soon(
         self, records: Sequence[NewRecord], on_appended: Callable[[Offset], None], outcome: Outcome
@@ -112,18 +112,18 @@ class RecordWriter:
         `on_appended` is called with the end offset. `outcome` is called with the result. If the
         result is still unknown at the timeout, `outcome` is first called with
         COORDINATOR_NOT_AVAILABLE."""
-        if not self._soon:
+        if not self._queued:
             self._loop.call_soon(self.flush)
-        self._soon.append(_Soon(records, on_appended, outcome))
+        self._queued.append(_QueuedWrite(records, on_appended, outcome))
 
     def flush(self) -> None:
         """Append the records of `write_soon` now."""
-        soon = self._soon
-        self._soon = []
+        soon = self._queued
+        self._queued = []
         if soon:
             self._write_together(soon)
 
-    def _write_together(self, soon: list[_Soon]) -> None:
+    def _write_together(self, soon: list[_QueuedWrite]) -> None:
         try:
             end_offset = self.append([record for write in soon for record in write.records])
         except ApiError as error:

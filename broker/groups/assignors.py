@@ -19,7 +19,7 @@ TopicIdPartition = tuple[UUID, int]
 
 Partitions = frozenset[TopicIdPartition]
 
-NOTHING: Partitions = frozenset()
+NO_PARTITIONS: Partitions = frozenset()
 
 _ID_ORDER = attrgetter("int")
 """Sorts topic ids in their natural order, but several times faster."""
@@ -43,12 +43,12 @@ partitions."""
 def uniform(members: Mapping[str, Subscriber], topics: Mapping[UUID, int]) -> dict[str, Partitions]:
     """The `uniform` assignor. Topics with the same subscribers are divided together, those with few
     subscribers first."""
-    given: dict[str, list[TopicIdPartition]] = {member: [] for member in members}
+    assigned: dict[str, list[TopicIdPartition]] = {member: [] for member in members}
     read = _readers(members, topics)
     for readers, together in sorted(read, key=lambda pair: (len(pair[0]), pair[0])):
         partitions = [(topic, at) for topic in together for at in range(topics[topic])]
-        _share_out(partitions, {reader: members[reader].owned for reader in readers}, given)
-    return {member: frozenset(partitions) for member, partitions in given.items()}
+        _distribute(partitions, {reader: members[reader].owned for reader in readers}, assigned)
+    return {member: frozenset(partitions) for member, partitions in assigned.items()}
 
 
 def _readers(
@@ -71,10 +71,10 @@ def _readers(
     ]
 
 
-def _share_out(
+def _distribute(
     partitions: list[TopicIdPartition],
     owned: Mapping[str, Partitions],
-    given: dict[str, list[TopicIdPartition]],
+    assigned: dict[str, list[TopicIdPartition]],
 ) -> None:
     """Distribute the partitions of topics that have the same subscribers, keeping the members
     balanced."""
@@ -82,18 +82,18 @@ def _share_out(
     keeps = {member: sorted(had & shared) for member, had in owned.items()}
     quotas = _quotas(
         len(partitions),
-        {member: len(given[member]) for member in owned},
+        {member: len(assigned[member]) for member in owned},
         {member: len(kept) for member, kept in keeps.items()},
     )
     taken: set[TopicIdPartition] = set()
     for member, kept in keeps.items():
         kept = [partition for partition in kept if partition not in taken][: quotas[member]]
-        given[member] += kept
+        assigned[member] += kept
         taken.update(kept)
         quotas[member] -= len(kept)
     free = (partition for partition in partitions if partition not in taken)
     for member, quota in quotas.items():
-        given[member] += [next(free) for _ in range(quota)]
+        assigned[member] += [next(free) for _ in range(quota)]
 
 
 def _quotas(count: int, loads: Mapping[str, int], kept: Mapping[str, int]) -> dict[str, int]:
@@ -123,7 +123,7 @@ def ranges(members: Mapping[str, Subscriber], topics: Mapping[UUID, int]) -> dic
         instance_id = members[member].instance_id
         return instance_id is None, instance_id or member
 
-    given: dict[str, list[TopicIdPartition]] = {member: [] for member in members}
+    assigned: dict[str, list[TopicIdPartition]] = {member: [] for member in members}
     ranked = ((sorted(readers, key=rank), read) for readers, read in _readers(members, topics))
     shares = ((topic, readers) for readers, read in ranked for topic in read)
     for topic, readers in shares:
@@ -131,9 +131,9 @@ def ranges(members: Mapping[str, Subscriber], topics: Mapping[UUID, int]) -> dic
         at = 0
         for number, member in enumerate(readers):
             end = at + each_has + (number < more)
-            given[member] += ((topic, partition) for partition in range(at, end))
+            assigned[member] += ((topic, partition) for partition in range(at, end))
             at = end
-    return {member: frozenset(partitions) for member, partitions in given.items()}
+    return {member: frozenset(partitions) for member, partitions in assigned.items()}
 
 
 ASSIGNORS: Mapping[str, Assignor] = {"uniform": uniform, "range": ranges}
@@ -146,20 +146,20 @@ def shared(
     """The partitions of each member of a share group, by the topics that it subscribes to. All
     partitions have the same number of readers, and members nearly the same number of
     partitions."""
-    given: dict[str, set[TopicIdPartition]] = {member: set() for member in members}
-    subscribers = {member: Subscriber(ids, NOTHING) for member, ids in members.items()}
+    assigned: dict[str, set[TopicIdPartition]] = {member: set() for member in members}
+    subscribers = {member: Subscriber(ids, NO_PARTITIONS) for member, ids in members.items()}
     for readers, together in _readers(subscribers, topics):
         partitions = [(topic, at) for topic in together for at in range(topics[topic])]
         if not partitions:
             continue
         count = len(partitions)
         slots = -(-len(readers) // count) * count
-        readers.sort(key=lambda member: len(given[member]))
+        readers.sort(key=lambda member: len(assigned[member]))
         for at, member in enumerate(readers):
             first = -(-slots * at // len(readers))
             end = -(-slots * (at + 1) // len(readers))
-            given[member].update(partitions[slot % count] for slot in range(first, end))
-    return {member: frozenset(partitions) for member, partitions in given.items()}
+            assigned[member].update(partitions[slot % count] for slot in range(first, end))
+    return {member: frozenset(partitions) for member, partitions in assigned.items()}
 
 
 def metadata_hash(counts: Mapping[UUID, int]) -> int:

@@ -251,7 +251,7 @@ class ClassicGroup(Group[Member]):
         if self.state is GroupState.PREPARING:
             raise ApiError(ErrorCode.REBALANCE_IN_PROGRESS, "the group is preparing to rebalance")
         self._extend_session(member, now)
-        self._give_up_sync(member, ErrorCode.REBALANCE_IN_PROGRESS)
+        self._fail_sync(member, ErrorCode.REBALANCE_IN_PROGRESS)
         member.syncing = ticket
         member.must_sync = False
         if self.state is GroupState.COMPLETING and member.member_id == self.leader:
@@ -267,7 +267,7 @@ class ClassicGroup(Group[Member]):
         waiting = [member for member in self.members.values() if member.syncing is not None]
         if code is not ErrorCode.NONE and waiting:
             for member in waiting:
-                self._give_up_sync(member, code)
+                self._fail_sync(member, code)
             self._rebalance(now)
         elif self.state is GroupState.STABLE:
             for member in waiting:
@@ -340,14 +340,14 @@ class ClassicGroup(Group[Member]):
 
     @property
     def next_deadline_ms(self) -> int:
-        """The earliest time at which `on_time` may have something to do."""
+        """The earliest time at which `on_timer` may have something to do."""
         return min(
             self._phase_end_ms,
             min(self._pending.values(), default=NEVER_MS),
             min((_deadline_ms(member) for member in self.members.values()), default=NEVER_MS),
         )
 
-    def on_time(self, now: Now) -> CoordinatorResult[None]:
+    def on_timer(self, now: Now) -> CoordinatorResult[None]:
         late = [member_id for member_id, until_ms in self._pending.items() if until_ms <= now.ms]
         for member_id in late:
             del self._pending[member_id]
@@ -408,11 +408,11 @@ class ClassicGroup(Group[Member]):
             subscribed |= topics.intersection(names)
         return subscribed
 
-    def give_up(self, code: ErrorCode) -> DelayedResponses:
+    def fail_waiting_requests(self, code: ErrorCode) -> DelayedResponses:
         self.state = GroupState.DEAD
         for member in self.members.values():
-            self._give_up_join(member, code)
-            self._give_up_sync(member, code)
+            self._fail_join(member, code)
+            self._fail_sync(member, code)
         return self._decision().delayed_responses
 
     # Internals.
@@ -429,7 +429,7 @@ class ClassicGroup(Group[Member]):
             self._delayed_responses.append((ticket, self._joined(member)))
             return
         self._update(member, request)
-        self._give_up_join(member, ErrorCode.REBALANCE_IN_PROGRESS)
+        self._fail_join(member, ErrorCode.REBALANCE_IN_PROGRESS)
         member.joining = ticket
         self._rebalance(now)
 
@@ -450,8 +450,8 @@ class ClassicGroup(Group[Member]):
         """
         old_id = member.member_id
         was_leader = member.member_id == self.leader
-        self._give_up_join(member, ErrorCode.FENCED_INSTANCE_ID)
-        self._give_up_sync(member, ErrorCode.FENCED_INSTANCE_ID)
+        self._fail_join(member, ErrorCode.FENCED_INSTANCE_ID)
+        self._fail_sync(member, ErrorCode.FENCED_INSTANCE_ID)
         member.member_id = new_id
         member.client = client
         self._update(member, request)
@@ -533,7 +533,7 @@ class ClassicGroup(Group[Member]):
 
     def _begin_rebalance(self, now: Now) -> None:
         for member in self.members.values():
-            self._give_up_sync(member, ErrorCode.REBALANCE_IN_PROGRESS)
+            self._fail_sync(member, ErrorCode.REBALANCE_IN_PROGRESS)
         longest_ms = max(member.rebalance_timeout_ms for member in self.members.values())
         self._phase_end_ms = now.ms + longest_ms
         self._extension_ms = 0
@@ -603,18 +603,18 @@ class ClassicGroup(Group[Member]):
             self._complete_join(now)
 
     def _forget(self, member: Member) -> None:
-        self._give_up_join(member, ErrorCode.UNKNOWN_MEMBER_ID)
-        self._give_up_sync(member, ErrorCode.UNKNOWN_MEMBER_ID)
+        self._fail_join(member, ErrorCode.UNKNOWN_MEMBER_ID)
+        self._fail_sync(member, ErrorCode.UNKNOWN_MEMBER_ID)
         del self.members[member.member_id]
         if member.instance_id is not None:
             del self.static[member.instance_id]
 
-    def _give_up_join(self, member: Member, error: ErrorCode) -> None:
+    def _fail_join(self, member: Member, error: ErrorCode) -> None:
         if member.joining is not None:
             self._delayed_responses.append((member.joining, refused_join(error, member.member_id)))
             member.joining = None
 
-    def _give_up_sync(self, member: Member, error: ErrorCode) -> None:
+    def _fail_sync(self, member: Member, error: ErrorCode) -> None:
         if member.syncing is not None:
             self._delayed_responses.append((member.syncing, SyncGroupResponse(error_code=error)))
             member.syncing = None

@@ -50,7 +50,7 @@ def values_of(overrides: Mapping[str, str], config: BrokerConfig) -> dict[str, i
     return values
 
 
-def beyond_limits(name: str, text: str, config: BrokerConfig) -> str | None:
+def limit_violation(name: str, text: str, config: BrokerConfig) -> str | None:
     """Return why this broker rejects the value, or None if it accepts it."""
     allowed = _allowed(config).get(name)
     if allowed is None:

@@ -27,7 +27,7 @@ from broker.coordination.result import CoordinatorResult, DelayedResponses, Tick
 from broker.groups import topic_patterns
 from broker.groups.assignors import (
     ASSIGNORS,
-    NOTHING,
+    NO_PARTITIONS,
     Partitions,
     TopicIdPartition,
     by_topic,
@@ -42,7 +42,7 @@ from broker.groups.consumer_records import (
     AssignmentValue,
     ClassicMemberMetadata,
     ClassicProtocol,
-    Current,
+    CurrentAssignment,
     GroupValue,
     MemberState,
     MemberValue,
@@ -94,7 +94,7 @@ DIFFERENT_NAMES_MAX = 40_000
 An assignment sorts them, and ConsumerGroupDescribe authorizes them, in one step.
 """
 
-JOINING = Current()
+JOINING = CurrentAssignment()
 NO_TOPICS = TopicsImage()
 
 Change = tuple[int, str, object | None]
@@ -128,7 +128,7 @@ class ConsumerGroup(Group[MemberValue]):
         self.assignment_epoch = FIRST_EPOCH
         """The group epoch for which the target assignment was computed."""
         self.targets: dict[str, Partitions] = {}
-        self.current: dict[str, Current] = {}
+        self.current: dict[str, CurrentAssignment] = {}
         self._owners: dict[TopicIdPartition, str] = {}
 
         # The remaining fields are kept only in memory.
@@ -162,9 +162,13 @@ class ConsumerGroup(Group[MemberValue]):
             self._owners |= dict.fromkeys(after.assigned | after.revoking, member_id)
             _put(self.current, member_id, value)
         elif kind == MEMBER:
-            known = self.members.get(member_id)
-            if known and known.instance_id and self.static.get(known.instance_id) == member_id:
-                del self.static[known.instance_id]
+            existing = self.members.get(member_id)
+            if (
+                existing
+                and existing.instance_id
+                and self.static.get(existing.instance_id) == member_id
+            ):
+                del self.static[existing.instance_id]
             if value is not None and value.instance_id is not None:
                 self.static[value.instance_id] = member_id
             _put(self.members, member_id, value)
@@ -396,7 +400,7 @@ class ConsumerGroup(Group[MemberValue]):
         _, current = self._classic_member(member_id, instance_id, generation, now)
         has_more = current.state is MemberState.UNRELEASED and any(
             partition not in self._owners
-            for partition in self.targets.get(member_id, NOTHING) - current.assigned
+            for partition in self.targets.get(member_id, NO_PARTITIONS) - current.assigned
         )
         if current.epoch < self.epoch or current.state is MemberState.UNREVOKED or has_more:
             raise ApiError(ErrorCode.REBALANCE_IN_PROGRESS, "the member's assignment has changed")
@@ -409,7 +413,7 @@ class ConsumerGroup(Group[MemberValue]):
 
     def _classic_member(
         self, member_id: str, instance_id: str | None, generation: int, now: Now
-    ) -> tuple[MemberValue, Current]:
+    ) -> tuple[MemberValue, CurrentAssignment]:
         member = self.member(member_id, instance_id)
         current = self._current(member_id)
         if member.classic_member_metadata is None:
@@ -427,7 +431,7 @@ class ConsumerGroup(Group[MemberValue]):
         epoch = self.epoch + 1
         changes: list[Change] = [
             (GROUP, "", GroupValue(epoch=epoch + 1, metadata_hash=self.topics_hash)),
-            *((TARGET, member_id, NOTHING) for member_id in self.members),
+            *((TARGET, member_id, NO_PARTITIONS) for member_id in self.members),
             (ASSIGNMENT, "", AssignmentValue(assignment_epoch=epoch)),
         ]
         return CoordinatorResult(self._records(changes), None)
@@ -454,7 +458,7 @@ class ConsumerGroup(Group[MemberValue]):
     def next_deadline_ms(self) -> int:
         return min(map(self._deadline_ms, self.members), default=NEVER_MS)
 
-    def on_time(self, now: Now) -> CoordinatorResult[None]:
+    def on_timer(self, now: Now) -> CoordinatorResult[None]:
         late = [member_id for member_id in self.members if self._deadline_ms(member_id) <= now.ms]
         return CoordinatorResult(self._remove(self._first_to_remove(late)) if late else (), None)
 
@@ -468,7 +472,7 @@ class ConsumerGroup(Group[MemberValue]):
 
     # Decisions.
 
-    def _current(self, member_id: str) -> Current:
+    def _current(self, member_id: str) -> CurrentAssignment:
         return self.current.get(member_id, JOINING)
 
     @property
@@ -499,9 +503,11 @@ class ConsumerGroup(Group[MemberValue]):
         """
         others = (other for member_id, other in self.members.items() if member_id != known_id)
         names = set[str]().union(*(other.subscribed_topic_names for other in others))
-        known = self.members.get(known_id, MemberValue())
+        existing = self.members.get(known_id, MemberValue())
         count = len(names.union(member.subscribed_topic_names))
-        if count > DIFFERENT_NAMES_MAX and count > len(names.union(known.subscribed_topic_names)):
+        if count > DIFFERENT_NAMES_MAX and count > len(
+            names.union(existing.subscribed_topic_names)
+        ):
             why = (
                 f"the members of a group may name at most {DIFFERENT_NAMES_MAX} different topics "
                 f"together, got {count}"
@@ -563,7 +569,7 @@ class ConsumerGroup(Group[MemberValue]):
         now: Now,
         *,
         joins: bool,
-    ) -> tuple[list[GroupRecord], Current]:
+    ) -> tuple[list[GroupRecord], CurrentAssignment]:
         """Take a member one step towards its target assignment.
 
         Args:
@@ -578,20 +584,20 @@ class ConsumerGroup(Group[MemberValue]):
         Raises:
             ApiError: As `_check_names`.
         """
-        known = self.members.get(known_id)
+        existing = self.members.get(known_id)
         names = member.subscribed_topic_names
-        if names and (known is None or names != known.subscribed_topic_names):
+        if names and (existing is None or names != existing.subscribed_topic_names):
             self._check_names(known_id, member)
         before = self._current(known_id)
         changes: list[Change] = []
         if joins:
             before = replace(before, epoch=0, previous_epoch=0, state=MemberState.STABLE)
             changes += [(kind, known_id, None) for kind in (MEMBER, TARGET, CURRENT)]
-            changes.append((TARGET, member_id, self.targets.get(known_id, NOTHING)))
+            changes.append((TARGET, member_id, self.targets.get(known_id, NO_PARTITIONS)))
             changes.append((CURRENT, member_id, before))
-        if joins or (member is not known and member != known):
+        if joins or (member is not existing and member != existing):
             changes.append((MEMBER, member_id, member))
-            if known is None or self._needs_assignment(known, member, changes):
+            if existing is None or self._needs_assignment(existing, member, changes):
                 changes.append(self._next_epoch)
         group = self.after(changes)
         assignment = group.assign(now)
@@ -683,7 +689,7 @@ class ConsumerGroup(Group[MemberValue]):
         Until matching is complete, the assignment is postponed to a later heartbeat.
         """
         patterns = {member.subscribed_topic_regex for member in self.members.values()}
-        self.patterns.follow(set(filter(None, patterns)), topics.by_name)
+        self.patterns.update(set(filter(None, patterns)), topics.by_name)
         self.patterns.match_more()
         if self.patterns.is_pending:
             self._last.is_written = False
@@ -699,10 +705,10 @@ class ConsumerGroup(Group[MemberValue]):
             *(matches[pattern] for pattern in patterns),
         )
 
-    def reconcile(self, member_id: str, owned: Partitions | None) -> Current:
+    def reconcile(self, member_id: str, owned: Partitions | None) -> CurrentAssignment:
         """Return the member's assignment after one step towards its target (see `_advance`)."""
         current = self._current(member_id)
-        target = self.targets.get(member_id, NOTHING)
+        target = self.targets.get(member_id, NO_PARTITIONS)
         epoch = current.epoch
         if current.state is MemberState.STABLE and epoch == self.assignment_epoch:
             return current
@@ -718,7 +724,7 @@ class ConsumerGroup(Group[MemberValue]):
         free = {partition for partition in target - kept if self._owners.get(partition) in mine}
         is_done = kept | free == target
         state = MemberState.STABLE if is_done else MemberState.UNRELEASED
-        return _moved(current, state, self.assignment_epoch, kept | free, NOTHING)
+        return _moved(current, state, self.assignment_epoch, kept | free, NO_PARTITIONS)
 
     def _leave(self, member_id: str, instance_id: str | None, epoch: int) -> list[GroupRecord]:
         self.member(member_id, instance_id)
@@ -759,10 +765,10 @@ def validate(request: ConsumerGroupHeartbeatRequest) -> None:
     if wrong is not None:
         raise ApiError(ErrorCode.INVALID_REQUEST, wrong)
     if request.server_assignor is not None and request.server_assignor not in ASSIGNORS:
-        known = ", ".join(ASSIGNORS)
+        supported = ", ".join(ASSIGNORS)
         raise ApiError(
             ErrorCode.UNSUPPORTED_ASSIGNOR,
-            f"ServerAssignor {request.server_assignor} is not supported, only {known}",
+            f"ServerAssignor {request.server_assignor} is not supported, only {supported}",
         )
     if request.subscribed_topic_regex:
         topic_patterns.checked(request.subscribed_topic_regex)
@@ -829,13 +835,17 @@ def _updated(member: MemberValue, request: ConsumerGroupHeartbeatRequest) -> Mem
 
 
 def _moved(
-    before: Current, state: MemberState, epoch: int, assigned: Partitions, revoking: Partitions
-) -> Current:
+    before: CurrentAssignment,
+    state: MemberState,
+    epoch: int,
+    assigned: Partitions,
+    revoking: Partitions,
+) -> CurrentAssignment:
     """Return a member's next assignment state, or `before` itself if nothing changes."""
     changed = state, epoch, assigned, revoking
     if changed == (before.state, before.epoch, before.assigned, before.revoking):
         return before
-    return Current(
+    return CurrentAssignment(
         epoch=epoch,
         previous_epoch=before.previous_epoch if epoch == before.epoch else before.epoch,
         state=state,
@@ -845,7 +855,7 @@ def _moved(
     )
 
 
-def _check_epoch(member: Current, epoch: int, owned: Partitions | None) -> None:
+def _check_epoch(member: CurrentAssignment, epoch: int, owned: Partitions | None) -> None:
     """Raise FENCED_MEMBER_EPOCH unless a heartbeat carries the member's epoch.
 
     The member's previous epoch is also accepted, because the response with the new epoch may have

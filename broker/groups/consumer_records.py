@@ -17,7 +17,7 @@ from enum import IntEnum
 from typing import Any, NamedTuple
 from uuid import UUID
 
-from broker.groups.assignors import NOTHING, Partitions, TopicIdPartition, by_topic
+from broker.groups.assignors import NO_PARTITIONS, Partitions, TopicIdPartition, by_topic
 from klamm.protocol.embedded import Embedded
 from klamm.protocol.schema import (
     ZERO_UUID,
@@ -119,7 +119,7 @@ class MemberState(IntEnum):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Current:
+class CurrentAssignment:
     """The current assignment of a member."""
 
     epoch: int = 0
@@ -128,8 +128,8 @@ class Current:
     """The previous member epoch. The member may not have received the response with the current
     one."""
     state: MemberState = MemberState.STABLE
-    assigned: Partitions = NOTHING
-    revoking: Partitions = NOTHING
+    assigned: Partitions = NO_PARTITIONS
+    revoking: Partitions = NO_PARTITIONS
     """The partitions that it must give up, until it confirms that it has."""
     since: Mapping[TopicIdPartition, int] = field(default_factory=dict)
     """For each partition that it owns, the member epoch at which it was assigned."""
@@ -162,7 +162,7 @@ def _target(value: TargetValue) -> Partitions:
     return _pairs(value.topic_partitions)
 
 
-def _current_value(member: Current) -> CurrentValue:
+def _current_value(member: CurrentAssignment) -> CurrentValue:
     return CurrentValue(
         member_epoch=member.epoch,
         previous_member_epoch=member.previous_epoch,
@@ -172,7 +172,7 @@ def _current_value(member: Current) -> CurrentValue:
     )
 
 
-def _current(value: CurrentValue) -> Current:
+def _current(value: CurrentValue) -> CurrentAssignment:
     assigned = _pairs(value.assigned_partitions)
     revoking = _pairs(value.partitions_pending_revocation)
     # If the record does not say when the member got a partition, assume the present epoch.
@@ -181,7 +181,7 @@ def _current(value: CurrentValue) -> Current:
         for number, epoch in zip(topic.partitions, topic.assignment_epochs, strict=False):
             since[topic.topic_id, number] = epoch
     is_known = value.state in set(MemberState)
-    return Current(
+    return CurrentAssignment(
         epoch=value.member_epoch,
         previous_epoch=value.previous_member_epoch,
         state=MemberState(value.state) if is_known else MemberState.UNREVOKED,
@@ -191,7 +191,7 @@ def _current(value: CurrentValue) -> Current:
     )
 
 
-def _owned(member: Current, partitions: Partitions) -> list[OwnedPartitions]:
+def _owned(member: CurrentAssignment, partitions: Partitions) -> list[OwnedPartitions]:
     return [
         OwnedPartitions(
             topic_id=topic_id,

@@ -14,7 +14,7 @@ from broker.groups.consumer_records import (
     AssignmentValue,
     ClassicMemberMetadata,
     ClassicProtocol,
-    Current,
+    CurrentAssignment,
     GroupValue,
     MemberValue,
 )
@@ -75,7 +75,9 @@ def to_consumer(group: ClassicGroup, now: Now) -> list[GroupRecord]:
             ),
         )
         since = dict.fromkeys(assigned, epoch)
-        current = Current(epoch=epoch, previous_epoch=epoch, assigned=assigned, since=since)
+        current = CurrentAssignment(
+            epoch=epoch, previous_epoch=epoch, assigned=assigned, since=since
+        )
         values += (
             (consumer_records.MEMBER, member_id, value),
             (consumer_records.TARGET, member_id, assigned),

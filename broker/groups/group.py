@@ -146,7 +146,7 @@ class Group(ABC, Generic[Member]):
         otherwise the latest ones were not written, or may not be committed."""
         return ()
 
-    def give_up(self, code: ErrorCode) -> DelayedResponses:
+    def fail_waiting_requests(self, code: ErrorCode) -> DelayedResponses:
         """Answer all waiting requests, because the group was converted or has moved to another
         broker."""
         return ()
@@ -154,15 +154,15 @@ class Group(ABC, Generic[Member]):
     @property
     @abstractmethod
     def next_deadline_ms(self) -> int:
-        """The earliest time at which `on_time` may have something to do."""
+        """The earliest time at which `on_timer` may have something to do."""
 
     @abstractmethod
-    def on_time(self, now: Now) -> CoordinatorResult[None]:
+    def on_timer(self, now: Now) -> CoordinatorResult[None]:
         """Remove members that have been silent for too long, or have failed to join a rebalance."""
 
     def _first_to_remove(self, late_ids: Iterable[str]) -> list[str]:
         """Return as many of the late members as one batch can remove. The others remain due, so
-        `on_time` is called again."""
+        `on_timer` is called again."""
         member_ids = []
         characters = 0
         for member_id in late_ids:

@@ -24,7 +24,7 @@ from broker.groups.classic import ClassicGroup
 from broker.groups.consumer import ConsumerGroup
 from broker.groups.conversion import to_classic, to_consumer
 from broker.groups.group import GroupKey, GroupLimits, GroupRecord, GroupState, Now
-from broker.groups.group_records import Committed, TopicOffset
+from broker.groups.group_records import CommittedOffset, OffsetKey
 from broker.groups.offset_topics import PartitionKey, check_not_older
 from broker.groups.pending_offsets import PendingOffsets, TransactionalOffset, UncommittedChanges
 from broker.groups.share import ShareGroup
@@ -69,7 +69,7 @@ Change = group_records.Change | TransactionalOffset | Marker
 """A change that is in the log."""
 
 
-def offsets_bytes(offsets: Iterable[Committed]) -> int:
+def offsets_bytes(offsets: Iterable[CommittedOffset]) -> int:
     """The estimated memory of these offsets; see `CoordinatorMemory`."""
     return sum(PARTITION_BYTES + len(offset.metadata) for offset in offsets)
 
@@ -79,7 +79,7 @@ class GroupEntry(Entry):
     """A group with its committed offsets, and the timer for its next deadline."""
 
     group: AnyGroup
-    offsets: dict[PartitionKey, Committed] = field(default_factory=dict)
+    offsets: dict[PartitionKey, CommittedOffset] = field(default_factory=dict)
     """Includes the offsets of deleted topics until their tombstones are committed; see
     `valid_offsets`."""
     timer: asyncio.TimerHandle | None = None
@@ -91,7 +91,7 @@ class GroupEntry(Entry):
         offsets = offsets_bytes(self.offsets.values())
         return ENTRY_BYTES + len(self.group.group_id) + self.group.size_bytes + offsets
 
-    def added_bytes(self, offsets: Mapping[PartitionKey, Committed]) -> int:
+    def added_bytes(self, offsets: Mapping[PartitionKey, CommittedOffset]) -> int:
         """How much memory these offsets would add."""
         added = 0
         for key, offset in offsets.items():
@@ -131,7 +131,7 @@ class GroupPartition(CoordinatedPartition[Change]):
         partition."""
         super().end()
         for entry in self.groups.values():
-            _complete_waiting(entry.group.give_up(ErrorCode.NOT_COORDINATOR))
+            _complete_waiting(entry.group.fail_waiting_requests(ErrorCode.NOT_COORDINATOR))
             if entry.timer is not None:
                 entry.timer.cancel()
 
@@ -222,7 +222,7 @@ class GroupPartition(CoordinatedPartition[Change]):
         group = entry.group
         self.write(entry, changes)
         if entry.group is not group:  # It was converted, and its members join again.
-            _complete_waiting(group.give_up(ErrorCode.REBALANCE_IN_PROGRESS))
+            _complete_waiting(group.fail_waiting_requests(ErrorCode.REBALANCE_IN_PROGRESS))
             entry.group.resume(now)
 
     def _on_written(self, entry: GroupEntry, code: ErrorCode) -> None:
@@ -239,13 +239,13 @@ class GroupPartition(CoordinatedPartition[Change]):
         entry.timer = None
         delay_ms = due_ms - self._clock.monotonic_ms()
         if delay_ms < TIMER_MS_MAX and not self._ended:
-            entry.timer = self._loop.call_later(max(0, delay_ms) / 1_000, self._on_time, entry)
+            entry.timer = self._loop.call_later(max(0, delay_ms) / 1_000, self._on_timer, entry)
 
-    def _on_time(self, entry: GroupEntry) -> None:
+    def _on_timer(self, entry: GroupEntry) -> None:
         entry.timer = None
         try:
             now = self.now(entry.group.group_id)
-            self.carry_out(entry, entry.group.on_time(now), now)
+            self.carry_out(entry, entry.group.on_timer(now), now)
         except ApiError:
             self._wake_at(entry, self._clock.monotonic_ms() + WRITE_AGAIN_MS)
         except Exception as error:
@@ -273,7 +273,7 @@ class GroupPartition(CoordinatedPartition[Change]):
                 if entry.timer is not None:
                     entry.timer.cancel()
                 count = len(entry.group.members)
-                self._on_time(entry)
+                self._on_timer(entry)
                 has_shrunk = 0 < len(entry.group.members) < count
                 await self.wait_until_committed(entry, None)
 
@@ -281,7 +281,7 @@ class GroupPartition(CoordinatedPartition[Change]):
 
     def valid_offsets(
         self, group_id: str, image: MetadataImage, keys: Iterable[PartitionKey] | None = None
-    ) -> dict[PartitionKey, Committed]:
+    ) -> dict[PartitionKey, CommittedOffset]:
         """The group's offsets for these topics and partitions, or all of them, except those whose
         topic is deleted in `image`."""
         self._replay_committed()
@@ -302,7 +302,7 @@ class GroupPartition(CoordinatedPartition[Change]):
             if isinstance(change, TransactionalOffset) and not change.value.topic.is_deleted(image)
         }
 
-    def changing(self, group_id: str) -> list[tuple[PartitionKey, Committed]]:
+    def changing(self, group_id: str) -> list[tuple[PartitionKey, CommittedOffset]]:
         """Return the offsets that are written but not yet in effect, because their transaction is
         open or their records are not committed."""
         self._log.flush()
@@ -318,7 +318,7 @@ class GroupPartition(CoordinatedPartition[Change]):
         """Topics and partitions for which the group has an offset, or is about to have one."""
         return {key for key, _ in self._all_offsets(entry)}
 
-    def _all_offsets(self, entry: GroupEntry) -> list[tuple[PartitionKey, Committed]]:
+    def _all_offsets(self, entry: GroupEntry) -> list[tuple[PartitionKey, CommittedOffset]]:
         return [*self.changing(entry.group.group_id), *entry.offsets.items()]
 
     # Deleted topics.
@@ -332,7 +332,10 @@ class GroupPartition(CoordinatedPartition[Change]):
         return {key for key, _ in offsets} - needed
 
     def check_topics(
-        self, entry: GroupEntry, offsets: Mapping[PartitionKey, Committed], image: MetadataImage
+        self,
+        entry: GroupEntry,
+        offsets: Mapping[PartitionKey, CommittedOffset],
+        image: MetadataImage,
     ) -> None:
         """Check that new offsets for the topics in `image` would not replace a later topic's
         offsets.
@@ -347,11 +350,11 @@ class GroupPartition(CoordinatedPartition[Change]):
     # Changing offsets.
 
     def commit(
-        self, group_id: str, offsets: Mapping[PartitionKey, Committed], outcome: Outcome
+        self, group_id: str, offsets: Mapping[PartitionKey, CommittedOffset], outcome: Outcome
     ) -> None:
         """Commit offsets, and call `outcome` with the error code. If the timeout expires first,
         `outcome` is called with COORDINATOR_NOT_AVAILABLE, and later again with the real code."""
-        changes = [(TopicOffset(group_id, *key), value) for key, value in offsets.items()]
+        changes = [(OffsetKey(group_id, *key), value) for key, value in offsets.items()]
 
         def on_written(code: ErrorCode) -> None:
             self._replay_committed()
@@ -410,7 +413,7 @@ class GroupPartition(CoordinatedPartition[Change]):
 
     def _delete_offsets(self, entry: GroupEntry, keys: Sequence[PartitionKey]) -> None:
         group_id = entry.group.group_id
-        changes = [(TopicOffset(group_id, *key), None) for key in keys]
+        changes = [(OffsetKey(group_id, *key), None) for key in keys]
         entry.end = self._log.append([*map(group_records.encode, changes)])
         self._uncommitted.add(group_id, changes, entry.end)
         self._log.on_committed(entry.end, lambda _: self._replay_committed())
@@ -419,7 +422,7 @@ class GroupPartition(CoordinatedPartition[Change]):
         self,
         group_id: str,
         producer: ProducerEpoch,
-        offsets: Mapping[PartitionKey, Committed],
+        offsets: Mapping[PartitionKey, CommittedOffset],
         verified_at: Offset | None,
     ) -> "asyncio.Future[ErrorCode]":
         """Write offsets in a transaction. They become valid when it is committed, see
@@ -429,7 +432,7 @@ class GroupPartition(CoordinatedPartition[Change]):
             ApiError: They were not written.
         """
         changes = [
-            TransactionalOffset(TopicOffset(group_id, *key), value, producer.producer_id)
+            TransactionalOffset(OffsetKey(group_id, *key), value, producer.producer_id)
             for key, value in offsets.items()
         ]
         records = [group_records.offset_record(change.offset, change.value) for change in changes]
@@ -482,7 +485,7 @@ class GroupPartition(CoordinatedPartition[Change]):
                 yield marker
             return
         for change in cls.decode(read_records(batch)):
-            if isinstance(change[0], TopicOffset) and isinstance(change[1], Committed):
+            if isinstance(change[0], OffsetKey) and isinstance(change[1], CommittedOffset):
                 yield TransactionalOffset(change[0], change[1], header.producer_id)
 
     @staticmethod
@@ -492,7 +495,7 @@ class GroupPartition(CoordinatedPartition[Change]):
 
     @staticmethod
     def no_op_record() -> NewRecord:
-        return group_records.offset_record(TopicOffset("", "", 0), None)
+        return group_records.offset_record(OffsetKey("", "", 0), None)
 
     def begin_replay(self) -> None:
         self.groups.clear()
@@ -503,7 +506,7 @@ class GroupPartition(CoordinatedPartition[Change]):
         for change in changes:
             key: Any = change[0]
             value: Any = change[1]
-            if type(change) is tuple and type(key) is TopicOffset:  # Nearly all are.
+            if type(change) is tuple and type(key) is OffsetKey:  # Nearly all are.
                 self._pending.supersede(key)
                 self._replay_offset(key, value)
             elif isinstance(change, Marker):
@@ -542,14 +545,14 @@ class GroupPartition(CoordinatedPartition[Change]):
             entry.group = ClassicGroup(group_id)
             self._deleted.add(group_id)
 
-    def _replay_offset(self, key: TopicOffset, value: Committed | None) -> None:
+    def _replay_offset(self, key: OffsetKey, value: CommittedOffset | None) -> None:
         if value is not None:
             self.entry(key.group_id).offsets[key.topic, key.partition] = value
             self._note_topic(value)
         elif key.group_id in self.groups:
             self.groups[key.group_id].offsets.pop((key.topic, key.partition), None)
 
-    def _note_topic(self, offset: Committed) -> None:
+    def _note_topic(self, offset: CommittedOffset) -> None:
         self._metadata_offset = max(self._metadata_offset, offset.topic.metadata_offset)
 
     def _on_ended(self, marker: Marker) -> None:

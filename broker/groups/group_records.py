@@ -50,7 +50,7 @@ class CorruptGroupRecordError(ValueError):
     """A record that no coordinator could have written."""
 
 
-class TopicOffset(NamedTuple):
+class OffsetKey(NamedTuple):
     """A group, and a partition for which it commits offsets."""
 
     group_id: str
@@ -72,7 +72,7 @@ class SeenTopic(NamedTuple):
         return is_recent and self.topic_id not in image.topics.by_id
 
 
-class Committed(NamedTuple):
+class CommittedOffset(NamedTuple):
     """A committed offset."""
 
     offset: int
@@ -117,7 +117,7 @@ CODECS: Mapping[int, Any] = {
 }
 """The codecs for all kinds of groups, keyed by the version of the record's key."""
 
-OffsetChange = tuple[TopicOffset, Committed | None]
+OffsetChange = tuple[OffsetKey, CommittedOffset | None]
 
 Change = OffsetChange | GroupRecord
 """A key and its value, which is None for a deletion."""
@@ -125,7 +125,7 @@ Change = OffsetChange | GroupRecord
 
 def encode(change: Change) -> NewRecord:
     key, value = change
-    if isinstance(key, TopicOffset):
+    if isinstance(key, OffsetKey):
         return offset_record(key, value)
     names = (key.group_id, key.member_id) if key.member_id else (key.group_id,)
     data = struct.pack(">h", key.record_type) + b"".join(map(_string, names))
@@ -133,7 +133,7 @@ def encode(change: Change) -> NewRecord:
     return NewRecord(key=data, value=body)
 
 
-def offset_record(key: TopicOffset, value: Committed | None) -> NewRecord:
+def offset_record(key: OffsetKey, value: CommittedOffset | None) -> NewRecord:
     """The record for a committed offset; None deletes it."""
     if value is None:
         return NewRecord(key=_offset_key(key), value=None)
@@ -154,7 +154,7 @@ def _headers(topic_id: int, metadata_offset: Offset) -> tuple[Header, ...]:
     return ((TOPIC_HEADER, _SEEN_TOPIC.pack(UUID(int=topic_id).bytes, metadata_offset)),)
 
 
-def _offset_key(key: TopicOffset) -> bytes:
+def _offset_key(key: OffsetKey) -> bytes:
     head = struct.pack(">h", OFFSET_KEYS[-1])
     return head + _string(key.group_id) + _string(key.topic) + struct.pack(">i", key.partition)
 
@@ -174,7 +174,7 @@ def read(key: bytes | None, value: bytes | None, headers: tuple[Header, ...] = (
         keys = _Reader(key or b"")
         version = keys.number(">h")
         if version in OFFSET_KEYS:
-            offset_key = TopicOffset(keys.text(), keys.text(), keys.number(">i"))
+            offset_key = OffsetKey(keys.text(), keys.text(), keys.number(">i"))
             return offset_key, None if value is None else _committed(_Reader(value), headers)
         if version in CODECS:
             group_key = GroupKey(version, keys.text(), keys.text() if keys.has_more else "")
@@ -211,7 +211,7 @@ class _Reader:
         return data.decode()
 
 
-def _committed(value: _Reader, headers: tuple[Header, ...]) -> Committed:
+def _committed(value: _Reader, headers: tuple[Header, ...]) -> CommittedOffset:
     version = value.number(">h")
     if not 0 <= version <= VALUE_VERSION:
         raise UnknownVersionError(f"unknown version {version}")
@@ -220,7 +220,9 @@ def _committed(value: _Reader, headers: tuple[Header, ...]) -> Committed:
     metadata = value.text()
     commit_ms = value.number(">q")
     expire_ms = value.number(">q") if version == 1 else NO_EXPIRY
-    return Committed(offset, leader_epoch, metadata, commit_ms, _seen_topic(headers), expire_ms)
+    return CommittedOffset(
+        offset, leader_epoch, metadata, commit_ms, _seen_topic(headers), expire_ms
+    )
 
 
 @lru_cache(maxsize=HEADERS_REMEMBERED_MAX)

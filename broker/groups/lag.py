@@ -41,7 +41,7 @@ REQUEST_TIMEOUT_MS = 2_000
 LIST_OFFSETS_VERSION = 9
 
 
-class Log(NamedTuple):
+class OffsetRange(NamedTuple):
     """The range of offsets that consumers can read."""
 
     start: int
@@ -55,28 +55,28 @@ class LagGauges:
         self._config = config
         self._replicas = replicas
         self._connect = connect
-        self._shown: dict[tuple[str, str, str], int] = {}
+        self._exported: dict[tuple[str, str, str], int] = {}
         self._is_cut = False
         self._turns = Turns()
 
-    async def show(self, partitions: Iterable[GroupPartition]) -> None:
-        """Show these values, and remove all others."""
+    async def export(self, partitions: Iterable[GroupPartition]) -> None:
+        """Export these values, and remove all others."""
         committed = await self._committed(partitions)
         keys = {key for _, key in committed}
-        logs = await logs_of(keys, self._config, self._replicas, self._connect)
+        logs = await offset_ranges_of(keys, self._config, self._replicas, self._connect)
         now = {
             (group_id, key[0], str(key[1])): max(0, log.end - max(offset, log.start))
             for (group_id, key), offset in committed.items()
             if (log := logs.get(key)) is not None
         }
-        for labels in self._shown.keys() - now.keys():
+        for labels in self._exported.keys() - now.keys():
             await self._turns.wait()
             metrics.GROUP_LAG.remove(*labels)
         for labels, lag in now.items():
-            if self._shown.get(labels) != lag:
+            if self._exported.get(labels) != lag:
                 await self._turns.wait()
                 metrics.GROUP_LAG.labels(*labels).set(lag)
-        self._shown = now
+        self._exported = now
 
     async def _committed(
         self, partitions: Iterable[GroupPartition]
@@ -101,18 +101,18 @@ class LagGauges:
         return committed
 
 
-async def logs_of(
+async def offset_ranges_of(
     keys: Iterable[PartitionKey], config: BrokerConfig, replicas: ReplicaManager, connect: Connect
-) -> dict[PartitionKey, Log]:
+) -> dict[PartitionKey, OffsetRange]:
     """The logs of these partitions, as far as they are known."""
-    logs: dict[PartitionKey, Log] = {}
+    logs: dict[PartitionKey, OffsetRange] = {}
     elsewhere: dict[NodeId, list[PartitionKey]] = {}
     image = replicas.image
     for key in keys:
         partition = replicas.partition(*key)
         topic = image.topics.named(key[0])
         if partition is not None and partition.usable:
-            logs[key] = Log(partition.log_start_offset, partition.high_watermark)
+            logs[key] = OffsetRange(partition.log_start_offset, partition.high_watermark)
         elif topic is not None and 0 <= key[1] < len(topic.partitions):
             elsewhere.setdefault(topic.partitions[key[1]].leader, []).append(key)
     requests = [
@@ -130,7 +130,7 @@ async def _query_leader(
     config: BrokerConfig,
     image: MetadataImage,
     connect: Connect,
-) -> dict[PartitionKey, Log]:
+) -> dict[PartitionKey, OffsetRange]:
     broker = image.brokers.get(leader)
     endpoint = None if broker is None else broker.endpoint(config.inter_broker_listener_name)
     if endpoint is None:
@@ -145,7 +145,7 @@ async def _query_leader(
     except OSError as error:
         _failures.warning("failed to compute lag", leader=leader, error=error)
         return {}
-    return {key: Log(starts[key], ends[key]) for key in starts.keys() & ends.keys()}
+    return {key: OffsetRange(starts[key], ends[key]) for key in starts.keys() & ends.keys()}
 
 
 async def _offsets(

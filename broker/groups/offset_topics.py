@@ -11,7 +11,7 @@ Each offset records the id of its topic:
 
 from collections.abc import Iterable, Mapping
 
-from broker.groups.group_records import Committed
+from broker.groups.group_records import CommittedOffset
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.metadata.image import MetadataImage
 
@@ -20,8 +20,8 @@ PartitionKey = tuple[str, int]
 
 
 def check_not_older(
-    offsets: Mapping[PartitionKey, Committed],
-    existing: Iterable[tuple[PartitionKey, Committed]],
+    offsets: Mapping[PartitionKey, CommittedOffset],
+    existing: Iterable[tuple[PartitionKey, CommittedOffset]],
     image: MetadataImage,
 ) -> None:
     """Check that new offsets for the topics in `image` would not replace a later topic's offsets.

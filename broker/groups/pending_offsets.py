@@ -13,7 +13,7 @@ from collections import deque
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from broker.groups.group_records import Committed, OffsetChange, TopicOffset
+from broker.groups.group_records import CommittedOffset, OffsetChange, OffsetKey
 from broker.replica.producer_state import Marker
 from klamm.common.ids import Offset
 
@@ -21,8 +21,8 @@ from klamm.common.ids import Offset
 class TransactionalOffset(NamedTuple):
     """An offset that was committed in a transaction."""
 
-    offset: TopicOffset
-    value: Committed
+    offset: OffsetKey
+    value: CommittedOffset
     producer_id: int
 
 
@@ -76,8 +76,8 @@ class PendingOffsets:
     methods must be called in log order."""
 
     def __init__(self) -> None:
-        self._of_producer: dict[int, dict[TopicOffset, Committed]] = {}
-        self._of_group: dict[str, dict[TopicOffset, list[int]]] = {}
+        self._of_producer: dict[int, dict[OffsetKey, CommittedOffset]] = {}
+        self._of_group: dict[str, dict[OffsetKey, list[int]]] = {}
         """For each offset, the producer ids that have it pending, in the order of their records."""
 
     def of(self, group_id: str) -> list[TransactionalOffset]:
@@ -88,21 +88,21 @@ class PendingOffsets:
             for producer_id in producer_ids
         ]
 
-    def add(self, offset: TopicOffset, value: Committed, producer_id: int) -> None:
+    def add(self, offset: OffsetKey, value: CommittedOffset, producer_id: int) -> None:
         """Add an offset that was written in the producer's open transaction."""
         if offset in self._of_producer.get(producer_id, ()):
             self._remove(producer_id, offset)
         self._of_producer.setdefault(producer_id, {})[offset] = value
         self._of_group.setdefault(offset.group_id, {}).setdefault(offset, []).append(producer_id)
 
-    def supersede(self, offset: TopicOffset) -> None:
+    def supersede(self, offset: OffsetKey) -> None:
         """Drop the pending values of an offset that was deleted, or committed outside a
         transaction."""
         if of_group := self._of_group.get(offset.group_id):
             for producer_id in list(of_group.get(offset, ())):
                 self._remove(producer_id, offset)
 
-    def commit(self, producer_id: int) -> dict[TopicOffset, Committed]:
+    def commit(self, producer_id: int) -> dict[OffsetKey, CommittedOffset]:
         """Commit the producer's transaction, and return the offsets that take effect. They
         supersede any values that other transactions wrote earlier."""
         valid = dict(self._of_producer.get(producer_id, {}))
@@ -117,7 +117,7 @@ class PendingOffsets:
         for offset in list(self._of_producer.get(producer_id, ())):
             self._remove(producer_id, offset)
 
-    def _remove(self, producer_id: int, offset: TopicOffset) -> None:
+    def _remove(self, producer_id: int, offset: OffsetKey) -> None:
         """Leaves no empty dict or list behind."""
         of_producer = self._of_producer[producer_id]
         del of_producer[offset]

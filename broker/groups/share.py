@@ -19,7 +19,7 @@ from uuid import UUID
 from broker.coordination.memory import ENTRY_BYTES, PARTITION_BYTES
 from broker.coordination.result import CoordinatorResult
 from broker.groups.assignors import (
-    NOTHING,
+    NO_PARTITIONS,
     Partitions,
     TopicIdPartition,
     by_topic,
@@ -154,13 +154,13 @@ class ShareGroup(Group[ShareMemberValue]):
         if epoch == LEAVE_EPOCH and member_id in self.members:
             left = ShareGroupHeartbeatResponse(member_id=member_id, member_epoch=epoch)
             return CoordinatorResult(self._remove([member_id]), left)
-        known = self.members.get(member_id)
-        if known is None:
+        existing = self.members.get(member_id)
+        if existing is None:
             self._check_join(member_id, epoch, now)
         if epoch > self.epoch:
             why = f"the group epoch is {self.epoch}, not {epoch}: the member must rejoin"
             raise ApiError(ErrorCode.FENCED_MEMBER_EPOCH, why)
-        before = known or ShareMemberValue()
+        before = existing or ShareMemberValue()
         names = request.subscribed_topic_names
         member = replace(
             before,
@@ -171,13 +171,15 @@ class ShareGroup(Group[ShareMemberValue]):
                 before.subscribed_topic_names if names is None else sorted(set(names))
             ),
         )
-        members = self.members if member == known else {**self.members, member_id: member}
-        is_new = known is None or member.subscribed_topic_names != known.subscribed_topic_names
+        members = self.members if member == existing else {**self.members, member_id: member}
+        is_new = (
+            existing is None or member.subscribed_topic_names != existing.subscribed_topic_names
+        )
         if is_new:
             _check_subscriptions(members, self.members)
-        records = [] if member == known else [self._record(MEMBER, member_id, member)]
+        records = [] if member == existing else [self._record(MEMBER, member_id, member)]
         if is_new or now.topics is not self._topics:
-            records += self._follow_topics(members, now.topics, is_new=is_new)
+            records += self._refresh_topics(members, now.topics, is_new=is_new)
         self._sessions[member_id] = now.ms + now.limits.share_session_timeout_ms
         group_epoch = next(
             (value.epoch for key, value in records if key.record_type == GROUP), self.epoch
@@ -205,7 +207,7 @@ class ShareGroup(Group[ShareMemberValue]):
             why = f"The share group has reached its maximum capacity of {size_max} members."
             raise ApiError(ErrorCode.GROUP_MAX_SIZE_REACHED, why)
 
-    def _follow_topics(
+    def _refresh_topics(
         self, members: Members, topics: TopicsImage, *, is_new: bool
     ) -> list[GroupRecord]:
         """Bump the epoch if subscriptions or topics have changed, and start reading any partitions
@@ -215,12 +217,12 @@ class ShareGroup(Group[ShareMemberValue]):
         topics_hash = metadata_hash(counts)
         if not is_new and topics_hash == self.topics_hash:
             return []
-        known = {topic_id for topic_id, _ in self.deliveries}
+        existing = {topic_id for topic_id, _ in self.deliveries}
         begun = [
             self._record(
                 DELIVERIES,
                 key_of((topic_id, index)),
-                DeliveriesValue(start_offset=0) if topic_id in known else DeliveriesValue(),
+                DeliveriesValue(start_offset=0) if topic_id in existing else DeliveriesValue(),
             )
             for topic_id, count in counts.items()
             for index in range(count)
@@ -259,9 +261,9 @@ class ShareGroup(Group[ShareMemberValue]):
             ApiError: As for `read_deliveries`, or FENCED_STATE_EPOCH if the state has since been
                 altered or read again.
         """
-        known = self._deliveries(partition, value.leader_epoch)
-        if value.state_epoch != known.state_epoch:
-            why = f"the state epoch is {known.state_epoch}, not {value.state_epoch}"
+        existing = self._deliveries(partition, value.leader_epoch)
+        if value.state_epoch != existing.state_epoch:
+            why = f"the state epoch is {existing.state_epoch}, not {value.state_epoch}"
             raise ApiError(ErrorCode.FENCED_STATE_EPOCH, why)
         return CoordinatorResult(
             [self._record(DELIVERIES, key_of(partition), value)], response=True
@@ -286,10 +288,10 @@ class ShareGroup(Group[ShareMemberValue]):
         self.check_empty()
         records = []
         for partition, offset in offsets.items():
-            known = self.deliveries.get(partition, DeliveriesValue())
+            existing = self.deliveries.get(partition, DeliveriesValue())
             value = DeliveriesValue(
-                state_epoch=known.state_epoch + 1,
-                leader_epoch=known.leader_epoch,
+                state_epoch=existing.state_epoch + 1,
+                leader_epoch=existing.leader_epoch,
                 start_offset=offset,
             )
             records.append(self._record(DELIVERIES, key_of(partition), value))
@@ -321,7 +323,7 @@ class ShareGroup(Group[ShareMemberValue]):
     def next_deadline_ms(self) -> int:
         return min((self._sessions.get(name, NEVER_MS) for name in self.members), default=NEVER_MS)
 
-    def on_time(self, now: Now) -> CoordinatorResult[None]:
+    def on_timer(self, now: Now) -> CoordinatorResult[None]:
         late = [name for name in self.members if self._sessions.get(name, NEVER_MS) <= now.ms]
         return CoordinatorResult(self._remove(self._first_to_remove(late)) if late else (), None)
 
@@ -401,4 +403,4 @@ def _assignment(members: Members, topics: TopicsImage) -> dict[str, Partitions]:
         if names not in of_subscription:
             of_subscription[names] = frozenset(filter(None, map(topics.by_name.get, names)))
         subscribed[member_id] = of_subscription[names]
-    return dict.fromkeys(members, NOTHING) | shared(subscribed, _counts(members, topics))
+    return dict.fromkeys(members, NO_PARTITIONS) | shared(subscribed, _counts(members, topics))

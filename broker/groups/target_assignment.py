@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from typing import NamedTuple
 from uuid import UUID
 
-from broker.groups.assignors import ASSIGNORS, NOTHING, Partitions, Subscriber
+from broker.groups.assignors import ASSIGNORS, NO_PARTITIONS, Partitions, Subscriber
 
 STEPS_AT_ONCE = 50_000
 """An assignment that may take more steps is computed in the thread. A step takes some 3 µs."""
@@ -64,7 +64,7 @@ class AssignmentInputs:
             wanted = self.matches.get(pattern or "", frozenset()).union(names)
             topics = frozenset(filter(None, map(self.topic_ids.get, wanted)))
             for member_id, instance_id in instance_ids.items():
-                owned = self.previous.get(member_id, NOTHING)
+                owned = self.previous.get(member_id, NO_PARTITIONS)
                 members[member_id] = Subscriber(topics, owned, instance_id)
         return ASSIGNORS[self.assignor](members, self.partition_counts)
 

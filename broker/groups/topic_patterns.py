@@ -47,7 +47,7 @@ class TopicPatterns:
     visible to the member whose request computed them.
 
     Matching takes 5 us or more for each topic and expression, so only new topics are matched when
-    the topics change. Call `follow`, then `match_more` until nothing is pending, then `matches`.
+    the topics change. Call `update`, then `match_more` until nothing is pending, then `matches`.
     """
 
     def __init__(self) -> None:
@@ -67,7 +67,7 @@ class TopicPatterns:
         """Whether `match_more` still has names to match."""
         return bool(self._pending)
 
-    def follow(self, patterns: set[str], topics: Collection[str]) -> None:
+    def update(self, patterns: set[str], topics: Collection[str]) -> None:
         """Set the group's present expressions, and the cluster's topics."""
         for pattern in self._matches.keys() - patterns:
             del self._matches[pattern]

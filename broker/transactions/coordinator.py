@@ -88,7 +88,7 @@ class TransactionCoordinator:
         that it no longer leads."""
         topics = (*delta.topics_changed.values(), *delta.topics_removed.values())
         if any(topic.name == TRANSACTIONS_TOPIC for topic in topics):
-            self.partitions.follow(image)
+            self.partitions.on_metadata_change(image)
 
     # Requests. All may raise ApiError: NOT_COORDINATOR, COORDINATOR_LOAD_IN_PROGRESS,
     # COORDINATOR_NOT_AVAILABLE or CONCURRENT_TRANSACTIONS, and those of the functions in `state`.
@@ -106,7 +106,7 @@ class TransactionCoordinator:
             )
         partition = self.partitions.of(transactional_id)
         if transactional_id not in partition.transactions:
-            self.memory.take(ENTRY_BYTES + len(transactional_id), Owner.NEW)
+            self.memory.reserve(ENTRY_BYTES + len(transactional_id), Owner.NEW)
         entry, new_id = await self._prepare_new_epoch(partition, transactional_id)
         while entry.transaction is not None and entry.transaction.status is Status.ONGOING:
             if expected is not None:
@@ -137,7 +137,7 @@ class TransactionCoordinator:
         now_ms = self._clock.wall_ms()
         async with partition.confirming_final_errors():
             added = state.add_partitions(entry.transaction, producer, partitions, version, now_ms)
-        self.memory.take(PARTITION_BYTES * len(partitions - present), Owner.EXISTING)
+        self.memory.reserve(PARTITION_BYTES * len(partitions - present), Owner.EXISTING)
         await partition.execute(entry, entry.change(added))
         return dict.fromkeys(partitions, ErrorCode.NONE)
 
@@ -221,7 +221,7 @@ class TransactionCoordinator:
         added_ms = self._clock.clients.since(transaction.start_ms)
         return state.is_timed_out(transaction, self._clock.wall_ms() + added_ms)
 
-    async def do_what_is_due(self) -> None:
+    async def expire_now(self) -> None:
         """After a test has advanced the clock, abort timed-out transactions and wait until they
         complete. Then delete expired transactional ids."""
         for partition in self.partitions:

@@ -492,7 +492,7 @@ class SimBroker:
                 self._must_publish_again = False
                 await self._publish(replicas, MetadataDelta(self.image))
                 for coordinator in coordinators:
-                    coordinator.partitions.follow(self.image)
+                    coordinator.partitions.on_metadata_change(self.image)
             hears = self.hears_metadata and world.connects(self, world.quorum.active)
             if not (hears and reader.is_behind):
                 continue

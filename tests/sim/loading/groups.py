@@ -323,4 +323,4 @@ class GroupsWorld(World):
 
     async def _advance(self, by_ms: int) -> None:
         self.clock.now_ms += by_ms
-        await self.send(self.broker.groups.do_what_is_due())
+        await self.send(self.broker.groups.expire_now())

@@ -43,7 +43,7 @@ class TransactionsWorld(World):
         self._markers_arrive.clear()  # Otherwise, the successor would complete transactions.
         self._coordinator.partitions.close()
         self._coordinator = self._make_coordinator()
-        self._coordinator.partitions.follow(self.broker.image)
+        self._coordinator.partitions.on_metadata_change(self.broker.image)
         (partition,) = self._coordinator.partitions
         await partition.loading
 

@@ -8,7 +8,7 @@ from broker.coordination.record_writer import Outcome
 from broker.groups import group_records
 from broker.groups.coordinator import GroupCoordinator
 from broker.groups.group_partition import GroupPartition
-from broker.groups.group_records import Committed, SeenTopic, TopicOffset
+from broker.groups.group_records import CommittedOffset, OffsetKey, SeenTopic
 from broker.groups.offset_topics import PartitionKey
 from broker.groups.pending_offsets import PendingOffsets, UncommittedChanges
 from broker.replica.manager import TopicsDelta
@@ -28,17 +28,20 @@ def _nothing(*_: Any, **__: Any) -> None:
     return None
 
 
-def in_order_of_markers(self: PendingOffsets, producer_id: int) -> dict[TopicOffset, Committed]:
+def in_order_of_markers(self: PendingOffsets, producer_id: int) -> dict[OffsetKey, CommittedOffset]:
     valid = dict(self._of_producer.get(producer_id, {}))
     self.abort(producer_id)
     return valid
 
 
 def _void_at_once(
-    self: GroupPartition, group_id: str, offsets: Mapping[PartitionKey, Committed], outcome: Outcome
+    self: GroupPartition,
+    group_id: str,
+    offsets: Mapping[PartitionKey, CommittedOffset],
+    outcome: Outcome,
 ) -> None:
     for place in offsets:
-        self._pending.supersede(TopicOffset(group_id, *place))
+        self._pending.supersede(OffsetKey(group_id, *place))
     _commit(self, group_id, offsets, outcome)
 
 

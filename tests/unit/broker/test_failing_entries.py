@@ -141,8 +141,8 @@ async def test_expiring_members_is_retried_and_logged_once(
     await add_odd_member(one)
     count_before = count_coordinator_errors()
     with monkeypatch.context() as while_broken:
-        plant(while_broken, ClassicGroup, "on_time", is_odd_group)
-        await one.groups.do_what_is_due()
+        plant(while_broken, ClassicGroup, "on_timer", is_odd_group)
+        await one.groups.expire_now()
         await wait_until(lambda: count_coordinator_errors() >= count_before + 3)
     assert logged(caplog) == [("failed to expire group members", ODD)]
 
@@ -152,7 +152,7 @@ async def test_offsets_expire_although_those_of_another_group_cannot(
 ) -> None:
     await add_expired_offsets(one)
     plant(monkeypatch, GroupCoordinator, "_expire", is_odd_entry)
-    await one.groups.do_what_is_due()
+    await one.groups.expire_now()
     assert [*one.groups.partitions.at(0).groups] == [ODD]
     assert logged(caplog) == [("failed to remove offsets", ODD)]
 
@@ -163,7 +163,7 @@ async def test_offsets_expire_although_the_tombstones_of_another_group_are_rejec
     await add_expired_offsets(one)
     too_large = ApiError(ErrorCode.INVALID_COMMIT_OFFSET_SIZE, "planted")
     plant(monkeypatch, GroupCoordinator, "_expire", is_odd_entry, too_large)
-    await one.groups.do_what_is_due()
+    await one.groups.expire_now()
     assert [*one.groups.partitions.at(0).groups] == [ODD]
     assert "failed to remove offsets" in caplog.messages
     assert not logged(caplog)
@@ -190,7 +190,7 @@ async def test_transactions_expire_although_one_cannot(
     count_before = count_coordinator_errors()
     plant(monkeypatch, state, function, is_odd_transaction)
     for _ in range(2):
-        await one.transactions.coordinator.do_what_is_due()
+        await one.transactions.coordinator.expire_now()
     assert (status_of(one, ODD), status_of(one, "other")) == (before, after)
     assert logged(caplog) == [(f"failed to {event}", ODD)]
     assert count_coordinator_errors() == count_before + 2
@@ -212,7 +212,7 @@ async def test_loaded_transactions_are_completed_although_one_fails_for_a_while(
 
 async def error_of_next_load(one: OneBroker) -> BaseException | None:
     one.groups.partitions.close()
-    one.groups.partitions.follow(one.replicas.image)
+    one.groups.partitions.on_metadata_change(one.replicas.image)
     (partition,) = one.groups.partitions
     await asyncio.wait([partition.loading])
     return partition.loading.exception()

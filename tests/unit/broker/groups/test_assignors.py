@@ -7,7 +7,14 @@ from uuid import UUID
 
 import pytest
 
-from broker.groups.assignors import ASSIGNORS, NOTHING, Partitions, Subscriber, ranges, uniform
+from broker.groups.assignors import (
+    ASSIGNORS,
+    NO_PARTITIONS,
+    Partitions,
+    Subscriber,
+    ranges,
+    uniform,
+)
 
 A, B, C = (UUID(int=number) for number in (1, 2, 3))
 
@@ -16,7 +23,9 @@ def members(owned: dict[str, Partitions] | None = None, **topics: str) -> dict[s
     """Members from a text such as one="AB": member `one` reads the topics A and B."""
     known = {"A": A, "B": B, "C": C}
     return {
-        name: Subscriber(frozenset(known[name] for name in read), (owned or {}).get(name, NOTHING))
+        name: Subscriber(
+            frozenset(known[name] for name in read), (owned or {}).get(name, NO_PARTITIONS)
+        )
         for name, read in topics.items()
     }
 

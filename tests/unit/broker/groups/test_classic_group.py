@@ -89,7 +89,7 @@ class RequestedGroup:
         end_ms = self.now_ms + ms
         while self.group.next_deadline_ms <= end_ms:
             self.now_ms = max(self.now_ms, self.group.next_deadline_ms)
-            self.carry_out(self.group.on_time(self.now))
+            self.carry_out(self.group.on_timer(self.now))
         self.now_ms = end_ms
 
     def carry_out(self, decision: CoordinatorResult[Any]) -> None:
@@ -387,7 +387,7 @@ class ClassicHistory:
         """Time passes: timers expire, and members send heartbeats."""
         self.now_ms += ms
         if self.group.next_deadline_ms <= self.now_ms:
-            self.carry_out(self.group.on_time(self.now))
+            self.carry_out(self.group.on_timer(self.now))
         if not self.is_committed:
             self.on_written()
         for consumer in self.consumers:
@@ -439,7 +439,7 @@ def test_all_consumers_get_consistent_assignments_in_random_histories(first: int
 
 def _waits_for_ever(patch: pytest.MonkeyPatch) -> None:
     """A planted bug: a member that waits for an assignment gets no response if there is none."""
-    patch.setattr(ClassicGroup, "_give_up_sync", lambda self, member, error: None)
+    patch.setattr(ClassicGroup, "_fail_sync", lambda self, member, error: None)
 
 
 def _told_too_early(patch: pytest.MonkeyPatch) -> None:

@@ -246,7 +246,7 @@ class ConsumerHistory:
     def live(self, ms: int) -> None:
         self.now_ms += ms
         while self.group.next_deadline_ms <= self.now_ms:
-            self.write(self.group.on_time(self.now))
+            self.write(self.group.on_timer(self.now))
         for consumer in self.consumers:
             if consumer.state == "paused" and self.now_ms >= consumer.silent_until_ms:
                 consumer.state = "alive"
@@ -367,7 +367,7 @@ def _given_away_too_early(patch: pytest.MonkeyPatch) -> None:
 
 def _gone_is_waited_for(patch: pytest.MonkeyPatch) -> None:
     """A planted bug: members without heartbeats stay in the group."""
-    patch.setattr(ConsumerGroup, "on_time", lambda self, now: CoordinatorResult((), None))
+    patch.setattr(ConsumerGroup, "on_timer", lambda self, now: CoordinatorResult((), None))
     patch.setattr(ConsumerGroup, "next_deadline_ms", 1 << 62)
 
 
@@ -441,7 +441,7 @@ def test_expressions_match_only_new_topics_after_a_change(
         return honest(expression, names, steps)
 
     def matches(topics: list[str], seen: topic_patterns.VisibleTopics) -> frozenset[str]:
-        patterns.follow({"a.*"}, topics)
+        patterns.update({"a.*"}, topics)
         patterns.match_more()
         return patterns.matches(seen).get("a.*", frozenset())
 

@@ -9,7 +9,7 @@ import pytest
 from broker.coordination import coordinated_partition
 from broker.coordination.led_partitions import partition_of
 from broker.groups.coordinator import OFFSETS_TOPIC
-from broker.groups.group_records import Committed, SeenTopic
+from broker.groups.group_records import CommittedOffset, SeenTopic
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import NodeId
 from klamm.metadata.records import RemoveTopicRecord
@@ -72,7 +72,7 @@ async def test_a_damaged_offset_is_skipped_only_if_no_other_replica_is_complete(
     complete = held._complete
     held._complete = frozenset((NodeId(1), NodeId(2)))
     one.groups.partitions.close()
-    one.groups.partitions.follow(one.replicas.image)
+    one.groups.partitions.on_metadata_change(one.replicas.image)
     async with asyncio.timeout(DEADLINE_S):
         while held.log.damaged_from is None:
             assert await heartbeat(one, "nobody") == LOADING
@@ -346,10 +346,10 @@ async def test_offsets_expire(one: OneBroker) -> None:
     looking.cancel()
 
 
-def offset_of_t(one: OneBroker, offset: int) -> Committed:
+def offset_of_t(one: OneBroker, offset: int) -> CommittedOffset:
     image = one.replicas.image
     topic = SeenTopic(image.topics.by_name["t"], image.provenance.offset)
-    return Committed(offset, -1, "", one.clock.wall_ms(), topic)
+    return CommittedOffset(offset, -1, "", one.clock.wall_ms(), topic)
 
 
 async def test_an_offset_does_not_expire_while_a_later_one_is_written(one: OneBroker) -> None:
@@ -379,7 +379,7 @@ async def test_offsets_of_a_topic_that_is_deleted_during_loading_are_deleted(
 ) -> None:
     await commit(one)
     one.groups.partitions.close()
-    one.groups.partitions.follow(one.replicas.image)
+    one.groups.partitions.on_metadata_change(one.replicas.image)
     partition = next(filter(lambda led: led.partition.log.end_offset, one.groups.partitions))
     one.metadata.write(RemoveTopicRecord(topic_id=one.replicas.image.topics.by_name["t"]))
     await wait_until(lambda: partition.loaded and not partition.groups)

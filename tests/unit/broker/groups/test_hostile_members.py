@@ -60,7 +60,7 @@ async def test_members_expire_even_if_their_tombstones_need_several_batches(
             code = await join_by_heartbeat(broker, key, member_id=f"{number}{LONG_ID}")
             assert code is ErrorCode.NONE
         broker.clock.clients = broker.clock.clients.plus(broker.clock.wall_ms(), 600_000)
-        await broker.groups.do_what_is_due()
+        await broker.groups.expire_now()
         (result,) = (await ask(broker, ApiKey.DELETE_GROUPS, delete)).results
         # An empty consumer group without offsets has expired, too.
         assert result.error_code in (ErrorCode.NONE, ErrorCode.GROUP_ID_NOT_FOUND)
@@ -121,7 +121,7 @@ async def test_offsets_expire_after_the_last_member_has_left_during_matching(
     assert await commit(one, 4, retention_time_ms=0) is ErrorCode.NONE
     assert await join_by_heartbeat(one, key, subscribed_topic_regex="z.*") is ErrorCode.NONE
     assert await join_by_heartbeat(one, key, member_epoch=-1) is ErrorCode.NONE
-    await one.groups.do_what_is_due()
+    await one.groups.expire_now()
     assert (1, 5, "m") not in await committed(one)
 
 

@@ -427,5 +427,5 @@ async def test_offsets_of_a_matching_topic_do_not_expire_right_after_a_load(one:
     assert await commit(one, 4, retention_time_ms=0) is ErrorCode.NONE
     await begun(one, subscribed_topic_names=None, subscribed_topic_regex="[s-u]")
     await next_coordinator(one)
-    await one.groups.do_what_is_due()
+    await one.groups.expire_now()
     assert (1, 5, "m") in await committed(one)

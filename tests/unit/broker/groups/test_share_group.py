@@ -103,7 +103,7 @@ def test_members_leave_or_are_removed() -> None:
     coordinator.heartbeat("one", -1)
     assert list(coordinator.group.members) == ["two"]
     coordinator.now_ms = coordinator.group.next_deadline_ms
-    coordinator.carry_out(coordinator.group.on_time(coordinator.now))
+    coordinator.carry_out(coordinator.group.on_timer(coordinator.now))
     assert coordinator.group.state is GroupState.EMPTY
     assert coordinator.group.deliveries, "the group continues there"
 

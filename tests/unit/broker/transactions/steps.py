@@ -71,7 +71,7 @@ async def next_coordinator(one: OneBroker) -> None:
     )
     object.__setattr__(one.services, "transactions", again)
     one.transactions = again
-    again.coordinator.partitions.follow(one.replicas.image)
+    again.coordinator.partitions.on_metadata_change(one.replicas.image)
     await loaded(one)
 
 
@@ -245,7 +245,7 @@ async def committed_as(one: OneBroker, offset: int) -> None:
 
 async def reload_groups(one: OneBroker) -> None:
     one.groups.partitions.close()
-    one.groups.partitions.follow(one.replicas.image)
+    one.groups.partitions.on_metadata_change(one.replicas.image)
     await loaded(one)
 
 

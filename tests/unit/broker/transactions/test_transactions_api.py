@@ -277,11 +277,11 @@ async def test_an_offset_does_not_expire_while_a_transaction_has_a_later_one(
     """Compaction would keep only the tombstone."""
     mine = await with_pending_offset(one)
     one.clock.stored = one.clock.stored.plus(one.clock.wall_ms(), MONTH_MS)
-    await one.groups.do_what_is_due()
+    await one.groups.expire_now()
     assert await committed(one) == 5
     assert await ended(one, mine) is ALL
     await committed_as(one, 9)
-    await one.groups.do_what_is_due()
+    await one.groups.expire_now()
     assert await committed(one) == -1
 
 
@@ -313,7 +313,7 @@ async def test_many_ids_expire_in_portions(one: OneBroker, monkeypatch: pytest.M
     partition = coordinator.partitions.at(0)
     unused = Transaction(producer_id=1, epoch=0, timeout_ms=1, last_update_ms=0)
     partition.write(Entry(), [(f"job-{number}", unused) for number in range(2_000)])
-    expiring = asyncio.create_task(coordinator.do_what_is_due())
+    expiring = asyncio.create_task(coordinator.expire_now())
     counts = set()
     while not expiring.done():
         counts.add(len(partition.transactions))
