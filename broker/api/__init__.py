@@ -23,7 +23,7 @@ These modules support the handlers:
     config_entries      describes configs and their synonyms
     loggers             exposes log levels as configs
     leaders             adds the current leader to NOT_LEADER_OR_FOLLOWER responses
-    cut_off             makes consumers leave a broker that may have been replaced
+    stale_leader        makes consumers leave a broker that may have been replaced
     batch_decoding      decodes the produced batches whose records must be validated
     in_flight           rejects Produce requests that were in flight when a fault rejected one
 """

@@ -26,7 +26,7 @@ _EVERYTHING = {
 }
 
 
-def may(
+def is_authorized(
     services: BrokerServices,
     context: RequestContext,
     operation: AclOperation,
@@ -35,7 +35,7 @@ def may(
 ) -> bool:
     """Whether the client has a permission, for handlers that check ACLs themselves."""
     authorizer = services.authorizer
-    return authorizer is None or authorizer.allows(context.who, operation, kind, name)
+    return authorizer is None or authorizer.allows(context.requester, operation, kind, name)
 
 
 def operations(
@@ -45,12 +45,12 @@ def operations(
     authorizer = services.authorizer
     if authorizer is None:
         return _EVERYTHING[kind]
-    return sum(1 << operation for operation in authorizer.allowed(context.who, kind, name))
+    return sum(1 << operation for operation in authorizer.allowed(context.requester, kind, name))
 
 
 def cluster_operations(services: BrokerServices, context: RequestContext) -> int:
     """The authorized operations on the cluster; 0 if the client may not describe it."""
-    if not may(services, context, DESCRIBE, AclResourceType.CLUSTER):
+    if not is_authorized(services, context, DESCRIBE, AclResourceType.CLUSTER):
         return 0
     return operations(services, context, AclResourceType.CLUSTER)
 
@@ -62,7 +62,7 @@ def authorized(api: Api, authorizer: Authorizer) -> Api:
     def check_and_handle(
         services: BrokerServices, context: RequestContext, request: Any
     ) -> AnyResponse | Awaitable[AnyResponse]:
-        caller = Caller(authorizer, context.who, services, request, context.api_version)
+        caller = Caller(authorizer, context.requester, services, request, context.api_version)
         if rule.whole is not None and (code := rule.whole(caller, request)):
             raise ApiError(code, f"{context.principal} is not authorized")
         refused: list[Any] = []

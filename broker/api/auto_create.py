@@ -35,7 +35,9 @@ RESPONSE_WAIT_MS = 500
 """How long a client waits for an internal topic. Short, because clients retry by themselves."""
 
 
-def begin(services: BrokerServices, names: list[str], context: RequestContext | None) -> None:
+def create_in_background(
+    services: BrokerServices, names: list[str], context: RequestContext | None
+) -> None:
     """Create topics in the background, except those that are being created already.
 
     Args:
@@ -52,7 +54,7 @@ def begin(services: BrokerServices, names: list[str], context: RequestContext | 
 async def internal_topic(services: BrokerServices, name: str) -> None:
     """Create an internal topic if it is missing, and wait a short time for it."""
     if services.image.topics.named(name) is None:
-        begin(services, [name], None)
+        create_in_background(services, [name], None)
         if creation := services.creations.get(name):
             await asyncio.wait([creation], timeout=RESPONSE_WAIT_MS / 1_000)
 

@@ -11,7 +11,7 @@ ask another broker.
 
 from collections.abc import Awaitable
 
-from broker.api import auto_create, cut_off
+from broker.api import auto_create, stale_leader
 from broker.api.context import BrokerServices, RequestContext, RespondAndClose
 from broker.api.declaration import DESCRIBE, Api, Caller, Rule
 from broker.coordination.led_partitions import partition_of
@@ -71,7 +71,7 @@ def _may_be_replaced(services: BrokerServices, key_type: int, key: str) -> bool:
     if topic is None:
         return False
     index = partition_of(key, len(topic.partitions))
-    return cut_off.may_have_lost(services.replicas, [(topic.name, index)])
+    return stale_leader.may_have_lost_leadership(services.replicas, [(topic.name, index)])
 
 
 def _unbatched(one: Coordinator) -> FindCoordinatorResponse:

@@ -52,7 +52,7 @@ class Caller:
     """A request, and the user whose permissions are checked."""
 
     authorizer: Authorizer
-    who: Requester
+    requester: Requester
     services: BrokerServices
     request: Any
     api_version: int
@@ -64,7 +64,7 @@ class Caller:
         name: str = CLUSTER,
     ) -> ErrorCode:
         """Returns NONE, or the authorization error for this type of resource."""
-        allowed = self.authorizer.allows(self.who, operation, kind, name)
+        allowed = self.authorizer.allows(self.requester, operation, kind, name)
         return ErrorCode.NONE if allowed else _REFUSALS[kind]
 
 
@@ -144,12 +144,12 @@ class Api:
     """The permissions that a client needs."""
     _: KW_ONLY
     role: Role = Role.ANY
-    serves_from: int = 0
+    min_version: int = 0
     """Earlier versions are advertised, but answered with UNSUPPORTED_VERSION."""
     is_change: bool = False
     """Whether the next request on the connection must see this one's effect, even if the client has
     not waited for the response. Until it completes, only requests with the same key are handled."""
-    is_alone: bool = False
+    is_exclusive: bool = False
     """For a change: whether even requests with the same key must wait until it completes."""
     is_divisible: bool = False
     """Whether each element of a request is answered independently. If so, a large request is
@@ -203,10 +203,10 @@ def on_topic(operation: AclOperation) -> Check:
         topic_id = getattr(topic, "topic_id", ZERO_UUID)
         if topic_id == ZERO_UUID:
             return caller.check(operation, TOPIC, topic.name or "")
-        known = caller.services.image.topics.by_id.get(TopicId(topic_id))
-        if known is None:
+        topic_image = caller.services.image.topics.by_id.get(TopicId(topic_id))
+        if topic_image is None:
             return ErrorCode.UNKNOWN_TOPIC_ID
-        return caller.check(operation, TOPIC, known.name)
+        return caller.check(operation, TOPIC, topic_image.name)
 
     return check
 

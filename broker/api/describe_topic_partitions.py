@@ -4,7 +4,7 @@ The response always includes the authorized operations, because the request cann
 """
 
 from broker import records_thread
-from broker.api.authorization import may, operations
+from broker.api.authorization import is_authorized, operations
 from broker.api.context import BrokerServices, RequestContext
 from broker.api.declaration import Api, Rule
 from broker.api.metadata_entries import INTERNAL_TOPICS, TopicEntryBuilder
@@ -44,7 +44,7 @@ async def handle(
         await turns.wait()
         topic = image.topics.named(name)
         code = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION if topic is None else ErrorCode.NONE
-        if not may(services, context, AclOperation.DESCRIBE, AclResourceType.TOPIC, name):
+        if not is_authorized(services, context, AclOperation.DESCRIBE, AclResourceType.TOPIC, name):
             code = ErrorCode.TOPIC_AUTHORIZATION_FAILED
         if topic is None or code:
             if request.topics:  # If all topics are requested, only visible ones are returned.

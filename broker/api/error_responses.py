@@ -122,20 +122,22 @@ def error_response(
             return _alter_replica_log_dirs(request, code)
         case ApiKey.ALTER_USER_SCRAM_CREDENTIALS:
             return _alter_user_scram_credentials(request, code, message)
-    return _maker(api_key, version)(request, code, message)
+    return _factory(api_key, version)(request, code, message)
 
 
-Make = Callable[[Any, int, str | None], object]
+ResponseFactory = Callable[[Any, int, str | None], object]
 """Creates the response to a request, or the result for an element of it, with an error code and
 message."""
 
 
 @cache
-def _maker(api_key: int, version: int) -> Make:
+def _factory(api_key: int, version: int) -> ResponseFactory:
     return _make(message_layout(api_key, version, RESPONSE), {}, results_of(api_key, version))
 
 
-def _make(layout: StructLayout, identity: Mapping[str, str], results: Results | None) -> Make:
+def _make(
+    layout: StructLayout, identity: Mapping[str, str], results: Results | None
+) -> ResponseFactory:
     """`identity` maps each result field to the request field that supplies its value. An empty name
     means the element itself."""
     names = [field.name for field in layout.fields]

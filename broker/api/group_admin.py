@@ -7,7 +7,7 @@ repeats a large group could produce an enormous response.
 
 from collections.abc import Iterable
 
-from broker.api.authorization import may, operations
+from broker.api.authorization import is_authorized, operations
 from broker.api.context import BrokerServices, RequestContext
 from broker.api.declaration import (
     DELETE,
@@ -81,7 +81,7 @@ async def list_all(
     """Return the groups that this broker coordinates, and that the client may see."""
     states = {state.lower() for state in request.states_filter}
     types = {type_.lower() for type_ in request.types_filter}
-    sees_all = may(services, context, DESCRIBE, AclResourceType.CLUSTER)
+    sees_all = is_authorized(services, context, DESCRIBE, AclResourceType.CLUSTER)
     entries = [
         entry
         for partition in services.groups.partitions.loaded()
@@ -93,7 +93,9 @@ async def list_all(
         group = entry.group
         state = group.state
         is_wanted = (not states or state.lower() in states) and (not types or group.kind in types)
-        if is_wanted and (sees_all or may(services, context, DESCRIBE, GROUP, group.group_id)):
+        if is_wanted and (
+            sees_all or is_authorized(services, context, DESCRIBE, GROUP, group.group_id)
+        ):
             response.groups.append(
                 ListedGroup(
                     group_id=group.group_id,

@@ -83,7 +83,7 @@ NOTHING = CommittedOffset(NOTHING_COMMITTED, -1, "", -1, _NO_TOPIC)
 PENDING = CommittedOffset(NOTHING_COMMITTED, -1, "", -1, _NO_TOPIC)
 """Stands for an offset that an open transaction may change (KIP-447)."""
 
-Wanted = Sequence[tuple[str, Sequence[int]]] | None
+RequestedPartitions = Sequence[tuple[str, Sequence[int]]] | None
 """Topics and their partitions, or None for all that have a committed offset."""
 
 
@@ -399,7 +399,7 @@ def name_of(services: BrokerServices, topic_id: UUID) -> str | None:
 
 
 def _offsets(
-    services: BrokerServices, group_id: str, wanted: Wanted, is_stable: bool
+    services: BrokerServices, group_id: str, wanted: RequestedPartitions, is_stable: bool
 ) -> dict[str, list[tuple[int, CommittedOffset]]]:
     """Return committed offsets by topic. With `is_stable`, an offset that an open transaction may
     change is returned as PENDING.

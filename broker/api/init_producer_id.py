@@ -70,7 +70,7 @@ def _refused(code: ErrorCode) -> InitProducerIdResponse:
 def _may_produce(caller: Caller, request: InitProducerIdRequest) -> ErrorCode:
     if request.transactional_id is not None:
         return caller.check(WRITE, TRANSACTIONAL_ID, request.transactional_id)
-    if caller.authorizer.allows_any(caller.who, WRITE, TOPIC):
+    if caller.authorizer.allows_any(caller.requester, WRITE, TOPIC):
         return ErrorCode.NONE
     return caller.check(AclOperation.IDEMPOTENT_WRITE)
 

@@ -83,7 +83,7 @@ def list_all(
     topics = image.topics
     found: list[OngoingTopicReassignment] = []
     if request.topics is None:
-        found += (_moving(topic, topic.partitions) for topic in topics)
+        found += (_ongoing(topic, topic.partitions) for topic in topics)
     for requested in request.topics or ():
         topic = topics.named(requested.name)
         if topic is not None:
@@ -93,11 +93,11 @@ def list_all(
                 for partition_index in collisions.distinct(requested.partition_indexes)
                 if 0 <= partition_index < count
             )
-            found.append(_moving(topic, (topic.partitions[number] for number in numbers)))
+            found.append(_ongoing(topic, (topic.partitions[number] for number in numbers)))
     return ListPartitionReassignmentsResponse(topics=[topic for topic in found if topic.partitions])
 
 
-def _moving(topic: TopicImage, partitions: Iterable[PartitionImage]) -> OngoingTopicReassignment:
+def _ongoing(topic: TopicImage, partitions: Iterable[PartitionImage]) -> OngoingTopicReassignment:
     return OngoingTopicReassignment(
         name=topic.name,
         partitions=[

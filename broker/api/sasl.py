@@ -83,7 +83,9 @@ def _fail(context: RequestContext, authentication: Authentication, error: KlammE
 
 
 # Their outcomes decide what the next frame is, and whether it is allowed.
-HANDSHAKE = Api(ApiKey.SASL_HANDSHAKE, handshake, Rule(), is_change=True, is_alone=True)
-AUTHENTICATE = Api(ApiKey.SASL_AUTHENTICATE, authenticate, Rule(), is_change=True, is_alone=True)
+HANDSHAKE = Api(ApiKey.SASL_HANDSHAKE, handshake, Rule(), is_change=True, is_exclusive=True)
+AUTHENTICATE = Api(
+    ApiKey.SASL_AUTHENTICATE, authenticate, Rule(), is_change=True, is_exclusive=True
+)
 
 APIS = (HANDSHAKE, AUTHENTICATE)

@@ -16,8 +16,8 @@ from typing import Any, NamedTuple
 from uuid import UUID
 from zlib import crc32
 
-from broker.api import cut_off
-from broker.api.authorization import may
+from broker.api import stale_leader
+from broker.api.authorization import is_authorized
 from broker.api.context import BrokerServices, RequestContext, RespondAndClose
 from broker.api.declaration import GROUP, READ, TOPIC, Api, Role, Rule, on_field
 from broker.api.leaders import LeaderHints
@@ -104,7 +104,7 @@ async def fetch(
     )
     replicas = services.replicas
     is_idle = not replicas.in_session() and not any(result.records for result in results.values())
-    if is_idle and cut_off.may_have_lost(replicas, session.partitions):
+    if is_idle and stale_leader.may_have_lost_leadership(replicas, session.partitions):
         raise RespondAndClose(response)
     return response
 
@@ -314,7 +314,7 @@ def _check_readable(
     topic = services.image.topics.by_id.get(TopicId(key[0]))
     if topic is None:
         raise ApiError(ErrorCode.UNKNOWN_TOPIC_ID, "unknown topic id")
-    if not may(services, context, READ, TOPIC, topic.name):
+    if not is_authorized(services, context, READ, TOPIC, topic.name):
         # Omit the topic's name, which the client may not be allowed to know.
         raise ApiError(ErrorCode.TOPIC_AUTHORIZATION_FAILED, "not authorized to read the topic")
 

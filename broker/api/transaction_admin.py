@@ -4,7 +4,7 @@ Source: KIP-664, KIP-994, KIP-1152.
 """
 
 from broker import records_thread
-from broker.api.authorization import may
+from broker.api.authorization import is_authorized
 from broker.api.context import BrokerServices, RequestContext
 from broker.api.declaration import (
     DESCRIBE,
@@ -101,7 +101,7 @@ async def list_all(
                 request.duration_filter < 0
                 or now_ms - transaction.start_ms > request.duration_filter
             )
-            and may(services, context, DESCRIBE, TRANSACTIONAL_ID, name)
+            and is_authorized(services, context, DESCRIBE, TRANSACTIONAL_ID, name)
         ):
             found[name] = list_transactions.TransactionState(
                 transactional_id=name,

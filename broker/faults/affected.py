@@ -69,8 +69,8 @@ def topic_name(services: BrokerServices, name: str, topic_id: Any) -> str | None
     unknown."""
     if topic_id == ZERO_UUID:
         return name
-    known = services.image.topics.by_id.get(TopicId(topic_id))
-    return None if known is None else known.name
+    topic_image = services.image.topics.by_id.get(TopicId(topic_id))
+    return None if topic_image is None else topic_image.name
 
 
 def _end_offset(services: BrokerServices, topic: str, index: int) -> int:

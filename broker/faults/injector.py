@@ -185,7 +185,7 @@ class _FaultyApi:
             self._api,
             handle=self._handle,
             is_change=self._api.is_change or waits,
-            is_alone=self._api.is_alone or waits,
+            is_exclusive=self._api.is_exclusive or waits,
         )
 
     def _handle(
@@ -393,8 +393,8 @@ def _divided(
     def named(place: SelectorValues) -> bool:
         topic = place.get("topic")
         if isinstance(topic, UUID):
-            known = services.image.topics.by_id.get(TopicId(topic))
-            place = {**place, "topic": known and known.name}
+            topic_image = services.image.topics.by_id.get(TopicId(topic))
+            place = {**place, "topic": topic_image and topic_image.name}
         return affects(place)
 
     return divided(results_of(context.api_key, context.api_version), request, named)

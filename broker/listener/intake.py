@@ -16,9 +16,9 @@ UNSENT_BYTES_MAX = 1024 * 1024
 """While more response bytes than this are unsent, no request is handled. A single response of any
 size can therefore exceed it."""
 
-ALONE = -1
+EXCLUSIVE = -1
 """The pseudo API key of a request that excludes all others: a long one (`Reply.is_long`), or one
-with `Api.is_alone`."""
+with `Api.is_exclusive`."""
 
 
 class Pause(IntEnum):
@@ -54,7 +54,7 @@ class Intake:
         self.changes = 0
         """The number of changes (`Api.is_change`) and long requests in progress."""
         self.changing = 0
-        """Their common API key, or ALONE."""
+        """Their common API key, or EXCLUSIVE."""
         self.at_eof = False
         """The client has closed its side."""
 

@@ -74,7 +74,7 @@ KEYS = sorted(map(ApiKey, APIS), key=lambda key: ("DELETE" in key.name, APIS[key
 def floods_of(key: ApiKey) -> Iterator[Flood]:
     """List the floods of an API: for each array, in the latest version that has it, and in the
     latest one that names topics instead of giving their ids."""
-    served = [version for version in key.versions if version >= APIS[key].serves_from]
+    served = [version for version in key.versions if version >= APIS[key].min_version]
     yield Flood(key, served[-1], (), Shape.EVERYTHING)
     latest: dict[tuple[Path, bool], int] = {}
     for version in served:

@@ -69,7 +69,7 @@ DISTINCT_BYTES = {ApiKey.OFFSET_FETCH: PARTITIONS * 4_000}
 
 
 def versions_with_arrays(key: ApiKey) -> list[int]:
-    served = [version for version in key.versions if version >= APIS[key].serves_from]
+    served = [version for version in key.versions if version >= APIS[key].min_version]
     return [version for version in served if any(arrays(message_layout(key, version, REQUEST)))]
 
 

@@ -17,7 +17,9 @@ PARTITIONS_CHECKED_MAX = 100
 """A broker that is cut off loses all its replicated partitions, so checking some is enough."""
 
 
-def may_have_lost(replicas: ReplicaManager, partitions: Iterable[tuple[UUID | str, int]]) -> bool:
+def may_have_lost_leadership(
+    replicas: ReplicaManager, partitions: Iterable[tuple[UUID | str, int]]
+) -> bool:
     """Whether this broker leads one of these partitions, but may have been replaced.
 
     Args:
