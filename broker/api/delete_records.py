@@ -58,7 +58,7 @@ async def _partition_result(
         name = TopicPartition(topic, requested.partition_index)
         partition = services.replicas.partition(topic, requested.partition_index)
         if partition is None:
-            raise services.replicas.absence(name)
+            raise services.replicas.missing_partition_error(name)
         low_watermark = await _delete(partition, requested.offset, deadline_s)
     except ApiError as error:
         code = error.code

@@ -67,7 +67,7 @@ def _is_own(services: BrokerServices, path: str) -> bool:
 def _move_error(services: BrokerServices, topic: str, partition: int) -> ErrorCode:
     if services.replicas.partition(topic, partition) is not None:
         return ErrorCode.NONE
-    code = services.replicas.absence(TopicPartition(topic, partition)).code
+    code = services.replicas.missing_partition_error(TopicPartition(topic, partition)).code
     # As Kafka does, for compatibility with old clients.
     is_elsewhere = code == ErrorCode.NOT_LEADER_OR_FOLLOWER
     return ErrorCode.REPLICA_NOT_AVAILABLE if is_elsewhere else code
@@ -131,7 +131,7 @@ async def _producers(services: BrokerServices, topic: str, index: int) -> Partit
     try:
         partition = services.replicas.partition(topic, index)
         if partition is None:
-            raise services.replicas.absence(TopicPartition(topic, index))
+            raise services.replicas.missing_partition_error(TopicPartition(topic, index))
         partition.check_epoch(NO_EPOCH)  # Raises if the replica is offline.
     except ApiError as error:
         result.error_code = error.code

@@ -42,7 +42,7 @@ def _partition_result(
     try:
         partition = replicas.partition(topic, requested.partition)
         if partition is None:
-            raise replicas.absence(TopicPartition(topic, requested.partition))
+            raise replicas.missing_partition_error(TopicPartition(topic, requested.partition))
         partition.leading(Epoch(requested.current_leader_epoch))
     except ApiError as error:
         return EpochEndOffset(error_code=error.code, partition=requested.partition)

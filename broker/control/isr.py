@@ -66,14 +66,14 @@ class AlterPartitionManager:
         self._broker_id = broker_id
         self._epoch_source = epoch_source
         self._waiting: dict[PartitionKey, tuple[IsrChange, OnResponse]] = {}
-        self._out: dict[PartitionKey, tuple[IsrChange, OnResponse]] = {}
+        self._in_flight: dict[PartitionKey, tuple[IsrChange, OnResponse]] = {}
         self._changed = asyncio.Event()
 
     def submit(
         self, topic_id: TopicId, partition: int, change: IsrChange, on_response: OnResponse
     ) -> None:
         key = (topic_id, partition)
-        if key in self._waiting or key in self._out:
+        if key in self._waiting or key in self._in_flight:
             refusal = IsrResponse(error=ErrorCode.OPERATION_NOT_ATTEMPTED)
             asyncio.get_running_loop().call_soon(on_response, refusal)
             return
@@ -87,21 +87,21 @@ class AlterPartitionManager:
             await self._changed.wait()
             while self._waiting:
                 keys = tuple(islice(self._waiting, PARTITIONS_MAX))
-                self._out = {key: self._waiting.pop(key) for key in keys}
+                self._in_flight = {key: self._waiting.pop(key) for key in keys}
                 self._log_proposals()
                 responses = await self._send_with_retries()
                 self._log_refusals(responses)
-                out = self._out
-                self._out = {}
-                for key, (_, on_response) in out.items():
+                sent = self._in_flight
+                self._in_flight = {}
+                for key, (_, on_response) in sent.items():
                     await turns.wait()
                     lost = IsrResponse(error=ErrorCode.UNKNOWN_SERVER_ERROR)
                     on_response(responses.get(key, lost))
             self._changed.clear()
 
     def _log_proposals(self) -> None:
-        log = log_for_each(_log, len(self._out), "isrs proposed")
-        for key, (change, _) in self._out.items():
+        log = log_for_each(_log, len(self._in_flight), "isrs proposed")
+        for key, (change, _) in self._in_flight.items():
             log(
                 "isr proposed",
                 partition=self._name(key),
@@ -137,11 +137,11 @@ class AlterPartitionManager:
         return responses
 
     async def _send(self) -> dict[PartitionKey, IsrResponse]:
-        changes = ((key, change) for key, (change, _) in self._out.items())
+        changes = ((key, change) for key, (change, _) in self._in_flight.items())
         request = _request(self._broker_id, self._epoch_source.broker_epoch, changes)
         response = await self._controller.alter_partition(request, ATTEMPT_MS_MAX)
         # The results are in request order.
-        return dict(zip(self._out, map(_to_response, response.results), strict=False))
+        return dict(zip(self._in_flight, map(_to_response, response.results), strict=False))
 
 
 def _request(

@@ -26,7 +26,7 @@ from klamm.v1 import records_pb2
 _log = logger(__name__)
 
 
-class _Loss(NamedTuple):
+class _LossReport(NamedTuple):
     topic_id: TopicId
     partition: int
     leader_epoch: Epoch | None
@@ -35,7 +35,7 @@ class _Loss(NamedTuple):
     last_epoch: Epoch
 
 
-class _End(NamedTuple):
+class _LogEndReport(NamedTuple):
     topic_id: TopicId
     partition: int
     leader_epoch: Epoch
@@ -68,14 +68,14 @@ class LossReports:
         self._broker_id = broker_id
         self._epoch_source = epoch_source
         self._on_all_received = on_all_received
-        self._waiting: dict[_Loss | _End, None] = {}
+        self._waiting: dict[_LossReport | _LogEndReport, None] = {}
         """In the order in which they were reported."""
         self._changed = asyncio.Event()
 
     @property
     def are_all_received(self) -> bool:
         """Whether the controllers have received all reports of losses."""
-        return not any(isinstance(report, _Loss) for report in self._waiting)
+        return not any(isinstance(report, _LossReport) for report in self._waiting)
 
     def report(
         self,
@@ -87,14 +87,14 @@ class LossReports:
         power_failure: tuple[NodeId, ...] | None = None,
         last_epoch: Epoch = NO_EPOCH,
     ) -> None:
-        loss = _Loss(topic_id, partition, leader_epoch, perhaps, power_failure, last_epoch)
+        loss = _LossReport(topic_id, partition, leader_epoch, perhaps, power_failure, last_epoch)
         self._waiting[loss] = None
         self._changed.set()
 
     def report_end(
         self, topic_id: TopicId, partition: int, leader_epoch: Epoch, end: LogEnd
     ) -> None:
-        self._waiting[_End(topic_id, partition, leader_epoch, end)] = None
+        self._waiting[_LogEndReport(topic_id, partition, leader_epoch, end)] = None
         self._changed.set()
 
     async def run(self) -> None:
@@ -115,17 +115,21 @@ class LossReports:
                     del self._waiting[report]
             self._on_all_received()
 
-    async def _send(self, reports: tuple[_Loss | _End, ...]) -> None:
+    async def _send(self, reports: tuple[_LossReport | _LogEndReport, ...]) -> None:
         request = pb.ReportLostReplicasRequest(
             broker_id=self._broker_id,
             broker_epoch=self._epoch_source.broker_epoch,
-            replicas=[_loss_to_proto(report) for report in reports if isinstance(report, _Loss)],
-            log_ends=[_end_to_proto(report) for report in reports if isinstance(report, _End)],
+            replicas=[
+                _loss_to_proto(report) for report in reports if isinstance(report, _LossReport)
+            ],
+            log_ends=[
+                _end_to_proto(report) for report in reports if isinstance(report, _LogEndReport)
+            ],
         )
         await self._controller.report_lost_replicas(request, ATTEMPT_MS_MAX)
 
 
-def _loss_to_proto(loss: _Loss) -> pb.LostReplica:
+def _loss_to_proto(loss: _LossReport) -> pb.LostReplica:
     active = loss.power_failure
     return pb.LostReplica(
         topic_id=loss.topic_id.bytes,
@@ -137,7 +141,7 @@ def _loss_to_proto(loss: _Loss) -> pb.LostReplica:
     )
 
 
-def _end_to_proto(report: _End) -> pb.ReportedLogEnd:
+def _end_to_proto(report: _LogEndReport) -> pb.ReportedLogEnd:
     return pb.ReportedLogEnd(
         topic_id=report.topic_id.bytes,
         partition=report.partition,

@@ -21,7 +21,7 @@ from klamm.common.turns import Turns
 from klamm.metadata.image import MetadataImage
 from klamm.metadata.loader import MetadataLoader
 
-STEPS_AT_ONCE = 250
+IMMEDIATE_STEPS_MAX = 250
 """A change with fewer steps than this is complete when `add` returns."""
 
 
@@ -40,8 +40,8 @@ class Publications:
         """Start a publication, or queue it behind earlier ones. Errors in its first steps
         propagate."""
         if not self._queue:
-            taken = sum(1 for _ in islice(steps, STEPS_AT_ONCE))
-            if taken < STEPS_AT_ONCE:
+            taken = sum(1 for _ in islice(steps, IMMEDIATE_STEPS_MAX))
+            if taken < IMMEDIATE_STEPS_MAX:
                 return
         self._queue.append(steps)
         self._is_complete.clear()

@@ -178,7 +178,9 @@ class RecordWriter:
         try:
             if not self._leads():
                 raise ApiError(ErrorCode.NOT_COORDINATOR, "another broker is the leader")
-            appended = self._partition.append_own(memoryview(bytearray(batch)), verified_at)
+            appended = self._partition.append_from_coordinator(
+                memoryview(bytearray(batch)), verified_at
+            )
             return appended.end_offset
         except ApiError as error:
             raise ApiError(_as_coordinator(error.code), error.message) from error

@@ -115,7 +115,7 @@ async def _begin_at_large_offset(partition: Partition) -> None:
     if partition.log.end_offset == 0:
         for _ in range(start // BATCH_OFFSETS):
             empty = empty_batch(Offset(0), Offset(BATCH_OFFSETS - 1), Epoch(0))
-            partition.append_own(memoryview(bytearray(empty)))
+            partition.append_from_coordinator(memoryview(bytearray(empty)))
     if partition.log.end_offset == start:
         async with asyncio.timeout(REPLICATION_S):
             while partition.high_watermark < start:  # noqa: ASYNC110 - Only Produce has a wait.

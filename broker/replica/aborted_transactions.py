@@ -22,7 +22,7 @@ DECODE_BYTES = 64 * 1024
 """How much is converted to or from JSON in one call. No other thread runs during such a call."""
 
 
-class Aborted(NamedTuple):
+class AbortedTxn(NamedTuple):
     """An aborted transaction: read_committed consumers skip its records."""
 
     producer_id: int
@@ -34,10 +34,10 @@ class Aborted(NamedTuple):
     offset."""
 
 
-_FIELDS = len(Aborted._fields)
-_FIRST_FIELD = Aborted._fields.index("first_offset")
-_MARKER_FIELD = Aborted._fields.index("marker_offset")
-_OPEN_FROM_FIELD = Aborted._fields.index("open_from")
+_FIELDS = len(AbortedTxn._fields)
+_FIRST_FIELD = AbortedTxn._fields.index("first_offset")
+_MARKER_FIELD = AbortedTxn._fields.index("marker_offset")
+_OPEN_FROM_FIELD = AbortedTxn._fields.index("open_from")
 
 
 class AbortedTransactions:
@@ -50,10 +50,10 @@ class AbortedTransactions:
     def __len__(self) -> int:
         return len(self._numbers) // _FIELDS
 
-    def __iter__(self) -> Iterator[Aborted]:
+    def __iter__(self) -> Iterator[AbortedTxn]:
         return map(self._at, range(0, len(self._numbers), _FIELDS))
 
-    def append(self, transaction: Aborted) -> None:
+    def append(self, transaction: AbortedTxn) -> None:
         self._numbers.extend(transaction)
 
     def copy(self) -> "AbortedTransactions":
@@ -61,9 +61,9 @@ class AbortedTransactions:
         copied._numbers = self._numbers[:]
         return copied
 
-    def between(self, start: Offset, end: Offset) -> list[Aborted]:
+    def between(self, start: Offset, end: Offset) -> list[AbortedTxn]:
         """Return the transactions with records or a marker from `start` up to `end`."""
-        found: list[Aborted] = []
+        found: list[AbortedTxn] = []
         numbers = self._numbers
         # This passes every abort during a long transaction, so it builds only those that it needs.
         for position in range(self._position(start), len(numbers), _FIELDS):
@@ -119,11 +119,11 @@ class AbortedTransactions:
         markers = range(_MARKER_FIELD, len(self._numbers), _FIELDS)
         return _FIELDS * bisect_left(markers, offset, key=self._numbers.__getitem__)
 
-    def _at(self, position: int) -> Aborted:
-        return Aborted._make(self._numbers[position : position + _FIELDS])
+    def _at(self, position: int) -> AbortedTxn:
+        return AbortedTxn._make(self._numbers[position : position + _FIELDS])
 
 
-def among_aborted(aborted: Iterable[Aborted]) -> Callable[[BatchHeader], bool]:
+def aborted_batch_filter(aborted: Iterable[AbortedTxn]) -> Callable[[BatchHeader], bool]:
     """Return a function that tells whether a batch belongs to one of these transactions.
 
     They must be in the order of their markers, and must not change. The function indexes them when

@@ -88,7 +88,7 @@ NOT_OPENED = frozenset(
 UNCHECKED = frozenset({State.LOADED, State.SUSPENDED})
 """The states of an open log that has not been compared with the metadata yet."""
 
-COMING = frozenset({State.ABSENT, State.RENAMED, State.NO_SPACE_TO_OPEN, State.OPENING})
+END_NOT_KNOWN_YET = frozenset({State.ABSENT, State.RENAMED, State.NO_SPACE_TO_OPEN, State.OPENING})
 """The states in which the end of an assigned partition's log is not known yet."""
 
 OFFLINE = NOT_OPENED | {State.NO_SPACE_TO_CREATE, State.CREATION_FAILED}

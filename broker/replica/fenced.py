@@ -8,11 +8,11 @@ from klamm.common.clock import Clock
 from klamm.common.ids import NodeId
 from klamm.metadata.image import MetadataImage
 
-JUST_FENCED_MS = 3_000
+RECENTLY_FENCED_MS = 3_000
 """How long Metadata responses still include a fenced broker."""
 
 
-class JustFenced:
+class RecentlyFenced:
     """The recently fenced brokers, as one broker has seen them in the metadata."""
 
     def __init__(self, clock: Clock) -> None:
@@ -31,7 +31,7 @@ class JustFenced:
 
     def list(self, image: MetadataImage) -> tuple[NodeId, ...]:
         """The recently fenced brokers, ordered by id."""
-        since_ms = self._clock.monotonic_ms() - JUST_FENCED_MS
+        since_ms = self._clock.monotonic_ms() - RECENTLY_FENCED_MS
         if self._at_ms:
             self._at_ms = {
                 broker_id: at_ms

@@ -82,7 +82,7 @@ class Fetchers:
         if leader == NO_NODE:
             return
         self._leader_of[_key(partition)] = (leader, partition)
-        fetcher = self._fetchers.get(leader) or self._make(leader, image)
+        fetcher = self._fetchers.get(leader) or self._create_fetcher(leader, image)
         if fetcher is not None:
             fetcher.follow(partition)
 
@@ -110,12 +110,12 @@ class Fetchers:
             if leader not in self._fetchers:
                 missing.setdefault(leader, []).append(partition)
         for leader, partitions in missing.items():
-            made = self._make(leader, image)
+            made = self._create_fetcher(leader, image)
             if made is not None:
                 for partition in partitions:
                     made.follow(partition)
 
-    def _make(self, leader: NodeId, image: MetadataImage) -> Fetcher | None:
+    def _create_fetcher(self, leader: NodeId, image: MetadataImage) -> Fetcher | None:
         endpoint = self._endpoint(leader, image)
         listener = self._config.inter_broker_listener_name
         if endpoint is None:

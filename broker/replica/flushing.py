@@ -20,13 +20,13 @@ from klamm.config.topic import TopicConfig
 from klamm.storage.files import FSYNC_THREADS
 from klamm.storage.log import Log
 
-FLUSHES_AT_ONCE = 6
+PARALLEL_FLUSHES = 6
 """Logs that `FlushQueue` flushes in parallel. That leaves two of FSYNC_THREADS for other work."""
 
-TRIP_LOGS_MAX = 64
-TRIP_S = 0.05
-"""Several logs share one trip to a thread, which starts no further flush after this time. With one
-trip per log, thousands of replicas would join their ISRs a few at a time, and each group would cost
+JOB_LOGS_MAX = 64
+JOB_S = 0.05
+"""Several logs share one job in a thread, which starts no further flush after this time. With one
+job per log, thousands of replicas would join their ISRs a few at a time, and each group would cost
 a fetch, a controller commit, and a new image on every broker."""
 
 RETRY_S = 0.2
@@ -36,7 +36,7 @@ FlushError = OSError | StorageError
 OnFailure = Callable[[FlushError], None]
 
 
-class Flushing:
+class FlushTracker:
     """Counts the records of one partition that were appended since its last flush."""
 
     def __init__(self, data: Log) -> None:
@@ -67,19 +67,19 @@ class Flushing:
             self._records = 0
         return None
 
-    def waits(self, config: TopicConfig) -> bool:
+    def has_pending(self, config: TopicConfig) -> bool:
         """Whether there are records that are to be flushed when `flush.ms` has passed."""
         return self._records > 0 and config.flush_ms < LONG_MAX
 
-    def begins(self, now_ms: int, config: TopicConfig) -> bool:
+    def begin_if_due(self, now_ms: int, config: TopicConfig) -> bool:
         """Whether `flush.ms` has passed. The caller then flushes the log in a thread; if that
-        fails, it calls `repeat`."""
+        fails, it calls `retry`."""
         due = self._records > 0 and now_ms - self._since_ms >= config.flush_ms
         if due:
             self._records = 0
         return due
 
-    def repeat(self) -> None:
+    def retry(self) -> None:
         """Retry a failed flush at the next check."""
         self._records = max(1, self._records)
 
@@ -119,21 +119,21 @@ class FlushQueue:
     async def run(self) -> None:
         """Flush the logs that are added, until cancelled."""
         async with asyncio.TaskGroup() as workers:
-            for _ in range(FLUSHES_AT_ONCE):
+            for _ in range(PARALLEL_FLUSHES):
                 workers.create_task(self._work())
 
     async def _work(self) -> None:
         loop = asyncio.get_running_loop()
         while True:
-            trip = [await self._queue.get()]
+            job = [await self._queue.get()]
             # Only this worker's share, so that a few logs are still flushed in parallel.
-            others = min(self._queue.qsize() // FLUSHES_AT_ONCE, TRIP_LOGS_MAX - 1)
-            trip += [self._queue.get_nowait() for _ in range(others)]
-            waiter_counts = [len(self._waiting[data]) for data in trip]
-            errors = await loop.run_in_executor(FSYNC_THREADS, _flush_some, trip)
-            for data in trip[len(errors) :]:
+            others = min(self._queue.qsize() // PARALLEL_FLUSHES, JOB_LOGS_MAX - 1)
+            job += [self._queue.get_nowait() for _ in range(others)]
+            waiter_counts = [len(self._waiting[data]) for data in job]
+            errors = await loop.run_in_executor(FSYNC_THREADS, _flush_some, job)
+            for data in job[len(errors) :]:
                 self._queue.put_nowait(data)
-            for data, count, error in zip(trip, waiter_counts, errors, strict=False):
+            for data, count, error in zip(job, waiter_counts, errors, strict=False):
                 self._on_flushed(data, count, error)
 
     def _on_flushed(self, data: Log, count: int, error: FlushError | None) -> None:
@@ -153,7 +153,7 @@ class FlushQueue:
 def _flush_some(logs: Iterable[Log]) -> list[FlushError | None]:
     """Flush logs in order for TRIP_S, but at least one. Returns the error, or None, for each log
     that was tried."""
-    deadline_s = time.monotonic() + TRIP_S
+    deadline_s = time.monotonic() + JOB_S
     errors: list[FlushError | None] = []
     for data in logs:
         try:

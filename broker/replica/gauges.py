@@ -119,7 +119,7 @@ class Gauges:
                 is_compacted = "compact" in partition.config.cleanup_policy
                 holding += is_compacted and partition.storage.holds_expired
                 under_replicated += len(epoch_state.isr) < epoch_state.replication_factor
-                moving += epoch_state.moves
+                moving += epoch_state.is_reassigning
                 under_min_isr += len(epoch_state.isr) < epoch_state.min_insync
                 at_min_isr += len(epoch_state.isr) == epoch_state.min_insync
                 late += partition.producers.has_transaction_begun_before(late_before_ms)

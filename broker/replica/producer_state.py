@@ -80,7 +80,7 @@ class Producer:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Incoming:
+class IncomingBatch:
     """The fields of a batch header that concern the producer."""
 
     producer_id: int
@@ -127,7 +127,9 @@ Producers = Map[int, Producer]
 NO_PRODUCERS: Producers = Map()
 
 
-def check(producers: Producers, batch: Incoming, *, is_new: bool = False) -> Duplicate | ErrorCode:
+def check(
+    producers: Producers, batch: IncomingBatch, *, is_new: bool = False
+) -> Duplicate | ErrorCode:
     """Decide whether this batch may be appended. `is_new` means that its producer cannot have
     written to this partition before in the batch's epoch.
 
@@ -175,7 +177,7 @@ def last_end(producers: Producers, producer_id: int) -> Offset:
 
 
 def check_transaction(
-    producers: Producers, batch: Incoming, verified_at: Offset | None
+    producers: Producers, batch: IncomingBatch, verified_at: Offset | None
 ) -> ErrorCode:
     """Whether this batch may be appended as part of a transaction, or outside of one. Returns NONE
     or INVALID_TXN_STATE.
@@ -225,7 +227,9 @@ def check_marker(producers: Producers, marker: Marker) -> Duplicate | ErrorCode:
     return ErrorCode.NONE
 
 
-def appended(producers: Producers, batch: Incoming, base_offset: Offset, now_ms: int) -> Producers:
+def appended(
+    producers: Producers, batch: IncomingBatch, base_offset: Offset, now_ms: int
+) -> Producers:
     """The table after the batch was appended at `base_offset`.
 
     It checks nothing: a follower appends what the leader has accepted.

@@ -26,14 +26,18 @@ from functools import partial
 from itertools import chain
 from typing import Any
 
-from broker.replica.aborted_transactions import Aborted, AbortedTransactions, among_aborted
+from broker.replica.aborted_transactions import (
+    AbortedTransactions,
+    AbortedTxn,
+    aborted_batch_filter,
+)
 from broker.replica.markers import read_marker
 from broker.replica.producer_state import (
     NO_OFFSET,
     NO_PRODUCER_ID,
     NO_PRODUCERS,
     PRODUCERS_MAX,
-    Incoming,
+    IncomingBatch,
     Marker,
     ProducedBatch,
     Producer,
@@ -111,14 +115,14 @@ class ProducerStateManager:
         while unstable and ended_at.get(unstable[0], high_watermark) < high_watermark:
             del ended_at[unstable.popleft()]
 
-    def aborted_between(self, start: Offset, end: Offset) -> list[Aborted]:
+    def aborted_between(self, start: Offset, end: Offset) -> list[AbortedTxn]:
         """Aborted transactions with records between these offsets."""
         return self.aborted.between(start, end)
 
     def aborted_predicate(self) -> Callable[[BatchHeader], bool]:
         """Return a function that tells whether a batch belongs to an aborted transaction. It
         captures the current state, and may be called from any thread."""
-        return among_aborted(self.aborted.copy())
+        return aborted_batch_filter(self.aborted.copy())
 
     def take(self, header: BatchHeader, batch: bytes | memoryview, now_ms: int) -> None:
         """Update the state with a batch of the log: a producer's, or a transaction marker."""
@@ -153,7 +157,7 @@ class ProducerStateManager:
         if not marker.is_commit:
             is_open = (start for start in self._unstable if start not in self._ended)
             open_from = next(is_open, Offset(offset + 1))
-            self.aborted.append(Aborted(marker.producer_id, began_at, offset, open_from))
+            self.aborted.append(AbortedTxn(marker.producer_id, began_at, offset, open_from))
 
     def _save_table(self, offset: Offset) -> None:
         if self._since_saved % SAVE_INTERVAL_BATCHES == 0:
@@ -182,7 +186,7 @@ class ProducerStateManager:
         made.table = self.table
         made._saved_tables = self._saved_tables.copy()
         made.aborted = self.aborted.copy()
-        start = made._go_back(offset, log)
+        start = made._restore_saved_table(offset, log)
         if self.first_skipped is not None and self.first_skipped < start:
             made.first_skipped = self.first_skipped
         return made, start
@@ -194,7 +198,7 @@ class ProducerStateManager:
         saved = (at for at, _ in reversed(self._saved_tables) if at <= offset)
         return offset - next(saved, log.log_start_offset) <= NEAR_RECORDS
 
-    def _go_back(self, offset: Offset, log: Log) -> Offset:
+    def _restore_saved_table(self, offset: Offset, log: Log) -> Offset:
         """Go back to the last table that was saved before `offset`. Returns the offset from which
         the log must be replayed."""
         start = log.log_start_offset
@@ -242,7 +246,7 @@ class ProducerStateManager:
         at = start
         while at < (log.end_offset if up_to is None else up_to):
             if at < log.log_start_offset:  # Batches were deleted before they were replayed.
-                at = start = self._begin_again(log)
+                at = start = self._reset(log)
                 continue
             before = at
             try:
@@ -255,7 +259,7 @@ class ProducerStateManager:
                 continue
             for header, batch in iter_batches(data):
                 if header.is_purged and self._is_open_before(start):
-                    at = start = self._begin_again(log)
+                    at = start = self._reset(log)
                     before = NO_OFFSET
                     break
                 self.take(header, batch, now_ms)
@@ -270,7 +274,7 @@ class ProducerStateManager:
     def _is_open_before(self, offset: Offset) -> bool:
         return self.first_unstable is not None and self.first_unstable < offset
 
-    def _begin_again(self, log: Log) -> Offset:
+    def _reset(self, log: Log) -> Offset:
         """Forget everything, because the marker of a transaction that seems open may no longer be
         in the log. Returns the offset from which the log must be replayed."""
         self.table = NO_PRODUCERS
@@ -386,8 +390,8 @@ def _number(value: object) -> Any:
     return value
 
 
-def incoming(header: BatchHeader) -> Incoming:
-    return Incoming(
+def incoming(header: BatchHeader) -> IncomingBatch:
+    return IncomingBatch(
         producer_id=header.producer_id,
         epoch=header.producer_epoch,
         first_sequence=header.base_sequence,

@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Iterable, Iterator
 
-from broker.replica.disk.log_directory import LogDirectory, Stored, producers_saver
+from broker.replica.disk.log_directory import LogDirectory, OpenedPartition, producers_saver
 from broker.replica.partition import Partition
 from klamm.common.errors import StorageError
 from klamm.common.ids import Offset
@@ -13,7 +13,7 @@ from klamm.telemetry.logs import RepeatedFailures, logger
 
 _log = logger(__name__)
 
-CHECKPOINTS_AT_ONCE = 4
+PARALLEL_CHECKPOINTS = 4
 """How many partitions are flushed in parallel, which disks handle better than sequential flushes.
 asyncio has at least five threads, so one is left for other work."""
 
@@ -29,7 +29,7 @@ async def checkpoint_all(
         await asyncio.sleep(interval_ms / 1_000)
         queue = iter(list(partitions))
         async with asyncio.TaskGroup() as workers:
-            for _ in range(CHECKPOINTS_AT_ONCE):
+            for _ in range(PARALLEL_CHECKPOINTS):
                 workers.create_task(_checkpoint_each(queue, turns, log_directory))
         try:
             await asyncio.to_thread(log_directory.checkpoint_files.write_recovery_points)
@@ -89,5 +89,7 @@ async def _checkpoint(partition: Partition, log_directory: LogDirectory) -> Offs
         durable = min(durable, await asyncio.to_thread(producers_saver(log, producers)))
         log.derived_block = block
     if partition.usable and log.version == version:
-        log_directory.note_flushed(partition.name, Stored(partition.topic_id, log, producers))
+        log_directory.note_flushed(
+            partition.name, OpenedPartition(partition.topic_id, log, producers)
+        )
     return durable

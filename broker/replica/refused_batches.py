@@ -21,7 +21,7 @@ in-flight requests are lost with their connection.
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
 
-from broker.replica.producer_state import SEQUENCE_MAX, Incoming
+from broker.replica.producer_state import SEQUENCE_MAX, IncomingBatch
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import TopicId, TopicPartition
 from klamm.metadata.topic_names import NAME_CHARACTERS_MAX
@@ -79,7 +79,7 @@ class Refusal:
     """None if no later batch has arrived since this one did."""
 
 
-def must_wait(refusal: Refusal, batch: Incoming, now_ms: int) -> bool:
+def must_wait(refusal: Refusal, batch: IncomingBatch, now_ms: int) -> bool:
     """Whether the batch would overtake a rejected one that its producer has not given up on."""
     if batch.epoch != refusal.epoch or not _follows(batch.first_sequence, refusal.sequence):
         return False
@@ -89,7 +89,7 @@ def must_wait(refusal: Refusal, batch: Incoming, now_ms: int) -> bool:
     return now_ms - successor.since_ms < GIVEN_UP_MS
 
 
-def refused(refusal: Refusal | None, batch: Incoming, now_ms: int) -> Refusal:
+def refused(refusal: Refusal | None, batch: IncomingBatch, now_ms: int) -> Refusal:
     """Return which batch is awaited after this one was rejected, for whatever reason."""
     if refusal is not None and batch.epoch < refusal.epoch:
         return refusal
@@ -127,7 +127,7 @@ class RefusedBatches:
         return self._count
 
     def on_refused(
-        self, partition: PartitionRef, batch: Incoming, code: ErrorCode, now_ms: int
+        self, partition: PartitionRef, batch: IncomingBatch, code: ErrorCode, now_ms: int
     ) -> None:
         """Record that a batch was rejected with `code`, and that the partition does not know its
         producer."""
@@ -141,7 +141,7 @@ class RefusedBatches:
             self._forget_one()
 
     def awaited(
-        self, name: TopicPartition, topic_id: TopicId, batch: Incoming, now_ms: int
+        self, name: TopicPartition, topic_id: TopicId, batch: IncomingBatch, now_ms: int
     ) -> int | None:
         """Return the sequence number that has to be appended before this batch from an unknown
         producer, or None if there is none."""

@@ -102,7 +102,7 @@ class SharePartitions:
             raise ApiError(ErrorCode.UNKNOWN_TOPIC_ID, "unknown topic id")
         partition = self._replicas.partition(topic.name, index)
         if partition is None or partition.topic_id != topic_id:
-            raise self._replicas.absence(TopicPartition(topic.name, index))
+            raise self._replicas.missing_partition_error(TopicPartition(topic.name, index))
         partition.leading()
         created = self._partitions[group_id, key] = SharePartition(
             group_id, partition, self._services

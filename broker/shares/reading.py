@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from functools import partial
 
 from broker import records_thread
-from broker.replica.aborted_transactions import among_aborted
+from broker.replica.aborted_transactions import aborted_batch_filter
 from broker.replica.context import PartitionFetchParams
 from broker.replica.partition import Partition
 from broker.shares.selection import Piece, Selection
@@ -44,7 +44,7 @@ def fill(partition: Partition, selection: Selection, *, is_committed_only: bool)
             params.fetch_offset
         ).segment.indexes.may_have_fillers
         records = bytes(fetched.records)
-        is_aborted = among_aborted(fetched.aborted)
+        is_aborted = aborted_batch_filter(fetched.aborted)
         try:
             selection.add(Piece(records, is_aborted, fetched.high_watermark, may_have_gaps))
         except CorruptBatchError as error:

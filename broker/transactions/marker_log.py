@@ -50,7 +50,7 @@ class MarkerLog:
             return self._groups.partitions.at(name.partition).end_transaction(marker)
         partition = self._replicas.partition(name.topic, name.partition)
         if partition is None:
-            raise self._replicas.absence(name)
+            raise self._replicas.missing_partition_error(name)
         end_offset = partition.end_transaction(marker).end_offset
         loop = asyncio.get_running_loop()
         if partition.high_watermark >= end_offset:

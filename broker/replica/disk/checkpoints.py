@@ -19,7 +19,7 @@ from contextlib import suppress
 
 from broker.replica.directory_state import NOT_CREATED, Assignment, Directory
 from broker.replica.disk.checkpoint_files import Checkpoint
-from broker.replica.disk.log_directory import LogDirectory, Stored
+from broker.replica.disk.log_directory import LogDirectory, OpenedPartition
 from broker.replica.disk.marks import Mark
 from broker.replica.disk.offset_file import Offsets
 from broker.replica.isr import LossReports
@@ -93,7 +93,7 @@ class Checkpoints:
         self._saves_requested = self._saves_completed = 0
         """How many times `save` has been called, and how many of those calls have completed."""
 
-    def load(self, logs: Mapping[TopicPartition, Stored]) -> None:
+    def load(self, logs: Mapping[TopicPartition, OpenedPartition]) -> None:
         """Read the checkpoint files, once the logs are open. This method blocks."""
         saved = self._files.read_high_watermarks()
         self._is_disk_new = saved is None
@@ -103,9 +103,9 @@ class Checkpoints:
         for name, stored in logs.items():
             self.on_opened(name, stored)
 
-    def on_opened(self, name: TopicPartition, stored: Stored) -> None:
+    def on_opened(self, name: TopicPartition, stored: OpenedPartition) -> None:
         """Record the marks of a log that has just been opened."""
-        if Mark.YOUNGER in stored.marks:
+        if Mark.RECREATED in stored.marks:
             self.forget(name)
         if Mark.LOST in stored.marks:
             self._saved[name] = self._saved.get(name, Saved())._replace(is_marked_lost=True)
@@ -138,7 +138,7 @@ class Checkpoints:
         replica uses its log, and otherwise LOG_START."""
         return self._starts.get(name, LOG_START)
 
-    def put_back_start(self, partition: Partition) -> None:
+    def keep_retired_start(self, partition: Partition) -> None:
         """Keep the log start offset of a replica that has retired, until `forget` is called."""
         if partition.retention.is_raised:
             self._starts[partition.name] = partition.log_start_offset

@@ -15,7 +15,7 @@ from uuid import UUID
 from broker.replica import directory_state, loss_verdict
 from broker.replica.context import ReplicaContext
 from broker.replica.directory_state import (
-    COMING,
+    END_NOT_KNOWN_YET,
     NOT_CREATED,
     NOT_OPENED,
     OFFLINE,
@@ -27,7 +27,12 @@ from broker.replica.directory_state import (
     Verdict,
 )
 from broker.replica.disk.checkpoints import Checkpoints, offsets_of
-from broker.replica.disk.log_directory import LogDirectory, Stored, UnknownTopicIdError, Unopened
+from broker.replica.disk.log_directory import (
+    LogDirectory,
+    OpenedPartition,
+    UnknownTopicIdError,
+    UnopenedPartition,
+)
 from broker.replica.disk.loss_detection import LossDetector
 from broker.replica.disk_reserve import PARTITION_BYTES, Priority
 from broker.replica.loss_verdict import Evidence, Standing
@@ -64,7 +69,7 @@ class _Unused:
 
     state: State
     topic_id: TopicId | None = None
-    stored: Stored | None = None
+    stored: OpenedPartition | None = None
     """The log, in the state LOADED."""
 
 
@@ -224,7 +229,7 @@ class LocalPartitions:
         topic_id, image = assignment
         directory = self.directory(name)
         reporters = ((end.replica, end.broker_epoch) for end in image.recovery.ends)
-        if (me, broker_epoch) in reporters or directory.state in COMING:
+        if (me, broker_epoch) in reporters or directory.state in END_NOT_KNOWN_YET:
             return
         evidence = self._evidence(name)
         if loss_verdict.is_end_withheld(evidence, is_awaited=me in image.recovery.awaited):
@@ -249,7 +254,7 @@ class LocalPartitions:
         """
         unused: dict[TopicPartition, _Unused] = {}
 
-        def on_unopened(name: TopicPartition, unopened: Unopened) -> None:
+        def on_unopened(name: TopicPartition, unopened: UnopenedPartition) -> None:
             unused[name] = _Unused(_state_after(unopened.error), unopened.topic_id)
 
         try:
@@ -307,7 +312,7 @@ class LocalPartitions:
         elif verdict.action in (Action.DELETE, Action.KEEP_AS_STRAY):
             self._rename(name, verdict, log)
 
-    def obtain(
+    def get_or_create(
         self, name: TopicPartition, assignment: Assignment, config_of: Callable[[str], TopicConfig]
     ) -> Partition | None:
         """Return the replica for an assignment, opening or creating its log if necessary, or None
@@ -343,7 +348,7 @@ class LocalPartitions:
         """Try again to open a log in the state NO_SPACE_TO_OPEN."""
         self._unused[name].state = State.OPENING
         opened = await asyncio.to_thread(self._log_directory.open, name, config)
-        if isinstance(opened, Unopened):
+        if isinstance(opened, UnopenedPartition):
             topic_id = opened.topic_id or self.directory(name).topic_id
             self._unused[name] = _Unused(_state_after(opened.error), topic_id)
             self._report(name, opened.error)
@@ -372,7 +377,7 @@ class LocalPartitions:
             return None
         return self._use(name, stored, config)
 
-    def _use(self, name: TopicPartition, stored: Stored, config: TopicConfig) -> Partition:
+    def _use(self, name: TopicPartition, stored: OpenedPartition, config: TopicConfig) -> Partition:
         partition = Partition(
             name,
             stored.topic_id,
@@ -431,7 +436,7 @@ class LocalPartitions:
         if not of_topic:
             del self._by_topic[name.topic]
         self._unfollow(partition)
-        self._checkpoints.put_back_start(partition)
+        self._checkpoints.keep_retired_start(partition)
         partition.retire()
         return _Unused(State.LOADED, partition.topic_id, _stored(partition))
 
@@ -466,5 +471,5 @@ def _state_after(error: OSError | StorageError) -> State:
     )
 
 
-def _stored(partition: Partition) -> Stored:
-    return Stored(partition.topic_id, partition.log, partition.producers)
+def _stored(partition: Partition) -> OpenedPartition:
+    return OpenedPartition(partition.topic_id, partition.log, partition.producers)

@@ -43,7 +43,7 @@ from broker.replica.disk.directory_files import DirectoryFiles
 from broker.replica.disk.flushed_logs import FlushedPartition
 from broker.replica.disk.in_parallel import in_parallel
 from broker.replica.disk.last_use import LastUse
-from broker.replica.disk.marks import Mark, Marks, younger_topic_ids
+from broker.replica.disk.marks import Mark, Marks, recreated_topic_ids
 from broker.replica.disk.strays import FollowedHistory, Strays
 from broker.replica.partition_log import log_config
 from broker.replica.producer_state_manager import ProducerStateManager
@@ -94,7 +94,7 @@ _OWN_FILE = re.compile(
 
 
 @dataclass(slots=True)
-class Stored:
+class OpenedPartition:
     """One partition that was opened from the disk."""
 
     topic_id: TopicId
@@ -104,7 +104,7 @@ class Stored:
     """The marks that the partition had after it was opened."""
 
 
-class Unopened(NamedTuple):
+class UnopenedPartition(NamedTuple):
     """A partition whose log could not be opened. Its directory is unchanged."""
 
     topic_id: TopicId | None
@@ -170,8 +170,10 @@ class LogDirectory:
         self,
         config: TopicConfig,
         boot_id: str = "",
-        on_unopened: Callable[[TopicPartition, Unopened], None] = lambda name, unopened: None,
-    ) -> dict[TopicPartition, Stored]:
+        on_unopened: Callable[[TopicPartition, UnopenedPartition], None] = lambda name, unopened: (
+            None
+        ),
+    ) -> dict[TopicPartition, OpenedPartition]:
         """Open all partitions. After a crash, incomplete batches at the end of logs are cut off.
 
         `boot_id` identifies this boot of the machine. If the last process had the same boot id,
@@ -187,7 +189,7 @@ class LogDirectory:
         entries = self._files.list(self._directory)
         self._load_last_use(boot_id, entries)
         self.checkpoint_files.load()
-        found: dict[TopicPartition, Stored] = {}
+        found: dict[TopicPartition, OpenedPartition] = {}
         self.strays.load(entries)
         flushed = self._read_flushed()
         data_config = log_config(config)
@@ -197,7 +199,7 @@ class LogDirectory:
             self._opening = (at, len(entries))
             path = self._directory / entry
             if _DELETED_DIRECTORY.fullmatch(entry):
-                self._remove_left(path)
+                self._remove_leftover(path)
                 continue
             match = _PARTITION_DIRECTORY.fullmatch(entry)
             if match is None:
@@ -211,7 +213,7 @@ class LogDirectory:
                     self._flushed[entry] = line
                     continue
             opened = self.open(name, config)
-            if isinstance(opened, Unopened):
+            if isinstance(opened, UnopenedPartition):
                 error = opened.error
                 if lacks_descriptor(error):
                     raise error  # With some logs missing, the broker would report them as lost.
@@ -248,7 +250,9 @@ class LogDirectory:
             self.history.forget()  # The controllers would not notice that they are out of date.
         self.last_use.end_clean_shutdown()
 
-    def open(self, name: TopicPartition, config: TopicConfig) -> Stored | Unopened | None:
+    def open(
+        self, name: TopicPartition, config: TopicConfig
+    ) -> OpenedPartition | UnopenedPartition | None:
         """Open and check the log of one partition. Returns None if the directory has neither a
         topic id nor records, as after a crash while it was created."""
         topic_id = None
@@ -256,9 +260,9 @@ class LogDirectory:
             topic_id = self._identify(name)
             return None if topic_id is None else self._load_checked(name, topic_id, config)
         except (OSError, StorageError) as error:
-            return Unopened(topic_id, error)
+            return UnopenedPartition(topic_id, error)
 
-    def _remove_left(self, path: Path) -> None:
+    def _remove_leftover(self, path: Path) -> None:
         """Delete what the last process left behind of a deleted partition."""
         try:
             self.remove(path)
@@ -290,16 +294,18 @@ class LogDirectory:
         if self.last_use.is_all_durable:
             return None
         path = self._path(name)
-        topic_ids = younger_topic_ids(self._files.list(path))
+        topic_ids = recreated_topic_ids(self._files.list(path))
         if len(topic_ids) != 1 or _intact_copy(self._read(path, PARTITION_METADATA) or b""):
             return None
         self._write(path, PARTITION_METADATA, _metadata(name, topic_ids[0]))
         return topic_ids[0]
 
-    def _load_checked(self, name: TopicPartition, topic_id: TopicId, config: TopicConfig) -> Stored:
+    def _load_checked(
+        self, name: TopicPartition, topic_id: TopicId, config: TopicConfig
+    ) -> OpenedPartition:
         path = self._path(name)
         self._marks.find(name, topic_id)
-        if Mark.YOUNGER in self._marks.of(name, topic_id):
+        if Mark.RECREATED in self._marks.of(name, topic_id):
             self.checkpoint_files.forget_recovery_point(name)
         self._unsynced.append(path)  # The last process may have ended before it synced it.
         stored = self._open(name, topic_id, config)
@@ -318,20 +324,22 @@ class LogDirectory:
         stored.marks = frozenset(marks)
         return stored
 
-    def _rewrite_unflushed(self, name: TopicPartition, stored: Stored, config: TopicConfig) -> None:
+    def _rewrite_unflushed(
+        self, name: TopicPartition, stored: OpenedPartition, config: TopicConfig
+    ) -> None:
         """Rewrite whatever the last process is not known to have flushed. If its fsync failed, the
         page cache still has that data, but no later fsync would write it.
 
         Raises:
             OSError, StorageError.
         """
-        if Mark.YOUNGER in self._marks.of(name, stored.topic_id):
+        if Mark.RECREATED in self._marks.of(name, stored.topic_id):
             rewrite_whole(self._files_in(name), self._path(name) / PARTITION_METADATA)
         stored.log.rewrite_end(self.checkpoint_files.recovery_point(name))
         if stored.log.rewritten_records >= config.flush_messages:
             stored.log.flush()  # Flush before a leader commits them, and while off the event loop.
 
-    def _accept_end(self, name: TopicPartition, stored: Stored) -> None:
+    def _accept_end(self, name: TopicPartition, stored: OpenedPartition) -> None:
         """Lower any saved offsets that are past the end of a newly opened log. Otherwise they would
         apply to the new records that get those offsets.
 
@@ -387,7 +395,7 @@ class LogDirectory:
 
     def _reopen(
         self, name: TopicPartition, flushed: FlushedPartition, config: LogConfig
-    ) -> Stored | None:
+    ) -> OpenedPartition | None:
         """Open a log by its entry in `flushed-logs`. Returns None if it has to be checked
         instead."""
         path = self._path(name)
@@ -401,15 +409,17 @@ class LogDirectory:
                 producers = self._producers(path, data)
             else:
                 producers.begin_at(data.end_offset)
-            return Stored(flushed.topic_id, data, producers)
+            return OpenedPartition(flushed.topic_id, data, producers)
         except (OSError, StorageError):
             return None
 
-    def create(self, name: TopicPartition, topic_id: TopicId, config: TopicConfig) -> Stored:
+    def create(
+        self, name: TopicPartition, topic_id: TopicId, config: TopicConfig
+    ) -> OpenedPartition:
         """Create an empty partition.
 
         Nothing is flushed here, because syncing a few hundred partitions would block the event loop
-        for seconds. `sync_new` does that later, in a thread. Until then, `Mark.YOUNGER` holds the
+        for seconds. `sync_new` does that later, in a thread. Until then, `Mark.RECREATED` holds the
         topic id.
 
         Raises:
@@ -431,7 +441,7 @@ class LogDirectory:
         try:
             self._files.make_directory(path)
             # This comes first, so that no other file survives without it.
-            self._marks.add(name, topic_id, Mark.YOUNGER)
+            self._marks.add(name, topic_id, Mark.RECREATED)
             file = self._files.open(path / PARTITION_METADATA)
             try:
                 file.append(_metadata(name, topic_id))
@@ -478,16 +488,17 @@ class LogDirectory:
         try:
             if (file := self._files.open_existing(path / PARTITION_METADATA)) is not None:
                 with closing(file):
-                    # A failed sync may have dropped the unwritten pages. But without `Mark.YOUNGER`
-                    # the file is already durable, and rewriting it would risk its only copy.
-                    if self._has_sync_failed and younger_topic_ids(self._files.list(path)):
+                    # A failed sync may have dropped the unwritten pages. But without
+                    # `Mark.RECREATED` the file is already durable, and rewriting it would risk its
+                    # only copy.
+                    if self._has_sync_failed and recreated_topic_ids(self._files.list(path)):
                         file.rewrite(0, file.size)
                     file.sync()
                 self._files.sync_directory(path)
         except FileNotFoundError:
             pass  # The partition was deleted meanwhile, on the event loop.
 
-    def set_aside(self, name: TopicPartition, stored: Stored) -> Path:
+    def set_aside(self, name: TopicPartition, stored: OpenedPartition) -> Path:
         """Rename a partition's directory so that it no longer counts. Returns the new path, which
         the caller passes to `remove` later.
 
@@ -550,7 +561,7 @@ class LogDirectory:
         """Whether the whole log is on the disk, and `write_flushed_logs` will record that."""
         return data.saved_version == data.version and str(name) in self._flushed
 
-    def note_flushed(self, name: TopicPartition, stored: Stored) -> None:
+    def note_flushed(self, name: TopicPartition, stored: OpenedPartition) -> None:
         """Note that all of a partition's state is on disk, for `write_flushed_logs`. The caller
         must make sure that no other thread is using the partition's log.
 
@@ -577,7 +588,7 @@ class LogDirectory:
 
     def close(
         self,
-        partitions: Iterable[tuple[TopicPartition, Stored]],
+        partitions: Iterable[tuple[TopicPartition, OpenedPartition]],
         broker_epoch: int,
         *,
         in_order: bool = True,
@@ -598,7 +609,7 @@ class LogDirectory:
         except OSError as error:
             _log.error("unclean shutdown: logs will be checked at the next start", error=error)
 
-    def _close(self, name: TopicPartition, stored: Stored) -> bool:
+    def _close(self, name: TopicPartition, stored: OpenedPartition) -> bool:
         data = stored.log
         try:
             data.undo_failed_append()
@@ -622,7 +633,9 @@ class LogDirectory:
             return False
         return True
 
-    def _open(self, name: TopicPartition, topic_id: TopicId, config: TopicConfig) -> Stored:
+    def _open(
+        self, name: TopicPartition, topic_id: TopicId, config: TopicConfig
+    ) -> OpenedPartition:
         clean = self.last_use.clean_shutdown_epoch >= 0
         try:
             return self._open_as(name, topic_id, config, clean_shutdown=clean)
@@ -637,7 +650,7 @@ class LogDirectory:
 
     def _open_as(
         self, name: TopicPartition, topic_id: TopicId, config: TopicConfig, *, clean_shutdown: bool
-    ) -> Stored:
+    ) -> OpenedPartition:
         path = self._path(name)
         recovery_point = self.checkpoint_files.recovery_point(name)
         data = Log.open(
@@ -674,7 +687,7 @@ class LogDirectory:
             raise
         if data.end_offset < BLOCK_RECORDS and data.size_bytes < BLOCK_BYTES:
             data.derived_block = data.block  # The whole log is a short tail.
-        return Stored(topic_id, data, producers)
+        return OpenedPartition(topic_id, data, producers)
 
     def _producers(self, path: Path, data: Log) -> ProducerStateManager:
         producers = ProducerStateManager()

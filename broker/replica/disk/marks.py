@@ -18,13 +18,13 @@ from klamm.common.ids import TopicId, TopicPartition
 from klamm.storage import checkpoint
 from klamm.storage.files import Files
 
-_YOUNGER_NAME = re.compile(rf"(?P<id>[0-9a-f]{{32}}){re.escape(checkpoint.RECREATED_SUFFIX)}")
+_RECREATED_NAME = re.compile(rf"(?P<id>[0-9a-f]{{32}}){re.escape(checkpoint.RECREATED_SUFFIX)}")
 
 
 class Mark(Enum):
     """The kinds of marks. Each value is the suffix of the file."""
 
-    YOUNGER = checkpoint.RECREATED_SUFFIX
+    RECREATED = checkpoint.RECREATED_SUFFIX
     """The checkpoints' entries for the partition's name belong to a former directory. The mark also
     stands in for `partition.metadata` until that is synced: it is the first name in the directory,
     so no segment reaches the disk without it."""
@@ -109,9 +109,9 @@ class Marks:
         return self._directory / str(name) / f"{topic_id.hex}{mark.value}"
 
 
-def younger_topic_ids(entries: Iterable[str]) -> list[TopicId]:
-    """Return the topic ids of the `Mark.YOUNGER` marks among a directory's file names."""
-    matches = map(_YOUNGER_NAME.fullmatch, entries)
+def recreated_topic_ids(entries: Iterable[str]) -> list[TopicId]:
+    """Return the topic ids of the `Mark.RECREATED` marks among a directory's file names."""
+    matches = map(_RECREATED_NAME.fullmatch, entries)
     return [TopicId(UUID(hex=match["id"])) for match in matches if match is not None]
 
 

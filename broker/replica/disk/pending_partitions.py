@@ -1,6 +1,6 @@
 """Creates partitions in the background, after a large metadata change or a failed attempt.
 
-    a decision ── the first MADE_AT_ONCE ──▶ created immediately
+    a decision ── the first IMMEDIATE_CREATIONS_MAX ──▶ created immediately
           └────── the others ──▶ queue ──▶ created one by one, in turns with other work
 
 Creating a partition takes several file operations, so creating thousands takes seconds. If that
@@ -14,7 +14,7 @@ from collections.abc import Iterable
 
 from klamm.common.ids import TopicPartition
 
-MADE_AT_ONCE = 100
+IMMEDIATE_CREATIONS_MAX = 100
 """How many of a decision's new partitions are created immediately, which takes about 50 ms."""
 
 

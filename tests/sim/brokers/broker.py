@@ -17,7 +17,7 @@ from uuid import UUID
 from broker.advanced_clock import AdvancedClock
 from broker.api.context import BrokerServices
 from broker.api.list_offsets import offset_for_consumer
-from broker.app import HEARTBEATS_A_SESSION, UNREACHABLE_MS_MAX
+from broker.app import HEARTBEATS_PER_SESSION, UNREACHABLE_MS_MAX
 from broker.control.directory_guard import DirectoryGuard
 from broker.control.session import NOT_REGISTERED, Registration, SessionTimes
 from broker.groups.coordinator import GroupCoordinator
@@ -401,7 +401,7 @@ class SimBroker:
         patient_ms = config.initial_broker_registration_timeout_ms
         times = SessionTimes(
             heartbeat_interval_ms=config.broker_heartbeat_interval_ms,
-            session_timeout_ms=HEARTBEATS_A_SESSION * config.broker_heartbeat_interval_ms,
+            session_timeout_ms=HEARTBEATS_PER_SESSION * config.broker_heartbeat_interval_ms,
             registration_timeout_ms=patient_ms if self.obstacle is Obstacle.NONE else HASTY_MS,
         )
         return SimSession(

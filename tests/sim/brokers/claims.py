@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any
 
 from broker.replica.disk.checkpoint_files import CheckpointFiles
 from broker.replica.disk.directory_files import DirectoryFiles
-from broker.replica.disk.log_directory import LogDirectory, Stored
+from broker.replica.disk.log_directory import LogDirectory, OpenedPartition
 from broker.replica.partition import Partition
 from klamm.common.ids import LOG_START, Epoch, NodeId, Offset, TopicId, TopicPartition
 from klamm.storage.files import Files
@@ -100,7 +100,9 @@ class FlushClaims:
         log = self._logs[files._files, DATA / str(name)]
         self._check(log, "gets a recovery point", end, check_records, self._check_indexes)
 
-    def _on_noted(self, directory: LogDirectory, name: TopicPartition, stored: Stored) -> None:
+    def _on_noted(
+        self, directory: LogDirectory, name: TopicPartition, stored: OpenedPartition
+    ) -> None:
         log = stored.log
         checks: list[Check] = [check_records, self._check_indexes]
         if stored.producers.has_state and directory.is_noted(name, log):

@@ -42,7 +42,7 @@ def _only_certain_losses(log: Log) -> Mark | None:
 
 
 def _with_a_snapshot(
-    self: log_directory.LogDirectory, name: Any, stored: log_directory.Stored
+    self: log_directory.LogDirectory, name: Any, stored: log_directory.OpenedPartition
 ) -> bool:
     log_directory.write_producers(stored.log, stored.producers.snapshot(stored.log.epochs))
     return _close(self, name, stored)

@@ -1,7 +1,7 @@
 """Planted bugs that call something flushed which is not. `claims` finds them with no power cut."""
 
 from broker.replica import recovery_points
-from broker.replica.disk.log_directory import LogDirectory, Stored
+from broker.replica.disk.log_directory import LogDirectory, OpenedPartition
 from broker.replica.partition import Partition
 from klamm.common.ids import Offset
 from klamm.storage.epoch_checkpoint import EpochCheckpoint
@@ -17,7 +17,7 @@ async def _despite_appends(partition: Partition, log_directory: LogDirectory) ->
     changes, _ = log.version
     durable = await _checkpoint(partition, log_directory)
     if partition.usable and log.version[0] == changes:
-        stored = Stored(partition.topic_id, log, partition.producers)
+        stored = OpenedPartition(partition.topic_id, log, partition.producers)
         log_directory.note_flushed(partition.name, stored)
     return durable
 

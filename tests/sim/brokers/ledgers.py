@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from broker.replica.disk.log_directory import PARTITION_METADATA, _metadata
-from broker.replica.disk.marks import younger_topic_ids
+from broker.replica.disk.marks import recreated_topic_ids
 from broker.replica.partition import Partition
 from klamm.common.ids import LOG_START, NO_EPOCH, NO_NODE, Epoch, NodeId, Offset, TopicId
 from klamm.common.ids import TopicPartition as Name
@@ -407,7 +407,7 @@ def _stored(disk: SimFiles, place: Place) -> EpochChain:
     directory = DATA / str(place.name)
     files = {path: data for path, data in disk.snapshot().items() if path.parent == directory}
     is_of_topic = files.get(directory / PARTITION_METADATA) == _metadata(place.name, place.topic_id)
-    if not is_of_topic and place.topic_id not in younger_topic_ids([path.name for path in files]):
+    if not is_of_topic and place.topic_id not in recreated_topic_ids([path.name for path in files]):
         return EpochChain()
     copied = SimFiles()
     copied.make_directory(directory)

@@ -16,7 +16,7 @@ from broker.coordination.led_partitions import LedPartitions
 from broker.coordination.record_writer import Outcome, RecordWriter
 from broker.groups.group_partition import GroupPartition
 from broker.replica import producer_state
-from broker.replica.aborted_transactions import Aborted
+from broker.replica.aborted_transactions import AbortedTxn
 from broker.replica.partition import Partition
 from broker.replica.producer_state import Marker, ProducerEpoch
 from broker.replica.producer_state_manager import ProducerStateManager
@@ -56,7 +56,7 @@ _at = LedPartitions.at
 
 def _those_that_begin_there(
     self: ProducerStateManager, start: Offset, end: Offset
-) -> list[Aborted]:
+) -> list[AbortedTxn]:
     return [
         transaction
         for transaction in _aborted_between(self, start, end)

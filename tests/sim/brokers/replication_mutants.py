@@ -29,7 +29,7 @@ _report = losses.report
 _become_follower = Partition.become_follower
 _read = Partition.read
 _end_of_epoch = Partition.end_of_epoch
-_acknowledge_again = Partition._acknowledge_again
+_acknowledge_again = Partition._acknowledge_duplicate
 
 
 def _all_but_the_slowest(state: LeaderState, now_ms: int, active: leader.Active) -> Step:
@@ -270,7 +270,7 @@ MUTANTS = (
     Mutant(
         "retries are acknowledged early",
         "a repeated batch does not wait until the last record of its first copy is replicated",
-        _patch(Partition, "_acknowledge_again", _one_offset_too_few),
+        _patch(Partition, "_acknowledge_duplicate", _one_offset_too_few),
         LEADERS,
     ),
     Mutant(

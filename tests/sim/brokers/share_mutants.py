@@ -147,7 +147,7 @@ MUTANTS = (
     Mutant(
         "aborted records are acquired",
         "a group with read_committed gets the records of aborted transactions",
-        _patch(reading, "among_aborted", lambda _: lambda header: False),
+        _patch(reading, "aborted_batch_filter", lambda _: lambda header: False),
         SHARES,
     ),
     Mutant(

@@ -30,7 +30,7 @@ def _check_once() -> list[Patch]:
 
 
 def _any_epoch(
-    producers: producer_state.Producers, batch: producer_state.Incoming, **more: Any
+    producers: producer_state.Producers, batch: producer_state.IncomingBatch, **more: Any
 ) -> Any:
     verdict = _check(producers, batch, **more)
     return ErrorCode.NONE if verdict is ErrorCode.INVALID_PRODUCER_EPOCH else verdict

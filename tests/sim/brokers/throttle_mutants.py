@@ -49,7 +49,7 @@ MUTANTS = (
         "it was caught up before its restart, so writes wait for it, and no quota applies",
         lambda: [
             (leader, "on_follower_fetched", _as_if_not_restarted),
-            (leader, "_with_absent_behind", lambda _, followers, active: followers),
+            (leader, "_with_fenced_followers_reset", lambda _, followers, active: followers),
         ],
         PROFILE,
     ),

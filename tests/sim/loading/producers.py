@@ -11,7 +11,7 @@ from random import Random
 
 from broker.replica import producer_state
 from broker.replica.partition import Partition
-from broker.replica.producer_state import Incoming
+from broker.replica.producer_state import IncomingBatch
 from tests.sim.partition import consumer
 from tests.sim.partition.model import NO_PRODUCER
 from tests.sim.partition.node import BROKER_WITH_STALE_SNAPSHOTS as BROKER
@@ -75,7 +75,7 @@ def _check_all_batches(partition: Partition) -> list[object]:
     producer_ids = (IDEMPOTENT, *TRANSACTIONAL)
     sequences = range(partition.log.end_offset + 1)
     batches = (
-        Incoming(
+        IncomingBatch(
             producer_id=producer_id,
             epoch=epoch,
             first_sequence=sequence,

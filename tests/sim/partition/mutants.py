@@ -8,7 +8,7 @@ from typing import Any
 
 from broker.api import list_offsets
 from broker.replica import compaction, partition_log
-from broker.replica.aborted_transactions import Aborted
+from broker.replica.aborted_transactions import AbortedTxn
 from broker.replica.context import PartitionFetchParams
 from broker.replica.partition import Partition
 from broker.replica.partition_log import PartitionLog
@@ -61,7 +61,7 @@ def _youngest_of_the_batch(batch: bytes, **_: Any) -> Iterator[FoundRecord | Non
     return timestamp_lookup.youngest(batch)
 
 
-def _all_aborted(self: PartitionLog, start: Offset, batches: Filtered) -> list[Aborted]:
+def _all_aborted(self: PartitionLog, start: Offset, batches: Filtered) -> list[AbortedTxn]:
     return self.producers.aborted_between(start, batches.end_offset or self.log.end_offset)
 
 
@@ -150,7 +150,7 @@ MUTANTS = (
     Mutant(
         "abort without its marker",
         "consumers are told of an aborted transaction whose marker is gone",
-        _patches((PartitionLog, "aborted_among", _all_aborted)),
+        _patches((PartitionLog, "aborted_transactions_in", _all_aborted)),
     ),
     Mutant(
         "transaction open for ever",

@@ -101,7 +101,7 @@ async def _store(client: _Client, records: int, began_ms: int) -> None:
             data = batch(b"job", timestamp_ms=began_ms + number, transactional=True, **producer)
         for partition in partitions:
             verified_at = last_end(partition.producers.table, ABORTER)
-            partition.append_own(memoryview(bytearray(data)), verified_at)
+            partition.append_from_coordinator(memoryview(bytearray(data)), verified_at)
             if is_aborted:
                 partition.end_transaction(
                     Marker(

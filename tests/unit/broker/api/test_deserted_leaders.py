@@ -7,7 +7,7 @@ import pytest
 
 from broker.api import fetch
 from broker.api.context import RespondAndClose
-from broker.replica.partition import FOLLOWED_MS
+from broker.replica.partition import FOLLOWER_CONNECTED_MS
 from klamm.common.errors import ErrorCode
 from klamm.protocol.api import ApiKey
 from klamm.protocol.messages.fetch import (
@@ -76,7 +76,7 @@ async def test_a_leader_without_controllers_serves_while_all_replicas_follow_it(
     assert not waiting.done()
     parked = [follow(cut_off, node_id, 1) for node_id in (TWO, THREE)]
     assert row(await waiting).base_offset == 0
-    cut_off.clock.now_ms += FOLLOWED_MS + 1
+    cut_off.clock.now_ms += FOLLOWER_CONNECTED_MS + 1
     assert row(refusal(cut_off, 1)).error_code == ErrorCode.NOT_LEADER_OR_FOLLOWER
 
 
@@ -94,7 +94,7 @@ async def test_waiting_requests_are_refused_when_the_contact_is_lost(cut_off: Re
     for node_id in (TWO, THREE):
         follow(cut_off, node_id, 0)
     waiting = send(cut_off, request(batch(b"a"), timeout_ms=60_000))
-    cut_off.clock.now_ms += FOLLOWED_MS + 1
+    cut_off.clock.now_ms += FOLLOWER_CONNECTED_MS + 1
     partition = cut_off.manager.partition(TOPIC, 0)
     assert partition is not None
     partition.on_time_passed(cut_off.clock.now_ms)
@@ -117,7 +117,7 @@ async def test_a_consumer_gets_all_records_and_is_then_disconnected(cut_off: Rep
         follow(cut_off, node_id, 1)
     await written
     assert not fetched_row(fetch_from(cut_off, 1, wait_ms=0)).error_code, "all still follow it"
-    cut_off.clock.now_ms += FOLLOWED_MS + 1
+    cut_off.clock.now_ms += FOLLOWER_CONNECTED_MS + 1
     assert fetched_row(await fetch_from(cut_off, 0)).records
     at_end = await last_row(cut_off, 1)
     assert (at_end.error_code, at_end.high_watermark) == (ErrorCode.NONE, 1)
@@ -169,7 +169,7 @@ async def test_records_of_other_partitions_do_not_end_the_wait_for_a_lease(woken
     woken.publish(partition_image(), partition_image(1, replicas=(ME,), isr=(ME,)))
     neighbour = woken.manager.partition(TOPIC, 1)
     assert neighbour is not None
-    neighbour.append_own(memoryview(bytearray(batch(b"a"))), None)
+    neighbour.append_from_coordinator(memoryview(bytearray(batch(b"a"))), None)
     partitions = [
         FetchPartition(partition=0, fetch_offset=1, partition_max_bytes=1_000),
         FetchPartition(partition=1, fetch_offset=0, partition_max_bytes=1_000),

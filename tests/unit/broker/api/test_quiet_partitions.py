@@ -98,7 +98,9 @@ class Broker(Replicas):
             producer_id=7,
             producer_epoch=0,
         )
-        partition.append_own(memoryview(bytearray(records)), last_end(partition.producers.table, 7))
+        partition.append_from_coordinator(
+            memoryview(bytearray(records)), last_end(partition.producers.table, 7)
+        )
 
     def end_transaction(self, index: int, *, is_commit: bool) -> None:
         self.partition(index).end_transaction(Marker(7, 0, is_commit, 0))

@@ -69,15 +69,15 @@ async def test_a_damaged_offset_is_skipped_only_if_no_other_replica_is_complete(
     data = bytearray(path.read_bytes())
     data[data.index(b"\0\1\0\1g\0\1t")] = 64  # The version of the key.
     path.write_bytes(data)
-    complete = held._complete
-    held._complete = frozenset((NodeId(1), NodeId(2)))
+    complete = held._isr_and_elr
+    held._isr_and_elr = frozenset((NodeId(1), NodeId(2)))
     one.groups.partitions.close()
     one.groups.partitions.on_metadata_change(one.replicas.image)
     async with asyncio.timeout(DEADLINE_S):
         while held.log.damaged_from is None:
             assert await heartbeat(one, "nobody") == LOADING
             await asyncio.sleep(0.001)
-    held._complete = complete
+    held._isr_and_elr = complete
     await loaded(one)
     assert (1, 5, "m") in await committed(one)
 

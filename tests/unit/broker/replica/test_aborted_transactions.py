@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from broker.replica import aborted_transactions
-from broker.replica.aborted_transactions import Aborted
+from broker.replica.aborted_transactions import AbortedTxn
 from broker.replica.producer_state_manager import ProducerStateManager
 from klamm.common.ids import Epoch, Offset
 from klamm.storage.checksummed_text import add_checksum, decode_json
@@ -17,9 +17,9 @@ from tests.sim.disk import SimFiles
 COUNT = 20_000
 
 
-def aborted(number: int) -> Aborted:
+def aborted(number: int) -> AbortedTxn:
     first = 2 * number
-    return Aborted(10**15 + number % 3, Offset(first), Offset(first + 1), Offset(first + 2))
+    return AbortedTxn(10**15 + number % 3, Offset(first), Offset(first + 1), Offset(first + 2))
 
 
 def state_with(count: int) -> ProducerStateManager:

@@ -5,7 +5,7 @@ import asyncio
 from dataclasses import replace
 from pathlib import Path
 
-from broker.replica.fenced import JUST_FENCED_MS
+from broker.replica.fenced import RECENTLY_FENCED_MS
 from broker.replica.link import Link
 from broker.replica.manager import SUSPICION_MS_MAX
 from klamm.protocol.messages.fetch import FetchRequest, FetchResponse
@@ -58,11 +58,11 @@ async def test_a_broker_is_suspected_after_a_broken_connection_until_it_is_fence
     tmp_path: Path,
 ) -> None:
     replicas, link, running = await following_two(tmp_path)
-    assert not replicas.manager.suspects()
+    assert not replicas.manager.suspects_leader_failure()
     link.breaks.set()
-    await wait_until(replicas.manager.suspects)
+    await wait_until(replicas.manager.suspects_leader_failure)
     fence(replicas)
-    assert not replicas.manager.suspects(), "the controllers have fenced the broker"
+    assert not replicas.manager.suspects_leader_failure(), "the controllers have fenced the broker"
     running.cancel()
     await asyncio.gather(running, return_exceptions=True)
 
@@ -70,9 +70,9 @@ async def test_a_broker_is_suspected_after_a_broken_connection_until_it_is_fence
 async def test_a_suspicion_ends_after_some_time(tmp_path: Path) -> None:
     replicas, link, running = await following_two(tmp_path)
     link.breaks.set()
-    await wait_until(replicas.manager.suspects)
+    await wait_until(replicas.manager.suspects_leader_failure)
     replicas.clock.now_ms += SUSPICION_MS_MAX + 1
-    assert not replicas.manager.suspects(), "only the connection was broken"
+    assert not replicas.manager.suspects_leader_failure(), "only the connection was broken"
     running.cancel()
     await asyncio.gather(running, return_exceptions=True)
 
@@ -80,18 +80,18 @@ async def test_a_suspicion_ends_after_some_time(tmp_path: Path) -> None:
 def test_a_fenced_broker_is_remembered_for_a_moment(tmp_path: Path) -> None:
     replicas = Replicas(tmp_path, node_id=str(ME))
     replicas.publish(partition_image(leader=TWO, replicas=(ME, TWO)))
-    assert replicas.manager.just_fenced() == ()
+    assert replicas.manager.recently_fenced() == ()
     fence(replicas)
-    assert replicas.manager.just_fenced() == (TWO,)
-    replicas.clock.now_ms += JUST_FENCED_MS + 1
-    assert replicas.manager.just_fenced() == ()
+    assert replicas.manager.recently_fenced() == (TWO,)
+    replicas.clock.now_ms += RECENTLY_FENCED_MS + 1
+    assert replicas.manager.recently_fenced() == ()
 
 
 def test_a_broker_that_has_stopped_cleanly_is_forgotten_at_once(tmp_path: Path) -> None:
     replicas = Replicas(tmp_path, node_id=str(ME))
     replicas.publish(partition_image(leader=TWO, replicas=(ME, TWO)))
     fence(replicas, has_stopped=True)
-    assert replicas.manager.just_fenced() == ()
+    assert replicas.manager.recently_fenced() == ()
 
 
 def test_a_broker_that_has_returned_does_not_count_as_just_fenced(tmp_path: Path) -> None:
@@ -99,4 +99,4 @@ def test_a_broker_that_has_returned_does_not_count_as_just_fenced(tmp_path: Path
     replicas.publish(partition_image(leader=TWO, replicas=(ME, TWO)))
     fence(replicas)
     fence(replicas, fenced=False)
-    assert replicas.manager.just_fenced() == ()
+    assert replicas.manager.recently_fenced() == ()

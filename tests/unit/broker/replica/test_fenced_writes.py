@@ -16,7 +16,7 @@ def commit_offsets(partition: Partition, epoch: int, *, is_verified: bool = True
     """As the group coordinator does for TxnOffsetCommit."""
     offsets = batch(b"5", producer_id=PRODUCER_ID, producer_epoch=epoch, transactional=True)
     verified_at = last_end(partition.producers.table, PRODUCER_ID) if is_verified else None
-    partition.append_own(offsets, verified_at)
+    partition.append_from_coordinator(offsets, verified_at)
 
 
 @pytest.mark.parametrize(

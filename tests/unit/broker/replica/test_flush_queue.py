@@ -69,8 +69,8 @@ async def test_many_logs_share_a_trip_and_only_the_one_that_fails_is_told_so() -
 async def test_on_a_slow_disk_no_log_waits_for_a_whole_trip_and_none_is_left_out(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(flushing, "FLUSHES_AT_ONCE", 1)
-    times_s = count(step=2 * flushing.TRIP_S)
+    monkeypatch.setattr(flushing, "PARALLEL_FLUSHES", 1)
+    times_s = count(step=2 * flushing.JOB_S)
     monkeypatch.setattr(flushing, "time", SimpleNamespace(monotonic=partial(next, times_s)))
     queue = FlushQueue()
     events: list[str] = []

@@ -9,7 +9,7 @@ from uuid import UUID
 import pytest
 
 from broker.replica.disk.checkpoint_files import RECOVERY_POINTS
-from broker.replica.disk.log_directory import LogDirectory, Stored
+from broker.replica.disk.log_directory import LogDirectory, OpenedPartition
 from broker.replica.retention import summary
 from klamm.common.clock import SystemClock
 from klamm.common.ids import LOG_START, Epoch, Offset, TopicId, TopicPartition
@@ -47,7 +47,7 @@ def append(log: Log, producer_id: int = -1) -> Offset:
     return log.append(data)
 
 
-def create(storage: LogDirectory, config: TopicConfig) -> Stored:
+def create(storage: LogDirectory, config: TopicConfig) -> OpenedPartition:
     """A new partition, after its first checkpoint."""
     stored = storage.create(NAME, TOPIC_ID, config)
     storage.sync_new()
@@ -83,7 +83,7 @@ def crash(directory: Path, records: int, unflushed: int = 0) -> None:
         append(stored.log)
 
 
-def start(directory: Path) -> tuple[Stored, list[str]]:
+def start(directory: Path) -> tuple[OpenedPartition, list[str]]:
     """Returns the partition, and which of its files were opened."""
     files = RecordedFiles()
     found = LogDirectory(files, directory, SystemClock()).load(TopicConfig.effective({}))

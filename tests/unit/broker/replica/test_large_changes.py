@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from broker.control.publications import STEPS_AT_ONCE, AppliedMetadata, Publications
-from broker.replica.disk.pending_partitions import MADE_AT_ONCE
+from broker.control.publications import IMMEDIATE_STEPS_MAX, AppliedMetadata, Publications
+from broker.replica.disk.pending_partitions import IMMEDIATE_CREATIONS_MAX
 from klamm import node
 from klamm.common import turns
 from klamm.metadata.image import PartitionImage, TopicsImage
@@ -19,7 +19,7 @@ from tests.deadline import DEADLINE_MS, DEADLINE_S
 from tests.unit.broker.api.worlds import TOPIC, TWO, Delta, Replicas, partition_image
 
 MANY = LINES_OF_A_CHANGE_MAX + 1
-assert MANY <= MADE_AT_ONCE
+assert MANY <= IMMEDIATE_CREATIONS_MAX
 
 
 def publication(name: str, step_count: int, happened: list[str]) -> Iterator[None]:
@@ -31,7 +31,7 @@ def publication(name: str, step_count: int, happened: list[str]) -> Iterator[Non
 
 def test_a_small_change_is_applied_at_once() -> None:
     happened: list[str] = []
-    Publications().add(publication("small", STEPS_AT_ONCE - 1, happened))
+    Publications().add(publication("small", IMMEDIATE_STEPS_MAX - 1, happened))
     assert happened[-1] == "small is applied"
 
 
@@ -39,7 +39,7 @@ async def test_a_large_change_yields_and_is_not_overtaken(monkeypatch: pytest.Mo
     monkeypatch.setattr(turns, "TURN_MS", 0)
     happened: list[str] = []
     publications = Publications()
-    publications.add(publication("large", 2 * STEPS_AT_ONCE, happened))
+    publications.add(publication("large", 2 * IMMEDIATE_STEPS_MAX, happened))
     publications.add(publication("small", 1, happened))
     running = asyncio.create_task(publications.run())
     asyncio.get_running_loop().call_soon(happened.append, "other work")
@@ -47,15 +47,15 @@ async def test_a_large_change_yields_and_is_not_overtaken(monkeypatch: pytest.Mo
         await publications.wait_complete()
     await node.end([running])
     assert happened[-3:] == ["large is applied", "small", "small is applied"]
-    assert happened.index("other work") < STEPS_AT_ONCE + 2
-    assert publications.step_count == STEPS_AT_ONCE + 1
+    assert happened.index("other work") < IMMEDIATE_STEPS_MAX + 2
+    assert publications.step_count == IMMEDIATE_STEPS_MAX + 1
 
 
 async def test_a_client_waits_until_a_large_change_is_applied() -> None:
     happened: list[str] = []
     loader = MetadataLoader()
     publications = Publications()
-    publications.add(publication("large", 2 * STEPS_AT_ONCE, happened))
+    publications.add(publication("large", 2 * IMMEDIATE_STEPS_MAX, happened))
     metadata = AppliedMetadata(loader, publications)
     with pytest.raises(TimeoutError):
         await metadata.wait_for(loader.end.offset, timeout_ms=1)
@@ -109,7 +109,10 @@ def test_unchanged_partitions_of_a_changed_topic_take_no_steps(tmp_path: Path) -
     [
         (1, ["leading", "following", "replica dropped"]),
         (MANY, ["partitions changed", "partitions changed", "replicas dropped"]),
-        (MADE_AT_ONCE + 9, ["partitions changed", "partitions changed", "replicas dropped"]),
+        (
+            IMMEDIATE_CREATIONS_MAX + 9,
+            ["partitions changed", "partitions changed", "replicas dropped"],
+        ),
     ],
 )
 def test_a_change_is_one_line_at_info(

@@ -400,14 +400,14 @@ def test_replicas_added_by_a_reassignment_do_not_count_as_missing() -> None:
     state, change = proposing(
         leader.on_metadata(epoch_state((1, 2)), moving, 1, NOW_MS, ACTIVE)[0], THREE
     )
-    assert (state.epoch_state.replication_factor, state.epoch_state.moves) == (1, True)
+    assert (state.epoch_state.replication_factor, state.epoch_state.is_reassigning) == (1, True)
     there = IsrResponse(
         error=ErrorCode.NONE, leader_epoch=Epoch(3), partition_epoch=8, isr=change.isr
     )
     state, _ = answer(state, change, there)
     # The metadata shows the new ISR, and that the reassignment has ended.
     state, _ = leader.on_metadata(state, led_image((1, 2, 3), partition_epoch=8), 1, NOW_MS, ACTIVE)
-    assert (state.epoch_state.replication_factor, state.epoch_state.moves) == (3, False)
+    assert (state.epoch_state.replication_factor, state.epoch_state.is_reassigning) == (3, False)
 
 
 def test_metadata_of_the_same_partition_epoch_does_not_end_a_proposal() -> None:

@@ -124,7 +124,7 @@ class TestRoles:
             pytest.skip("permissions do not bind this user")
         replicas.publish(partition_image())
         replicas.directory.chmod(0o700)
-        refusal = replicas.manager.absence(partition_name())
+        refusal = replicas.manager.missing_partition_error(partition_name())
         assert refusal.code is ErrorCode.KAFKA_STORAGE_ERROR
 
     def test_a_disk_that_fails_takes_the_partition_offline(self, replicas: Replicas) -> None:

@@ -14,8 +14,8 @@ from uuid import UUID
 
 import pytest
 
-from broker.replica.disk.log_directory import LogDirectory, Stored
-from broker.replica.disk.pending_partitions import MADE_AT_ONCE
+from broker.replica.disk.log_directory import LogDirectory, OpenedPartition
+from broker.replica.disk.pending_partitions import IMMEDIATE_CREATIONS_MAX
 from klamm.common.clock import SystemClock
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import Offset, TopicId, TopicPartition
@@ -31,7 +31,7 @@ CONFIG = TopicConfig.effective({})
 EPOCH = 9
 ROOT = Path("/data")
 
-Partitions = list[tuple[TopicPartition, Stored]]
+Partitions = list[tuple[TopicPartition, OpenedPartition]]
 
 
 class CountedFile(SystemFile):
@@ -192,19 +192,21 @@ async def test_creating_thousands_of_partitions_does_not_block_the_event_loop(
     manager = replicas.manager
     replicas.publish()
     before = len(manager)
-    count = 10 * MADE_AT_ONCE
+    count = 10 * IMMEDIATE_CREATIONS_MAX
     replicas.publish(*map(partition_image, range(count)))
-    assert len(manager) - before == MADE_AT_ONCE
+    assert len(manager) - before == IMMEDIATE_CREATIONS_MAX
     last = TopicPartition("orders", count - 1)
     assert manager.partition("orders", count - 1) is None
-    assert manager.absence(last).code is ErrorCode.NOT_LEADER_OR_FOLLOWER, "clients must retry"
+    assert manager.missing_partition_error(last).code is ErrorCode.NOT_LEADER_OR_FOLLOWER, (
+        "clients must retry"
+    )
     making = asyncio.create_task(manager.run())
     turns = 0
     async with asyncio.timeout(DEADLINE_S):
         while len(manager) < count:
             turns += 1
             await asyncio.sleep(0)
-    assert turns >= count - MADE_AT_ONCE
+    assert turns >= count - IMMEDIATE_CREATIONS_MAX
     found = manager.partition("orders", count - 1)
     assert found is not None
     assert found.leader is not None
@@ -217,11 +219,11 @@ def test_partitions_created_later_have_their_latest_state(tmp_path: Path) -> Non
     replicas = Replicas(tmp_path)
     manager = replicas.manager
     replicas.publish()
-    count = MADE_AT_ONCE + 6
+    count = IMMEDIATE_CREATIONS_MAX + 6
     images = [*map(partition_image, range(count))]
     replicas.publish(*images)
     assert list(manager._pending._names) == [
-        TopicPartition("orders", number) for number in range(MADE_AT_ONCE, count)
+        TopicPartition("orders", number) for number in range(IMMEDIATE_CREATIONS_MAX, count)
     ]
     images[-1] = partition_image(count - 1, leader=TWO, leader_epoch=2)
     images[-2] = partition_image(count - 2, replicas=(TWO, THREE), leader=TWO, leader_epoch=2)
@@ -243,7 +245,7 @@ def test_partitions_created_later_have_their_latest_state(tmp_path: Path) -> Non
 def test_partitions_deleted_meanwhile_are_not_created(tmp_path: Path) -> None:
     replicas = Replicas(tmp_path)
     replicas.publish()
-    replicas.publish(*map(partition_image, range(MADE_AT_ONCE + 3)))
+    replicas.publish(*map(partition_image, range(IMMEDIATE_CREATIONS_MAX + 3)))
     replicas.remove()
     while replicas.manager._pending:
         replicas.manager.create_next()

@@ -11,7 +11,7 @@ from broker.replica.producer_state import (
     PRODUCERS_MIN,
     SEQUENCE_MAX,
     Duplicate,
-    Incoming,
+    IncomingBatch,
     Marker,
     Producers,
     adapted_limit,
@@ -26,11 +26,13 @@ from klamm.common.ids import Offset
 PID = 77
 
 
-def batch(first: int, count: int = 1, epoch: int = 0) -> Incoming:
-    return Incoming(producer_id=PID, epoch=epoch, first_sequence=first, last_offset_delta=count - 1)
+def batch(first: int, count: int = 1, epoch: int = 0) -> IncomingBatch:
+    return IncomingBatch(
+        producer_id=PID, epoch=epoch, first_sequence=first, last_offset_delta=count - 1
+    )
 
 
-def after(*batches: Incoming) -> Producers:
+def after(*batches: IncomingBatch) -> Producers:
     """Returns the producer state after these batches, beginning at offset 100."""
     producers = NO_PRODUCERS
     offset = 100
@@ -75,7 +77,7 @@ SIX_BATCHES = [batch(number) for number in range(6)]
     ],
 )
 def test_which_batches_are_accepted(
-    before: list[Incoming], now: Incoming, verdict: Duplicate | ErrorCode
+    before: list[IncomingBatch], now: IncomingBatch, verdict: Duplicate | ErrorCode
 ) -> None:
     assert check(after(*before), now) == verdict
 
@@ -104,7 +106,7 @@ def test_the_least_active_producers_are_forgotten_if_there_are_too_many() -> Non
     some = appended(NO_PRODUCERS, batch(0), Offset(0), now_ms=1)
     entry = some[PID]
     many = NO_PRODUCERS.update(dict.fromkeys(range(PRODUCERS_MAX), entry))
-    newest = Incoming(producer_id=-5, epoch=0, first_sequence=0, last_offset_delta=0)
+    newest = IncomingBatch(producer_id=-5, epoch=0, first_sequence=0, last_offset_delta=0)
     left = expired(appended(many, newest, Offset(1), now_ms=2), now_ms=3, expiration_ms=99)
     assert len(left) == PRODUCERS_MAX
     assert -5 in left

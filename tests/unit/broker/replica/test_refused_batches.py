@@ -5,7 +5,7 @@ from uuid import UUID
 import pytest
 
 from broker.replica import refused_batches
-from broker.replica.producer_state import SEQUENCE_MAX, Incoming
+from broker.replica.producer_state import SEQUENCE_MAX, IncomingBatch
 from broker.replica.refused_batches import GIVEN_UP_MS, RefusedBatches, must_wait, refused
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import TopicId, TopicPartition
@@ -19,8 +19,8 @@ Arrival = tuple[int, int, int]
 """Epoch, sequence number and time of a batch."""
 
 
-def batch(sequence: int, epoch: int = 0, producer_id: int = 7) -> Incoming:
-    return Incoming(
+def batch(sequence: int, epoch: int = 0, producer_id: int = 7) -> IncomingBatch:
+    return IncomingBatch(
         producer_id=producer_id, epoch=epoch, first_sequence=sequence, last_offset_delta=0
     )
 

@@ -126,7 +126,7 @@ def test_a_new_partition_is_created_when_there_is_space(
     assert replicas.manager.shortage_message(REASONS[code])
     last = TopicPartition(TOPIC, 1)
     assert replicas.manager.partition(TOPIC, 1) is None
-    assert replicas.manager.absence(last).code is ErrorCode.KAFKA_STORAGE_ERROR
+    assert replicas.manager.missing_partition_error(last).code is ErrorCode.KAFKA_STORAGE_ERROR
     for _ in range(3):
         create_waiting(replicas)
     files.heal()
@@ -298,7 +298,7 @@ async def test_a_log_is_opened_when_there_is_space_again(tmp_path: Path, files: 
     await again.manager.load()
     again.publish(*(image._replace(leader_epoch=Epoch(2)) for image in images))
     name = TopicPartition(TOPIC, 0)
-    assert again.manager.absence(name).code is ErrorCode.KAFKA_STORAGE_ERROR
+    assert again.manager.missing_partition_error(name).code is ErrorCode.KAFKA_STORAGE_ERROR
     await again.manager._reopen(name)
     assert again.manager.partition(TOPIC, 0) is None
     assert again.manager.shortage_message(DISK_FULL)

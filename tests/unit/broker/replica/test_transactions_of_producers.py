@@ -13,7 +13,7 @@ from broker.replica.producer_state import (
     EPOCH_MAX,
     NO_PRODUCERS,
     Duplicate,
-    Incoming,
+    IncomingBatch,
     Marker,
     Producers,
     appended,
@@ -39,8 +39,8 @@ PRODUCER_ID_AT = 43
 """Positions in the header of a batch."""
 
 
-def batch(sequence: int = 0, epoch: int = 1, transactional: bool = True) -> Incoming:
-    return Incoming(
+def batch(sequence: int = 0, epoch: int = 1, transactional: bool = True) -> IncomingBatch:
+    return IncomingBatch(
         producer_id=PID,
         epoch=epoch,
         first_sequence=sequence,
@@ -58,7 +58,7 @@ def raised(epoch: int) -> Marker:
     return marker(epoch)._replace(transaction_version=2)
 
 
-def after(*events: Incoming | Marker) -> Producers:
+def after(*events: IncomingBatch | Marker) -> Producers:
     """Returns the producer state after these batches and markers, beginning at offset 10."""
     table = NO_PRODUCERS
     for offset, event in enumerate(events, 10):
@@ -90,7 +90,10 @@ FENCED = ErrorCode.TRANSACTION_COORDINATOR_FENCED
     ],
 )
 def test_which_transactional_batches_are_accepted(
-    before: list[Incoming | Marker], now: Incoming, verified_at: int | None, code: ErrorCode
+    before: list[IncomingBatch | Marker],
+    now: IncomingBatch,
+    verified_at: int | None,
+    code: ErrorCode,
 ) -> None:
     at = None if verified_at is None else Offset(verified_at)
     assert check_transaction(after(*before), now, at) is code
@@ -114,7 +117,7 @@ def test_which_transactional_batches_are_accepted(
     ],
 )
 def test_which_markers_are_accepted(
-    before: list[Incoming | Marker], now: Marker, code: Duplicate | ErrorCode
+    before: list[IncomingBatch | Marker], now: Marker, code: Duplicate | ErrorCode
 ) -> None:
     assert check_marker(after(*before), now) == code
 

@@ -152,7 +152,7 @@ def append(one: OneBroker, *values: str, index: int = 0) -> None:
     batch = build_batch(
         records, base_offset=Offset(0), leader_epoch=Epoch(0), timestamp_ms=one.clock.wall_ms()
     )
-    partition.append_own(memoryview(bytearray(batch)))
+    partition.append_from_coordinator(memoryview(bytearray(batch)))
 
 
 async def test_a_member_fetches_and_acknowledges(one: OneBroker, member: Member) -> None:
@@ -541,7 +541,7 @@ async def test_a_fetch_goes_on_after_batches_without_records(
         [marker], base_offset=Offset(0), leader_epoch=Epoch(0), timestamp_ms=1, control=True
     )
     for _ in range(9):
-        partition.append_own(memoryview(bytearray(batch)))
+        partition.append_from_coordinator(memoryview(bytearray(batch)))
     append(one, "a")
     assert acquired(await member.fetch(0)) == [(9, 9, 1)]
 
