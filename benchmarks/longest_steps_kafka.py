@@ -25,7 +25,7 @@ from pathlib import Path
 from benchmarks import command, large_changes
 from benchmarks.results import Results, Row, Table, Unit
 from broker.collisions import salt_uuids
-from klamm.common import collector, event_loop
+from klamm.common import event_loop, gc_tuning
 from klamm.protocol.api import ApiKey
 from klamm.protocol.reader import ELEMENTS_MAX
 from tests.costs import quick_collections
@@ -87,7 +87,7 @@ def main() -> int:
     tables = []
     if "requests" in options.parts:
         # These are the settings of a broker's own process.
-        collector.collect_rarely(collector.YOUNG_OBJECTS_OF_NODES_MAX)
+        gc_tuning.collect_rarely(gc_tuning.YOUNG_OBJECTS_OF_NODES_MAX)
         event_loop.prefer_event_loop()
         salt_uuids()
         keys = [key for key in floods.KEYS if key.title in options.apis]

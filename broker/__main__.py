@@ -3,7 +3,7 @@
 import os
 import sys
 
-from klamm.common.collector import YOUNG_OBJECTS_OF_NODES_MAX, collect_rarely
+from klamm.common.gc_tuning import YOUNG_OBJECTS_OF_NODES_MAX, collect_rarely
 
 
 def main() -> int:

@@ -24,7 +24,7 @@ from uuid import UUID
 from klamm.common.data_format import FORMAT, FORMAT_KEY, START_ANEW, UNNUMBERED, FormatError
 from klamm.common.errors import StartError
 from klamm.common.ids import DirectoryId, NodeId, format_uuid, parse_uuid, random_uuid
-from klamm.config import both_roles, node
+from klamm.config import combined_mode, node
 from klamm.config.listeners import QuorumVoter, parse_voters
 from klamm.config.settings import Settings
 from klamm.metadata.access import ScramCredential, ScramMechanism, ScramUser
@@ -220,7 +220,7 @@ def check_roles(settings: Settings, start_anew: str = START_ANEW) -> None:
     if len(paths) > 1:
         paths.append(Path(node.log_dirs(settings)[0]))  # The node may have had one role.
     for path in paths:
-        if not both_roles.is_marked(path):
+        if not combined_mode.is_marked(path):
             check_format(SystemFiles(), path, start_anew)
 
 

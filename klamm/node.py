@@ -26,7 +26,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, NoReturn, Protocol, TypeVar
 
-from klamm.common import collector, event_loop
+from klamm.common import event_loop, gc_tuning
 from klamm.common.errors import RAISE_LIMIT, StartError, UnknownRecordError, lacks_descriptor
 from klamm.config import security
 from klamm.config.load import Arguments, parse_arguments
@@ -142,7 +142,7 @@ def on_started() -> None:
     """
     gc.freeze()
     gc.enable()
-    collector.collect_on_timer(asyncio.get_running_loop())
+    gc_tuning.collect_on_timer(asyncio.get_running_loop())
     event_loop.forget_steps()
 
 

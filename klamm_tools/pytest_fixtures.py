@@ -33,8 +33,8 @@ import pytest
 from klamm_tools.sweep.fixture_names import CLUSTER, WIDE
 
 if TYPE_CHECKING:  # The import takes half a second, which tests without `kafka` do not need.
+    from klamm_tools.local_cluster.fixture_scopes import FixtureSetup, FunctionScope
     from klamm_tools.local_cluster.host.remote import Remote
-    from klamm_tools.local_cluster.visit import Setup, Visit
     from klamm_tools.testing import AsyncCluster, Cluster
 
 PORT_MAX = 65_535
@@ -53,17 +53,18 @@ SHARED = pytest.StashKey["Cluster"]()
 """The session stash key for a running cluster that is free for reuse."""
 HELD = pytest.StashKey[dict[str, Held]]()
 """The config stash key for the clusters held by module and session fixtures, by fixture name."""
-SETUPS: "pytest.StashKey[list[list[Remote[Setup]]]]" = pytest.StashKey()
+SETUPS: "pytest.StashKey[list[list[Remote[FixtureSetup]]]]" = pytest.StashKey()
 """The config stash key for the stack of wider-scoped fixtures that are being set up.
 
-Each entry has one `Setup` per held cluster. Entries nest when a fixture calls `getfixturevalue`.
+Each entry has one `FixtureSetup` per held cluster. Entries nest when a fixture calls
+`getfixturevalue`.
 """
 HAS_STARTED = pytest.StashKey[bool]()
 """A config stash key that is set once any fixture has requested a cluster."""
 TEST = pytest.StashKey[pytest.Item]()
 """The session stash key for the current test."""
-VISIT: "pytest.StashKey[Remote[Visit]]" = pytest.StashKey()
-"""The test stash key for the test's `Visit`, which is set together with `CLUSTER`."""
+SCOPE: "pytest.StashKey[Remote[FunctionScope]]" = pytest.StashKey()
+"""The test stash key for the test's `FunctionScope`, which is set together with `CLUSTER`."""
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -125,13 +126,13 @@ def kafka(request: pytest.FixtureRequest) -> Iterator["Cluster"]:
         yield held.cluster
         return
     with _borrowed(request.session, _marker_options(request.node)) as cluster:
+        from klamm_tools.local_cluster.fixture_scopes import FunctionScope
         from klamm_tools.local_cluster.host.remote import HostEndedError
-        from klamm_tools.local_cluster.visit import Visit
 
         _note(request.node, cluster)
         yield cluster
         with suppress(HostEndedError):  # If the host exited, so did the applications.
-            request.node.stash[VISIT].run(Visit.close_applications)
+            request.node.stash[SCOPE].run(FunctionScope.close_applications)
 
 
 @pytest.fixture
@@ -160,11 +161,11 @@ def pytest_runtest_call(item: pytest.Item) -> None:
                 "kafka_module provides for this test. Configure kafka_session in pytest.ini, and "
                 "kafka_module there or with the module's `pytestmark`."
             )
-        from klamm_tools.local_cluster.visit import Visit
+        from klamm_tools.local_cluster.fixture_scopes import FunctionScope
 
-        visit = item.stash[VISIT]
-        visit.run(Visit.keep_applications)
-        item.addfinalizer(lambda: visit.run(Visit.close_applications))
+        scope = item.stash[SCOPE]
+        scope.run(FunctionScope.keep_applications)
+        item.addfinalizer(lambda: scope.run(FunctionScope.close_applications))
 
 
 @pytest.hookimpl(hookwrapper=True)
@@ -179,17 +180,17 @@ def pytest_fixture_setup(request: pytest.FixtureRequest) -> Generator[None, Any,
     config.stash[SETUPS].append(setups)
     yield
     for setup in config.stash[SETUPS].pop():
+        from klamm_tools.local_cluster.fixture_scopes import FixtureSetup
         from klamm_tools.local_cluster.host.remote import HostEndedError
-        from klamm_tools.local_cluster.visit import Setup
 
         with suppress(HostEndedError):
-            setup.run(Setup.keep_faults, id(request))
+            setup.run(FixtureSetup.keep_faults, id(request))
 
 
-def _begin_setup(held: Held) -> "Iterator[Remote[Setup]]":
-    """Yield a new `Setup` for a held cluster, or nothing if its host process has exited."""
+def _begin_setup(held: Held) -> "Iterator[Remote[FixtureSetup]]":
+    """Yield a new `FixtureSetup` for a held cluster, or nothing if its host process has exited."""
+    from klamm_tools.local_cluster.fixture_scopes import begin_setup
     from klamm_tools.local_cluster.host.remote import HostEndedError
-    from klamm_tools.local_cluster.visit import begin_setup
 
     with suppress(HostEndedError):
         yield held.cluster.remote.keep(begin_setup)
@@ -198,8 +199,8 @@ def _begin_setup(held: Held) -> "Iterator[Remote[Setup]]":
 def _end_faults(config: pytest.Config, owner_id: int) -> None:
     """End the faults of a test or fixture in all clusters that outlive a test."""
     for held in config.stash[HELD].values():
+        from klamm_tools.local_cluster.fixture_scopes import end_faults
         from klamm_tools.local_cluster.host.remote import HostEndedError
-        from klamm_tools.local_cluster.visit import end_faults
 
         with suppress(HostEndedError):  # If the host exited, the faults are already gone.
             held.cluster.remote.run(end_faults, owner_id)
@@ -274,14 +275,14 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
         return
     report = outcome.get_result()
     if report.when == "call" and report.failed and CLUSTER in item.stash:
+        from klamm_tools.local_cluster.fixture_scopes import FunctionScope
         from klamm_tools.local_cluster.host.remote import HostEndedError
-        from klamm_tools.local_cluster.visit import Visit
         from klamm_tools.sweep.watch import examine_data
 
         with suppress(HostEndedError, TimeoutError):  # An error in a hook would end the session.
             if lines := examine_data(item.stash[CLUSTER]):
                 report.sections.append(("what went wrong with the data", "\n".join(lines)))
-            report.sections += item.stash[VISIT].run(Visit.report)
+            report.sections += item.stash[SCOPE].run(FunctionScope.report)
 
 
 def _marker_options(node: pytest.Item | pytest.Collector) -> dict[str, Any]:
@@ -299,10 +300,10 @@ def _held_for(config: pytest.Config, fixtures: Collection[str]) -> Held | None:
 
 
 def _note(item: pytest.Item, cluster: "Cluster") -> None:
-    from klamm_tools.local_cluster.visit import begin_visit
+    from klamm_tools.local_cluster.fixture_scopes import begin_function_scope
 
     item.stash[CLUSTER] = cluster
-    item.stash[VISIT] = cluster.remote.keep(begin_visit)
+    item.stash[SCOPE] = cluster.remote.keep(begin_function_scope)
 
 
 def _hold(request: pytest.FixtureRequest, held: Held) -> Iterator["Cluster"]:

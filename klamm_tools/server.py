@@ -6,7 +6,7 @@
 node with both roles runs each role in a child process, and the two start and stop together:
 
     LOG_DIR/broker, LOG_DIR/controller   the data directory of each role
-    LOG_DIR/meta.properties              exists for scripts that look for it (see `both_roles`)
+    LOG_DIR/meta.properties              exists for scripts that look for it (see `combined_mode`)
     klamm.http.port                      the broker's health checks and metrics
     klamm.http.port + 1                  the controller's health checks and metrics
 
@@ -31,7 +31,7 @@ from pathlib import Path
 
 from klamm import run_node
 from klamm.common.errors import StartError
-from klamm.config import both_roles
+from klamm.config import combined_mode
 from klamm.config.broker import BrokerConfig
 from klamm.config.controller import ControllerConfig
 from klamm.config.load import META_PROPERTIES, gather, parse_arguments
@@ -70,7 +70,7 @@ def main() -> int:
         config = BrokerConfig.from_sources(entries)
         os.umask(OWNERS_ONLY)
         with suppress(OSError):  # Only scripts need the file, and a full disk must not stop us.
-            both_roles.mark(config.settings, config.cluster_id, config.node_id)
+            combined_mode.mark(config.settings, config.cluster_id, config.node_id)
     except StartError as error:
         print(f"kafka-server-start: {error}", file=sys.stderr)  # noqa: T201 - for who started it
         return 1
@@ -151,7 +151,7 @@ def _overrides(config: BrokerConfig) -> dict[str, list[str]]:
     """
     directories = data_directories(config.settings)
     base = log_dirs(config.settings)[0]
-    has_one_role = Path(base, META_PROPERTIES).exists() and not both_roles.is_marked(Path(base))
+    has_one_role = Path(base, META_PROPERTIES).exists() and not combined_mode.is_marked(Path(base))
     if has_one_role and Path(base) not in map(Path, directories.values()):
         raise StartError(
             f"{base} holds the data of a node with a single role. To run both roles, move all its "

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 import pytest
 from hypothesis import settings
 
-from klamm.common.collector import YOUNG_OBJECTS_MAX
+from klamm.common.gc_tuning import YOUNG_OBJECTS_MAX
 from klamm.net import descriptors
 from klamm_tools.pytest_fixtures import SHARED
 from tests.coordinator_errors import no_coordinator_errors  # noqa: F401 - a fixture of all tests.

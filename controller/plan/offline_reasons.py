@@ -9,8 +9,8 @@ from collections.abc import Collection
 from controller.plan.assignment import excluding
 from controller.plan.election import Election, Outcome, elect
 from controller.plan.unclean_recovery import Brokers
+from klamm.common.formatting import join_names
 from klamm.common.ids import NO_NODE, NodeId
-from klamm.common.prose import listed
 from klamm.metadata.image import EMPTY, PartitionImage
 
 _NONE_IS_COMPLETE = "no replica is known to have all committed records"
@@ -85,4 +85,4 @@ def _any_of(brokers: Collection[NodeId]) -> str:
 
 def _all_of(brokers: Collection[NodeId]) -> str:
     noun = "broker" if len(brokers) == 1 else "brokers"
-    return f"{noun} {listed([str(broker) for broker in sorted(brokers)])}"
+    return f"{noun} {join_names([str(broker) for broker in sorted(brokers)])}"

@@ -19,7 +19,7 @@ from controller.quorum.disk.startup_recovery import METADATA_LOG, check_data_for
 from controller.raft.voters import VoterSet
 from klamm.common.errors import StartError
 from klamm.common.ids import Epoch, Offset, format_uuid
-from klamm.config import both_roles
+from klamm.config import combined_mode
 from klamm.directory import META_PROPERTIES, MetaProperties, parse_meta
 from klamm.storage.checkpoint import CorruptCheckpointError, read_whole
 from klamm.storage.damaged_batch import whole_batch_in
@@ -81,9 +81,9 @@ def locate(path: Path) -> Path:
         StartError: None of these is a controller's data directory.
     """
     for directory in (path, path / "data", path / "controller"):
-        if (directory / META_PROPERTIES).is_file() and not both_roles.is_marked(directory):
+        if (directory / META_PROPERTIES).is_file() and not combined_mode.is_marked(directory):
             return directory
-    if both_roles.is_marked(path):
+    if combined_mode.is_marked(path):
         path /= "controller"
     raise StartError(f"{path} is not a controller's data directory: it has no {META_PROPERTIES}.")
 

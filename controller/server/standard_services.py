@@ -13,7 +13,7 @@ import grpc.aio
 from google.protobuf import descriptor_pool
 from google.protobuf.descriptor import FileDescriptor
 
-from klamm.rpc.standard import POOL, message_class
+from klamm.rpc.standard_messages import POOL, message_class
 
 HEALTH = "grpc.health.v1.Health"
 REFLECTION = ("grpc.reflection.v1.ServerReflection", "grpc.reflection.v1alpha.ServerReflection")

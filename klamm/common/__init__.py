@@ -7,11 +7,11 @@ request_limits   the limits of requests
 data_format      defines the data format version, and rejects data in any other format
 identity         tells clusters apart, even if they have the same cluster id
 not_ready        the reasons that /readyz gives when a node is not ready
-prose            formats lists of names for messages
+formatting       formats lists of names for messages
 interrupts       keeps a command from losing Ctrl-C
 turns            lets long-running work share the event loop
 event_loop       measures how long the event loop is blocked
-collector        tunes garbage collection
+gc_tuning        tunes garbage collection
 
 frozen, persistent_map   cheap copies of immutable values
 """

@@ -11,7 +11,7 @@ Later sources override earlier ones: file, environment, --override.
     load, sources, settings   read the sources, and collect each key's value and all problems
     broker, controller, node  the typed configuration of each role, and what both roles share
     topic, security           the typed configuration of a topic, and of TLS, SASL and ACLs
-    both_roles                LOG_DIR/meta.properties of a node with both roles
+    combined_mode             LOG_DIR/meta.properties of a node with both roles
     client                    reads the file of --command-config
     properties, listeners, durations, initial_topics    parsers of files and values
 

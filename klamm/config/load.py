@@ -12,7 +12,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from klamm.common.errors import StartError
-from klamm.config import both_roles, node
+from klamm.config import combined_mode, node
 from klamm.config.broker import BrokerConfig
 from klamm.config.controller import ControllerConfig
 from klamm.config.settings import Problems, Settings, resolve
@@ -20,7 +20,7 @@ from klamm.config.sources import ConfigEntry, from_environment, from_file, from_
 
 CONFIG_FILE_BYTES_MAX = 1_048_576
 CLUSTER_ID = "cluster.id"
-META_PROPERTIES = both_roles.META_PROPERTIES
+META_PROPERTIES = combined_mode.META_PROPERTIES
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,7 +111,7 @@ def with_former_directory(entries: tuple[ConfigEntry, ...]) -> tuple[ConfigEntry
         return entries
     own = f"{base}/{roles[0]}"
     if os.path.exists(f"{base}/{META_PROPERTIES}"):
-        had_both = both_roles.is_marked(Path(base))
+        had_both = combined_mode.is_marked(Path(base))
     else:
         had_both = os.path.exists(f"{own}/{META_PROPERTIES}")
     if had_both:

@@ -7,8 +7,8 @@ happened to the other process.
 from collections.abc import Callable
 from typing import assert_never
 
+from klamm.common.formatting import join_names
 from klamm.common.ids import NO_NODE
-from klamm.common.prose import listed
 from klamm.quorum_status.events import (
     ElectionCause,
     EventKind,
@@ -57,7 +57,7 @@ def describe_event(event: RaftEvent, name: Names = NO_NAMES) -> str:
     epoch = f"epoch {event.epoch}"
     peer = name(event.peer_id)
     vote = "pre-vote" if event.pre_vote else "vote"
-    voters = listed([name(voter) for voter in event.granting_voters]) or "nobody"
+    voters = join_names([name(voter) for voter in event.granting_voters]) or "nobody"
     match event.kind:
         case EventKind.UNSPECIFIED:
             return f"had an event in {epoch} that this version of Klamm does not recognize"

@@ -142,7 +142,14 @@ class QuorumStatus:
     @property
     def leader(self) -> ControllerStatus | None:
         """The active controller, if the state is LEADER."""
-        return next((row for row in self.controllers if row.state is ControllerState.ACTIVE), None)
+        return next(
+            (
+                controller
+                for controller in self.controllers
+                if controller.state is ControllerState.ACTIVE
+            ),
+            None,
+        )
 
     def name(self, node_id: int) -> str:
         """Return a controller's name, even if it has left the quorum; see `name_of`."""
@@ -150,13 +157,14 @@ class QuorumStatus:
 
     @property
     def voters(self) -> tuple[ControllerStatus, ...]:
-        return tuple(row for row in self.controllers if row.is_voter)
+        return tuple(controller for controller in self.controllers if controller.is_voter)
 
     @property
     def healthy_count(self) -> int:
         """The number of voters that take part in commits."""
         return sum(
-            row.state in (ControllerState.ACTIVE, ControllerState.STANDBY) for row in self.voters
+            voter.state in (ControllerState.ACTIVE, ControllerState.STANDBY)
+            for voter in self.voters
         )
 
     @property
@@ -234,11 +242,13 @@ def combine(survey: Survey, local: LocalControllers | None = None) -> QuorumStat
     """
     # If two controllers report the same id, keep the one that can vote, which sorts last.
     views = {view.id: view for view in sorted(survey.views, key=lambda view: not view.no_vote)}
-    processes = {} if local is None else {row.id: row for row in local.controllers}
+    processes = (
+        {} if local is None else {controller.id: controller for controller in local.controllers}
+    )
     stopped = {
-        row.id: row.process
-        for row in processes.values()
-        if row.process is not Process.RUNNING and row.id not in views
+        controller.id: controller.process
+        for controller in processes.values()
+        if controller.process is not Process.RUNNING and controller.id not in views
     }
     confirmations = [
         view for view in survey.views if view.is_confirmed and view.leader_id not in stopped
@@ -249,7 +259,7 @@ def combine(survey: Survey, local: LocalControllers | None = None) -> QuorumStat
     addresses = {
         **_observers(description, local),
         **voters,
-        **{row.id: row.address for row in processes.values()},
+        **{controller.id: controller.address for controller in processes.values()},
         **{view.id: view.address for view in views.values()},
     }
     if confirmation is not None and confirmation.leader_id is not None:
@@ -321,7 +331,9 @@ def _voteless(controllers: Iterable[ControllerStatus], survey: Survey) -> set[in
         NoVoteReason.DISK_FULL,
     )
     return {
-        row.id for row in controllers if row.is_voter and row.no_vote and row.no_vote.reason in lost
+        controller.id
+        for controller in controllers
+        if controller.is_voter and controller.no_vote and controller.no_vote.reason in lost
     }
 
 
@@ -330,10 +342,10 @@ def _electable(
     voteless: Container[int],
     local: LocalControllers | None,
 ) -> tuple[str, ...]:
-    voters = [row for row in controllers if row.is_voter]
+    voters = [controller for controller in controllers if controller.is_voter]
     stopped = (ControllerState.PAUSED, ControllerState.DOWN)
-    missing = [row.name for row in voters if row.state in stopped or row.id in voteless]
-    return electable([row.name for row in voters], missing, local.cut_links if local else ())
+    missing = [voter.name for voter in voters if voter.state in stopped or voter.id in voteless]
+    return electable([voter.name for voter in voters], missing, local.cut_links if local else ())
 
 
 def _voters(
@@ -346,7 +358,7 @@ def _voters(
     informed = [view for view in survey.views if view.voters]
     if informed:
         return max(informed, key=_progress).voters
-    return survey.last_known_voters or {row.id: row.address for row in local}
+    return survey.last_known_voters or {controller.id: controller.address for controller in local}
 
 
 def _observers(
@@ -431,7 +443,10 @@ def name_of(node_id: int, local: LocalControllers | None) -> str:
     """
     if local is None:
         return f"controller-{node_id}"
-    names = {**local.removed, **{row.id: row.name for row in local.controllers}}
+    names = {
+        **local.removed,
+        **{controller.id: controller.name for controller in local.controllers},
+    }
     return names.get(node_id, f"controller {node_id}")
 
 
@@ -459,16 +474,16 @@ def observer_addresses(description: "DescribeQuorumResponse | None") -> dict[int
     if description is None:
         return {}
     return {
-        node_id: format_address(row.endpoint.host, row.endpoint.port)
-        if row.HasField("endpoint")
+        node_id: format_address(observer.endpoint.host, observer.endpoint.port)
+        if observer.HasField("endpoint")
         else ""
-        for node_id, row in _heard_observers(description).items()
+        for node_id, observer in _heard_observers(description).items()
     }
 
 
 def _heard_observers(description: "DescribeQuorumResponse") -> "dict[int, ReplicaState]":
-    return {row.node_id: row for row in description.observers if row.is_heard}
+    return {observer.node_id: observer for observer in description.observers if observer.is_heard}
 
 
 def _heard_voters(description: "DescribeQuorumResponse") -> "dict[int, ReplicaState]":
-    return {row.node_id: row for row in description.current_voters if row.is_heard}
+    return {voter.node_id: voter for voter in description.current_voters if voter.is_heard}

@@ -48,7 +48,11 @@ class OwnView:
             cluster_id=header.cluster_id,
             epoch=header.epoch,
             leader_id=None if header.leader_id == NO_NODE else header.leader_id,
-            voters={row.node_id: row.grpc for row in response.controllers if not row.is_removed},
+            voters={
+                controller.node_id: controller.grpc
+                for controller in response.controllers
+                if not controller.is_removed
+            },
             no_leader=NoLeader.from_wire(response.no_leader),
         )
 

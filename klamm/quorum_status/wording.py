@@ -9,7 +9,7 @@ from collections.abc import Callable, Container
 from typing import assert_never
 
 from klamm.common.errors import NO_MAJORITY
-from klamm.common.prose import listed
+from klamm.common.formatting import join_names
 from klamm.quorum_status.reasons import NoLeader, NoLeaderReason, NoVote, NoVoteReason
 from klamm.quorum_status.status import (
     ControllerState,
@@ -109,7 +109,7 @@ def _too_few(status: QuorumStatus) -> str:
             words = _FULL if voter.has_full_disk else _MISSING[voter.state]
             missing.setdefault(words, []).append(voter.name)
     causes = [
-        f"{listed(names)} {of_one if len(names) == 1 else of_several}"
+        f"{join_names(names)} {of_one if len(names) == 1 else of_several}"
         for (of_one, of_several), names in missing.items()
     ]
     missing_count = sum(map(len, missing.values()))
@@ -211,21 +211,34 @@ def notes(status: QuorumStatus, *, explained: Container[int] = ()) -> list[str]:
     found = []
     if status.local is not None and status.local.cuts and status.electable:
         found.append(f"the network is cut: {'; '.join(status.local.cuts)}")
-    for row in status.controllers:
-        if row.no_vote is not None:
-            found.append(no_vote(row.id, row.no_vote, row.name))
-        elif row.view is not None and row.view.no_leader is not None and row.id not in explained:
-            found.append(_own_view(row.id, row.view.no_leader, status.name))
+    for controller in status.controllers:
+        if controller.no_vote is not None:
+            found.append(no_vote(controller.id, controller.no_vote, controller.name))
+        elif (
+            controller.view is not None
+            and controller.view.no_leader is not None
+            and controller.id not in explained
+        ):
+            found.append(_own_view(controller.id, controller.view.no_leader, status.name))
     working = (ControllerState.ACTIVE, ControllerState.STANDBY)
-    hidden = [row for row in status.controllers if row.state in working and not row.view]
+    hidden = [
+        controller
+        for controller in status.controllers
+        if controller.state in working and not controller.view
+    ]
     if hidden and status.local is None:
         seen = status.survey.failures
-        causes = [f"{row.address}: {seen[row.address]}" for row in hidden if row.address in seen]
+        causes = [
+            f"{controller.address}: {seen[controller.address]}"
+            for controller in hidden
+            if controller.address in seen
+        ]
         why = f" ({'; '.join(causes)})" if causes else ""
+        hidden_names = join_names([controller.name for controller in hidden])
         found.append(
-            f"the active controller hears {listed([row.name for row in hidden])}, but this client "
-            f"got no response there{why}. From outside a container network, give it the published "
-            "ports of all controllers"
+            f"the active controller hears {hidden_names}, but this "
+            f"client got no response there{why}. From outside a container network, give it the "
+            "published ports of all controllers"
         )
     return found
 

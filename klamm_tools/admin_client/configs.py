@@ -91,7 +91,9 @@ async def names(client: KafkaClient, kind: ResourceType) -> list[str]:
     check(response)
     # Before version 4.1, Apache Kafka lists only client metrics, whatever it is asked for.
     return sorted(
-        row.resource_name for row in response.config_resources if row.resource_type == kind
+        resource.resource_name
+        for resource in response.config_resources
+        if resource.resource_type == kind
     )
 
 
@@ -133,7 +135,7 @@ async def is_klamm(client: KafkaClient) -> bool:
         if error.code is ErrorCode.CLUSTER_AUTHORIZATION_FAILED:
             return False
         raise
-    return any(row.name.startswith("klamm.") for row in brokers[min(brokers)])
+    return any(broker.name.startswith("klamm.") for broker in brokers[min(brokers)])
 
 
 async def describe_topics(

@@ -41,9 +41,11 @@ async def elect(
     response = await client.any(request)
     check(response)
     return {
-        TopicPartition(topic.topic, row.partition_id): (
-            error_of(row.error_code, row.error_message) if row.error_code else None
+        TopicPartition(topic.topic, partition.partition_id): (
+            error_of(partition.error_code, partition.error_message)
+            if partition.error_code
+            else None
         )
         for topic in response.replica_election_results
-        for row in topic.partition_result
+        for partition in topic.partition_result
     }

@@ -137,7 +137,7 @@ def assess(
     if cluster is not None and metadata.handles_failures:
         writes = _writes(cluster)
         unresponsive = _broker_names(unresponsive_brokers(quorum, cluster))
-        leaders = {row.broker_id for row in cluster.brokers if row.leader_count}
+        leaders = {broker.broker_id for broker in cluster.brokers if broker.leader_count}
         stuck = _broker_names(stuck_brokers(quorum, cluster) & leaders)
         # The ISRs still include those brokers, so they can prove an outage, but not its absence.
         if not (unresponsive or stuck) or writes.answer is not Answer.YES:
@@ -213,7 +213,7 @@ def _writes(cluster: "DescribeClusterResponse") -> Writes:
     active = _active_brokers(cluster)
     if active and not partitions.rejecting:
         return Writes(answer=Answer.YES, severity=Severity.OK, partitions=partitions)
-    missing = set(cluster.missing_broker_ids) or {row.broker_id for row in cluster.brokers}
+    missing = set(cluster.missing_broker_ids) or {broker.broker_id for broker in cluster.brokers}
     return Writes(
         answer=Answer.PARTLY if active and partitions.rejecting < partitions.total else Answer.NO,
         severity=Severity.OUTAGE,
@@ -234,11 +234,11 @@ def _tolerance(
     if writes.answer is Answer.YES:
         brokers = min(cluster.writable_partition_counts, default=len(active) - 1)
     absent = [
-        row.name
-        for row in quorum.voters
-        if row.is_absent or row.state is ControllerState.LEADERLESS
+        voter.name
+        for voter in quorum.voters
+        if voter.is_absent or voter.state is ControllerState.LEADERLESS
     ]
-    absent += _broker_names({row.broker_id for row in cluster.brokers} - active)
+    absent += _broker_names({broker.broker_id for broker in cluster.brokers} - active)
     displaced = _displaced_voters(quorum)
     mentioned = {*writes.bring_back, *(voter.name for voter in displaced)}
     if absent or 0 in (quorum.can_lose, brokers) or cluster.under_replicated_partition_count:
@@ -268,20 +268,22 @@ def _fragile_topics(topics: "Iterable[Topic]") -> tuple[str, ...]:
     return tuple(
         topic.name
         for topic in topics
-        if any(len(row.replicas) <= topic.min_insync_replicas for row in topic.partitions)
+        if any(
+            len(partition.replicas) <= topic.min_insync_replicas for partition in topic.partitions
+        )
     )
 
 
 def _active_brokers(cluster: "DescribeClusterResponse") -> set[int]:
     from klamm.v1.metadata_pb2 import BROKER_STATE_ACTIVE
 
-    return {row.broker_id for row in cluster.brokers if row.state == BROKER_STATE_ACTIVE}
+    return {broker.broker_id for broker in cluster.brokers if broker.state == BROKER_STATE_ACTIVE}
 
 
 def _unfenced_brokers(cluster: "DescribeClusterResponse") -> set[int]:
     from klamm.v1.metadata_pb2 import BROKER_STATE_FENCED
 
-    return {row.broker_id for row in cluster.brokers if row.state != BROKER_STATE_FENCED}
+    return {broker.broker_id for broker in cluster.brokers if broker.state != BROKER_STATE_FENCED}
 
 
 def _broker_names(broker_ids: set[int]) -> tuple[str, ...]:

@@ -4,7 +4,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Any
 
-from klamm.common.prose import counted, listed
+from klamm.common.formatting import format_count, join_names
 from klamm.quorum_status.periodic_task import REPAIR_GUIDE
 from klamm.quorum_status.status import QuorumState, QuorumStatus
 from klamm_tools.admin_client.health import Answer, Health, Metadata, Writes
@@ -51,8 +51,8 @@ def imbalance(cluster: "DescribeClusterResponse", quorum: QuorumStatus) -> list[
     if quorum.resigned_brokers:
         names = [f"broker-{broker_id}" for broker_id in quorum.resigned_brokers]
         outlook = (
-            f"Automatic rebalancing skips {listed(names, at_most=NAMES_MAX)}, which resigned after "
-            "being cut off from other brokers. Once the network is repaired"
+            f"Automatic rebalancing skips {join_names(names, at_most=NAMES_MAX)}, which resigned "
+            "after being cut off from other brokers. Once the network is repaired"
         )
     else:
         outlook = "By default, leadership is rebalanced every 5 minutes. To do that sooner"
@@ -78,14 +78,14 @@ def _metadata(metadata: Metadata, quorum: QuorumStatus) -> Iterator[str]:
         yield "The quorum has no majority."
     if failing := metadata.failing_tasks:
         subject = "task {} keeps" if len(failing) == 1 else "tasks {} keep"
-        yield f"But its periodic {subject.format(listed(failing))} failing."
+        yield f"But its periodic {subject.format(join_names(failing))} failing."
         yield f"Its log has the error; to repair the cause, see {REPAIR_GUIDE}."
     if not 0 < metadata.voters_needed < len(metadata.bring_back):
         yield from _bring_back(metadata.bring_back)
     elif metadata.voters_needed == 1:
         yield f"Bring back {' or '.join(metadata.bring_back)}."
     else:
-        yield f"Bring back {metadata.voters_needed} of {listed(metadata.bring_back)}."
+        yield f"Bring back {metadata.voters_needed} of {join_names(metadata.bring_back)}."
 
 
 def _writes(writes: Writes, metadata: Metadata) -> Iterator[str]:
@@ -128,11 +128,12 @@ def _writes(writes: Writes, metadata: Metadata) -> Iterator[str]:
     if partitions is not None and partitions.offline:
         yield "See `klamm topics describe --unavailable-partitions`."
     elif writes.out_of_sync:
-        yield f"Replicas on {listed(writes.out_of_sync, at_most=NAMES_MAX)} have yet to catch up."
+        lagging = join_names(writes.out_of_sync, at_most=NAMES_MAX)
+        yield f"Replicas on {lagging} have yet to catch up."
 
 
 def _unresponsive(names: Sequence[str]) -> str:
-    subject = listed(names, at_most=NAMES_MAX)
+    subject = join_names(names, at_most=NAMES_MAX)
     if len(names) == 1:
         return f"{subject} has stopped responding, and will be fenced unless it returns."
     return f"{subject} have stopped responding, and will be fenced unless they return."
@@ -141,7 +142,7 @@ def _unresponsive(names: Sequence[str]) -> str:
 def _stuck(names: Sequence[str]) -> Iterator[str]:
     if not names:
         return
-    subject = f"The metadata of {listed(names, at_most=NAMES_MAX)} is stuck"
+    subject = f"The metadata of {join_names(names, at_most=NAMES_MAX)} is stuck"
     if len(names) == 1:
         yield f"{subject}, so writes to the partitions that it leads may fail."
         yield "Look for the reason in its log."
@@ -157,7 +158,7 @@ def _spare_nodes(health: Health) -> str:
     if tolerance.brokers is None:
         return "Unknown"
     counts = {"controller": tolerance.controllers, "broker": tolerance.brokers}
-    spare = " and ".join(counted(count, kind) for kind, count in counts.items() if count)
+    spare = " and ".join(format_count(count, kind) for kind, count in counts.items() if count)
     if not spare:
         return "Unknown" if tolerance.controllers is None else "No"
     return f"Yes: {spare}" if all(counts.values()) else f"It can lose only {spare}"
@@ -180,7 +181,7 @@ def _tolerance(health: Health) -> Iterator[str]:
     if partitions.total and not partitions.under_replicated and not partitions.rejecting:
         yield "All replicas are in sync."
     if fragile := health.tolerance.fragile_topics:
-        names = listed(fragile, at_most=TOPIC_NAMES_MAX)
+        names = join_names(fragile, at_most=TOPIC_NAMES_MAX)
         verb = "has" if len(fragile) == 1 else "have"
         yield f"But {names} {verb} no more replicas than min.insync.replicas."
     yield from _bring_back(health.tolerance.bring_back)
@@ -191,7 +192,7 @@ def _tolerance(health: Health) -> Iterator[str]:
 
 def _bring_back(names: Sequence[str]) -> Iterator[str]:
     if names:
-        yield f"Bring back {listed(names, at_most=NAMES_MAX)}."
+        yield f"Bring back {join_names(names, at_most=NAMES_MAX)}."
 
 
 def _have(partition_count: int) -> str:

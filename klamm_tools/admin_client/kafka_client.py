@@ -33,9 +33,9 @@ from klamm.common.errors import (
     WrongClusterError,
     timeout_causes,
 )
+from klamm.common.formatting import join_names
 from klamm.common.identity import ANY_CLUSTER, Identity
 from klamm.common.ids import TopicPartition, format_uuid
-from klamm.common.prose import listed
 from klamm.config.client import bootstrap_addresses
 from klamm.config.listeners import format_address
 from klamm.config.security import PLAIN_TEXT, LinkSecurity
@@ -530,7 +530,9 @@ class KafkaClient:
             else:
                 clauses.append(str(error).removesuffix(_SEE_STATUS))
         if by_reason:
-            groups = (f"{listed(addresses)} ({reason})" for reason, addresses in by_reason.items())
+            groups = (
+                f"{join_names(addresses)} ({reason})" for reason, addresses in by_reason.items()
+            )
             clauses.append(f"No broker is responding at {', or at '.join(groups)}")
         return "; ".join(clauses)
 
@@ -577,7 +579,7 @@ class KafkaClient:
                 try:
                     # Version 0 is the only one that every broker understands.
                     response = await link.send(0, ApiVersionsRequest(), self._timeout_ms)
-                    versions = {row.api_key: row.max_version for row in response.api_keys}
+                    versions = {api.api_key: api.max_version for api in response.api_keys}
                     if self._checks_brokers and ApiKey.DESCRIBE_CLUSTER in versions:
                         await self._check_identity(address, link)
                 except BaseException:
@@ -630,9 +632,9 @@ def by_topic(partitions: Iterable[TopicPartition]) -> Topics:
 def by_partition(topics: Iterable[TopicResult[Row]]) -> dict[TopicPartition, Row]:
     """The rows for partitions in the topics of a response."""
     return {
-        TopicPartition(topic.name or "", row.partition_index): row
+        TopicPartition(topic.name or "", partition.partition_index): partition
         for topic in topics
-        for row in topic.partitions
+        for partition in topic.partitions
     }
 
 

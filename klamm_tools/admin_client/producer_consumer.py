@@ -25,10 +25,10 @@ from klamm.common.errors import (
     KlammError,
     UnreachableError,
 )
-from klamm.common.prose import listed
+from klamm.common.formatting import join_names
 from klamm.config.security import PLAIN_TEXT, LinkSecurity
 from klamm.storage.records import Record, printable_name
-from klamm_tools.admin_client import reachable
+from klamm_tools.admin_client import reachability
 from klamm_tools.admin_client.librdkafka import BATCH_BYTES, PARTITIONER, security_settings
 
 POLL_S = 0.1
@@ -219,7 +219,7 @@ def _lost_addresses(client: AdminClient | Consumer | Producer) -> str:
     lost = [
         f"{address} ({why})"
         for address in addresses
-        if (why := reachable.connection_error(address))
+        if (why := reachability.connection_error(address))
     ]
     return ", ".join(lost) if len(lost) == len(addresses) else ""
 
@@ -309,7 +309,7 @@ class _Progress:
             what = "The consumer could not join its group"
         else:
             names = [f"{topic}-{partition}" for partition in sorted(self._unread)]
-            what = f"{listed(names, at_most=NAMED_PARTITIONS_MAX)} could not be read to the end"
+            what = f"{join_names(names, at_most=NAMED_PARTITIONS_MAX)} could not be read to the end"
         return UnreachableError(
             f"{what} within {timeout_s:g} s, so there may be more records. Run `klamm status` to "
             "see what is wrong, or `kafka-transactions list` to look for an open transaction."

@@ -39,7 +39,7 @@ from klamm.rpc.transport import Transport
 from klamm.v1 import admin_pb2, metadata_pb2
 from klamm.v1.admin_pb2 import ChangeVotersRequest
 from klamm_tools.admin_client.quorum import TIMEOUT_MS
-from klamm_tools.admin_client.reachable import check_controllers
+from klamm_tools.admin_client.reachability import check_controllers
 
 T = TypeVar("T")
 
@@ -119,13 +119,13 @@ class GrpcQuorumClient:
         return ApiVersionsResponse(
             supported_features=[
                 SupportedFeatureKey(
-                    name=row.name, min_version=row.min_level, max_version=row.max_level
+                    name=feature.name, min_version=feature.min_level, max_version=feature.max_level
                 )
-                for row in response.features
+                for feature in response.features
             ],
             finalized_features=[
-                FinalizedFeatureKey(name=row.name, max_version_level=row.finalized_level)
-                for row in response.features
+                FinalizedFeatureKey(name=feature.name, max_version_level=feature.finalized_level)
+                for feature in response.features
             ],
             finalized_features_epoch=response.header.offset,
         )

@@ -157,13 +157,15 @@ async def log_dirs(client: KafkaClient, replicas: Iterable[Replica]) -> dict[Rep
         check(response)
         for result in response.results:
             for topic in result.topics:
-                for row in topic.partitions:
-                    replica = Replica(topic.name, row.partition_index, broker)
+                for partition in topic.partitions:
+                    replica = Replica(topic.name, partition.partition_index, broker)
                     dirs = found.get(replica, LogDirs())
                     found[replica] = (
                         dirs._replace(future=result.log_dir)
-                        if row.is_future_key
-                        else dirs._replace(current=result.log_dir, size_bytes=row.partition_size)
+                        if partition.is_future_key
+                        else dirs._replace(
+                            current=result.log_dir, size_bytes=partition.partition_size
+                        )
                     )
     return {replica: found[replica] for replica in wanted if replica in found}
 

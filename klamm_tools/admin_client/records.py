@@ -110,7 +110,7 @@ async def read(
 async def _partitions(client: KafkaClient, topic: str) -> list[int]:
     response = await client.metadata([topic])
     check(response.topics[0])
-    return sorted(row.partition_index for row in response.topics[0].partitions)
+    return sorted(partition.partition_index for partition in response.topics[0].partitions)
 
 
 async def _fetch_rows(

@@ -68,7 +68,7 @@ async def partitions_for_producer(client: KafkaClient, topic: str) -> list[int]:
         coming = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, ErrorCode.LEADER_NOT_AVAILABLE
         if found.error_code not in coming or time.monotonic() >= end_s:
             check(found)
-            return sorted(row.partition_index for row in found.partitions)
+            return sorted(partition.partition_index for partition in found.partitions)
         await asyncio.sleep(RETRY_PAUSE_S)
 
 

@@ -26,7 +26,7 @@
     throttle     sets and removes the throttle of `reassign`
     copy_progress  estimates how much longer a reassignment will take
     stuck_moves  explains why a reassignment cannot complete
-    lasting      tells lasting conditions from brief ones, for a command that polls
+    debounce     tells lasting conditions from brief ones, for a command that polls
     output       prints tables, JSON and messages
 
 Tasks that Kafka's own commands do just as easily have no `klamm` command: see `kafka_cli`.
@@ -38,7 +38,7 @@ when they run, so that `--help` is quick.
 
 import sys
 
-from klamm.common.collector import collect_rarely
+from klamm.common.gc_tuning import collect_rarely
 from klamm.common.interrupts import repeat_lost_interrupts
 
 

@@ -36,7 +36,7 @@ def controllers(environment: Mapping[str, str]) -> tuple[str, ...]:
 def own_broker(security: LinkSecurity, timeout_s: float) -> "Brokers | None":
     """The container's broker as the bootstrap server, so that no controller is needed. None if it
     has no listener with this security protocol that accepts connections here."""
-    from klamm_tools.admin_client.reachable import connection_error
+    from klamm_tools.admin_client.reachability import connection_error
     from klamm_tools.admin_client.same_cluster import Brokers
 
     try:

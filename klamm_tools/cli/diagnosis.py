@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from klamm.common.errors import CommandError, NoMajorityError, UnreachableError
-from klamm.common.prose import listed
+from klamm.common.formatting import join_names
 from klamm.quorum_status import wording
 from klamm.quorum_status.status import (
     ControllerState,
@@ -95,8 +95,8 @@ def error_of(status: QuorumStatus, directory: Path | None) -> UnreachableError:
         return _cluster_down(directory)
     problem = wording.sentence(wording.problem(status, status.name))
     advice = _advice(status) if directory is None else _local_advice(status, directory)
-    if full := [row.name for row in status.voters if row.has_full_disk]:
-        advice = f"Free some disk space for {listed(full)}. {advice}"
+    if full := [voter.name for voter in status.voters if voter.has_full_disk]:
+        advice = f"Free some disk space for {join_names(full)}. {advice}"
     kind = NoMajorityError if status.state is QuorumState.NO_MAJORITY else UnreachableError
     return kind(f"{problem} {advice}".rstrip())
 
@@ -119,7 +119,7 @@ def _advice(status: QuorumStatus) -> str:
 def _may_be_lost(status: QuorumStatus) -> bool:
     """Whether the majority is missing, and lost disks may be a reason."""
     lost = (ControllerState.DOWN, ControllerState.NO_VOTE)
-    suspects = (row for row in status.voters if row.state in lost and not row.has_full_disk)
+    suspects = (voter for voter in status.voters if voter.state in lost and not voter.has_full_disk)
     return not status.electable and any(suspects)
 
 
@@ -127,7 +127,7 @@ def _local_advice(status: QuorumStatus, directory: Path) -> str:
     """The commands that bring the controllers of a local cluster back."""
 
     def command(verb: str, state: ControllerState) -> str:
-        names = [row.name for row in status.voters if row.state is state]
+        names = [voter.name for voter in status.voters if voter.state is state]
         return f"`klamm {verb} {' '.join(names)} --dir {directory}`" if names else ""
 
     advice = []
@@ -177,7 +177,7 @@ def check_brokers_not_down(directory: Path) -> None:
     brokers = cluster_file.read(directory).brokers
     if not brokers or any(broker.pid is not None for broker in brokers):
         return
-    from klamm_tools.admin_client.reachable import connection_error
+    from klamm_tools.admin_client.reachability import connection_error
 
     if not all(connection_error(broker.address) for broker in brokers):
         return

@@ -119,8 +119,8 @@ class _Plan:
         self._available = {broker.broker_id for broker in brokers.values() if broker.is_available}
         self._free = [broker_id for broker_id in sorted(self._available) if self._may(broker_id)]
         """Brokers that can get replicas."""
-        self._held = Counter(replica for row in partitions for replica in row.replicas)
-        self._led = Counter(row.replicas[0] for row in partitions if row.replicas)
+        self._held = Counter(replica for partition in partitions for replica in partition.replicas)
+        self._led = Counter(partition.replicas[0] for partition in partitions if partition.replicas)
 
     def moves(self) -> list[Move]:
         rows = [self._placed(partition) for partition in self._partitions]

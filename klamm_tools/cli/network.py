@@ -91,25 +91,25 @@ def _connect(
 
 
 async def _check_listening(addresses: Sequence[str]) -> None:
-    from klamm_tools.admin_client.reachable import check_listening
+    from klamm_tools.admin_client.reachability import check_listening
 
     await check_listening(addresses)
 
 
 async def _check_controllers(addresses: Sequence[str]) -> None:
-    from klamm_tools.admin_client.reachable import check_controllers
+    from klamm_tools.admin_client.reachability import check_controllers
 
     await check_controllers(addresses)
 
 
 async def _check_access(security: "LinkSecurity", addresses: Sequence[str]) -> None:
-    from klamm_tools.admin_client.reachable import check_access
+    from klamm_tools.admin_client.reachability import check_access
 
     await check_access(security, addresses)
 
 
 async def _check_quorum(security: "LinkSecurity", bootstrap_servers: str) -> None:
-    from klamm_tools.admin_client.reachable import check_quorum
+    from klamm_tools.admin_client.reachability import check_quorum
 
     await check_quorum(security, bootstrap_servers)
 
@@ -117,6 +117,6 @@ async def _check_quorum(security: "LinkSecurity", bootstrap_servers: str) -> Non
 def _find_controllers(
     security: "LinkSecurity", bootstrap_servers: str, timeout_s: float
 ) -> tuple[Sequence[str], Identity]:
-    from klamm_tools.admin_client.reachable import controllers_of
+    from klamm_tools.admin_client.reachability import controllers_of
 
     return controllers_of(bootstrap_servers, timeout_s, security)

@@ -11,14 +11,14 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from klamm.common.errors import ApiError, CommandError, UnreachableError
+from klamm.common.formatting import format_count, join_names
 from klamm.common.ids import NO_NODE, TopicPartition
-from klamm.common.prose import counted, listed
 from klamm_tools.admin_client.controllers import ControllerApi, all_pages
 from klamm_tools.cli import conditional, output, stuck_moves
 from klamm_tools.cli.conditional import ConditionOption
 from klamm_tools.cli.connection import Connection, pass_connection
 from klamm_tools.cli.copy_progress import CopyProgress, Sizes
-from klamm_tools.cli.lasting import Lasting
+from klamm_tools.cli.debounce import Debouncer
 from klamm_tools.cli.moves import Broker, Constraints, Move, Partition, plan
 from klamm_tools.cli.options import Output, OutputOption
 from klamm_tools.cli.stuck_moves import Obstacle
@@ -491,8 +491,8 @@ def _wait(
     progress = CopyProgress()
     report_s = now_s + POLL_S[1]
     # The broker's metadata may be behind, and not have a new topic or partition yet.
-    absences = Lasting[tuple[str, int]](PROPAGATION_S)
-    blockages = Lasting[tuple[str, Obstacle]](STUCK_S)
+    absences = Debouncer[tuple[str, int]](PROPAGATION_S)
+    blockages = Debouncer[tuple[str, Obstacle]](STUCK_S)
     while True:
         rows, brokers = connection.request(_describe)
         now_s = time.monotonic()
@@ -503,7 +503,7 @@ def _wait(
         }
         if deleted := absences.observe((key for key in wanted if key not in found), now_s):
             topics = sorted({topic for topic, _ in deleted})
-            output.note(f"Stopped waiting for deleted topics: {listed(topics)}.")
+            output.note(f"Stopped waiting for deleted topics: {join_names(topics)}.")
             for key in deleted:
                 del wanted[key]
             reported -= len(deleted)
@@ -516,7 +516,7 @@ def _wait(
         left_count = len(left) + len(wanted.keys() - found.keys())
         if wanted and left_count != reported:
             done = len(wanted) - left_count
-            output.note(f"Completed {done} of {counted(len(wanted), 'move')}{_awaited(left)}.")
+            output.note(f"Completed {done} of {format_count(len(wanted), 'move')}{_awaited(left)}.")
             reported = left_count
         if not left_count:
             return
@@ -533,7 +533,7 @@ def _wait(
         if now_s > until_s:
             _explain(obstacles)
             raise CommandError(
-                f"{left_count} of {counted(len(wanted), 'move')} did not complete within "
+                f"{left_count} of {format_count(len(wanted), 'move')} did not complete within "
                 f"{wait_s:g} s{_awaited(left)}. Moves continue in the background: `klamm "
                 "reassign --list` shows them, and --cancel cancels them."
             )
@@ -576,7 +576,7 @@ def _awaited(left: Sequence[Row]) -> str:
         broker for row in left for broker in set(row["adding_replicas"]) - set(row["isr"])
     )
     return "".join(
-        f"; broker-{id_} has {counted(count, 'partition')} to copy"
+        f"; broker-{id_} has {format_count(count, 'partition')} to copy"
         for id_, count in joining.most_common(1)
     )
 

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 import typer
 
 from klamm.common.errors import KlammError, UnreachableError
-from klamm.common.prose import counted
+from klamm.common.formatting import format_count
 from klamm.quorum_status import wording
 from klamm.quorum_status.status import (
     ControllerState,
@@ -117,7 +117,8 @@ def _write(cluster: dict[str, Any], directory: Path | None, format_: Output) -> 
         where = "" if directory is None or directory in usual else f" in {directory}"
         typer.echo(
             f"Cluster {cluster['cluster_id']}{where} has "
-            f"{counted(cluster['topics'], 'topic')}, as of metadata offset {cluster['offset']}."
+            f"{format_count(cluster['topics'], 'topic')}, "
+            f"as of metadata offset {cluster['offset']}."
         )
 
 

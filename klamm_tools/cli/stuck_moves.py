@@ -8,7 +8,7 @@ from collections.abc import Collection, Iterable, Mapping
 from enum import Enum, auto
 from typing import NamedTuple
 
-from klamm.common.prose import listed
+from klamm.common.formatting import join_names
 from klamm_tools.cli.moves import Partition
 
 NAMES_MAX = 3
@@ -68,14 +68,14 @@ def messages(obstacles: Mapping[str, Obstacle]) -> list[str]:
     for name, obstacle in obstacles.items():
         blocked[obstacle].append(name)
     return [
-        f"{listed(names, at_most=NAMES_MAX)} cannot finish moving: {explanation(obstacle)}"
+        f"{join_names(names, at_most=NAMES_MAX)} cannot finish moving: {explanation(obstacle)}"
         for obstacle, names in blocked.items()
     ]
 
 
 def explanation(obstacle: Obstacle) -> str:
     """Return the reason and the remedy. The text starts in lowercase, to follow a colon."""
-    brokers = listed([f"broker-{broker}" for broker in obstacle.brokers])
+    brokers = join_names([f"broker-{broker}" for broker in obstacle.brokers])
     verb = "is" if len(obstacle.brokers) == 1 else "are"
     match obstacle.cause:
         case Cause.NO_LEADER:

@@ -92,7 +92,7 @@ class Target:
         """
         known: dict[str, int] = {}
         if (local := cluster_file.local_controllers(self.directory)) is not None:
-            known = {row.name: row.id for row in local.controllers}
+            known = {controller.name: controller.id for controller in local.controllers}
             if text in local.removed.values():
                 raise typer.BadParameter(
                     f"{option} names {text}, which was removed from the local cluster. To add a "
@@ -387,7 +387,9 @@ def _active_first(network: Network, target: Target) -> str:
             return set()
         finally:
             await controllers.close()
-        return {row.broker_id for row in listed.brokers if row.state == pb.BROKER_STATE_ACTIVE}
+        return {
+            broker.broker_id for broker in listed.brokers if broker.state == pb.BROKER_STATE_ACTIVE
+        }
 
     active = network.run(active_ids())
     ranked = sorted(cluster.brokers, key=lambda broker: broker.node_id not in active)

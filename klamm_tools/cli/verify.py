@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from klamm.common.errors import CommandError, KlammError, UnreachableError
-from klamm.common.prose import counted, listed
+from klamm.common.formatting import format_count, join_names
 from klamm.net import lookups
 from klamm.quorum_status.status import name_of
 from klamm_tools.admin_client.controllers import ControllerApi
@@ -122,7 +122,7 @@ def _create_topic(connection: Connection) -> "Topic":
     _, security = connection.for_librdkafka()  # This rejects brokers of another cluster.
     name = f"{TOPIC_PREFIX}{datetime.now(UTC):%Y%m%d-%H%M%S}-{secrets.token_hex(2)}"
     topic = connection.request(partial(create_topic, name=name, security=security))
-    shape = f"{topic.partitions} partitions, {counted(topic.replication_factor, 'replica')}"
+    shape = f"{topic.partitions} partitions, {format_count(topic.replication_factor, 'replica')}"
     if topic.min_insync_replicas is not None:
         shape += f", min.insync.replicas={topic.min_insync_replicas}"
     output.note(f"Created topic {name}: {shape}.")
@@ -192,8 +192,9 @@ async def _connect_to_controllers(
         status = await diagnosis.quorum_status(controllers, connection.target.directory)
         if unreachable := [voter.name for voter in status.voters if voter.view is None]:
             note_once(
-                f"Cannot reach {listed(unreachable)}, so the quorum may seem to be down when it is "
-                "not. For containers, pass the published ports of all controllers to --controller."
+                f"Cannot reach {join_names(unreachable)}, so the quorum may seem to be down when "
+                "it is not. For containers, pass the published ports of all controllers to "
+                "--controller."
             )
         if status.leader is not None and status.leader.view is None:
             raise UnreachableError("The active controller cannot be reached.")

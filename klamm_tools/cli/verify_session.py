@@ -9,7 +9,7 @@ from contextlib import suppress
 
 import typer
 
-from klamm.common.prose import counted
+from klamm.common.formatting import format_count
 from klamm_tools.cli.output import tolerating_closed
 from klamm_tools.verify import report
 from klamm_tools.verify.check import Check
@@ -201,7 +201,9 @@ class Session:
                 f"{check.acknowledged_count:,} acknowledged, {check.consumed_count:,} consumed"
             )
             if isinstance(check.metadata, MetadataCheck):
-                progress += f", {counted(check.metadata.history.acknowledged, 'metadata change')}"
+                progress += (
+                    f", {format_count(check.metadata.history.acknowledged, 'metadata change')}"
+                )
         if self._is_terminal:
             # A line that wraps could not be overwritten.
             self._write(self._stamped(progress)[: shutil.get_terminal_size().columns - 1])

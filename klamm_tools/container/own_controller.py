@@ -7,7 +7,7 @@ import grpc.aio
 
 from klamm.controller_client.client import ControllerClient
 from klamm.controller_client.paging import pages
-from klamm.rpc.standard import message_class
+from klamm.rpc.standard_messages import message_class
 from klamm.v1 import admin_pb2 as admin
 from klamm.v1 import metadata_pb2 as metadata
 from klamm.v1.quorum_pb2 import NO_LEADER_REASON_NO_MAJORITY

@@ -16,7 +16,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 
 from klamm.common.errors import StartError
-from klamm.config.both_roles import has_mark
+from klamm.config.combined_mode import has_mark
 from klamm.config.listeners import parse_address
 from klamm.config.load import META_PROPERTIES, Arguments
 from klamm.config.sources import (

@@ -248,5 +248,7 @@ class ZooKeeperServer:
     async def _waits_for_others(self) -> bool:
         """Whether another member is not running. Compose may start that member only once this one
         is healthy, and this one may be unable to vote without it."""
-        probes = (zookeeper_client.is_open(it.host, it.quorum_port) for it in self._others)
+        probes = (
+            zookeeper_client.is_open(member.host, member.quorum_port) for member in self._others
+        )
         return not all(await asyncio.gather(*probes))

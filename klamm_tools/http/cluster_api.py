@@ -384,12 +384,12 @@ def _state_routes(harness: Harness) -> APIRouter:
             raise HTTPException(404, f"topic {topic} does not exist")
         return [
             Partition(
-                partition=row.partition,
-                leader=None if row.leader_id < 0 else f"broker-{row.leader_id}",
-                in_sync=[f"broker-{broker}" for broker in row.isr],
-                replicas=[f"broker-{broker}" for broker in row.replicas],
+                partition=partition.partition,
+                leader=None if partition.leader_id < 0 else f"broker-{partition.leader_id}",
+                in_sync=[f"broker-{broker}" for broker in partition.isr],
+                replicas=[f"broker-{broker}" for broker in partition.replicas],
             )
-            for row in found[0].partitions
+            for partition in found[0].partitions
         ]
 
     @routes.get("/groups/{group}")
@@ -465,7 +465,11 @@ async def _is_true(harness: Harness, condition: Condition, fault: ActiveFault | 
         return False
     names = () if condition.topic is None else (condition.topic,)
     if names or condition.in_sync or condition.leader_not:
-        rows = [row for topic in await status.topics(harness, *names) for row in topic.partitions]
+        rows = [
+            partition
+            for topic in await status.topics(harness, *names)
+            for partition in topic.partitions
+        ]
         if (names and not rows) or any(row.leader_id < 0 for row in rows):
             return False
         if condition.in_sync and any(set(row.isr) != set(row.replicas) for row in rows):

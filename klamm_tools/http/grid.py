@@ -3,8 +3,8 @@
 from collections.abc import Iterable
 from typing import Any
 
+from klamm.common.formatting import format_count
 from klamm.common.ids import NO_NODE
-from klamm.common.prose import counted
 from klamm.v1 import metadata_pb2 as pb
 from klamm_tools.admin_client.health import Severity
 from klamm_tools.admin_client.history.entries import INTERNAL
@@ -54,10 +54,12 @@ def _rejects_writes(topic: pb.Topic, partition: pb.Partition) -> bool:
 
 
 def _summary(topic: pb.Topic) -> str:
-    total = counted(len(topic.partitions), "partition")
-    if rejecting := sum(_rejects_writes(topic, row) for row in topic.partitions):
+    total = format_count(len(topic.partitions), "partition")
+    if rejecting := sum(_rejects_writes(topic, partition) for partition in topic.partitions):
         return f"{total}, {rejecting} rejecting writes"
-    if degraded := sum(len(row.isr) < len(row.replicas) for row in topic.partitions):
+    if degraded := sum(
+        len(partition.isr) < len(partition.replicas) for partition in topic.partitions
+    ):
         return f"{total}, {degraded} under-replicated"
     return f"{total}, all in sync"
 
@@ -65,7 +67,9 @@ def _summary(topic: pb.Topic) -> str:
 def _severity(topic: pb.Topic) -> Severity:
     if any(_rejects_writes(topic, partition) for partition in topic.partitions):
         return Severity.OUTAGE
-    is_in_sync = all(len(row.isr) == len(row.replicas) for row in topic.partitions)
+    is_in_sync = all(
+        len(partition.isr) == len(partition.replicas) for partition in topic.partitions
+    )
     return Severity.OK if is_in_sync else Severity.WARNING
 
 

@@ -58,7 +58,7 @@ def describe(
         "leader": leader.name if leader is not None and is_current else None,
         "cluster_id": cluster.header.cluster_id or None,
         "problem": None if leader is None else failure,
-        "controllers": [_controller(row) for row in quorum.controllers],
+        "controllers": [_controller(controller) for controller in quorum.controllers],
         "notes": [wording.sentence(note) for note in dict.fromkeys(notes)],
         "broker_notes": broker_notes,
         "brokers": _brokers(cluster, quorum, processes, is_current=is_current),

@@ -96,9 +96,13 @@ class Drawing:
 
 def draw(quorum: QuorumStatus) -> Drawing:
     """The strips of all controllers, from descriptions that include their logs and events."""
-    descriptions = [own for row in quorum.controllers if (own := _description(row)) is not None]
+    descriptions = [
+        own for controller in quorum.controllers if (own := _description(controller)) is not None
+    ]
     columns = list(pairwise(sorted(set[int]().union(*map(_boundaries, descriptions)))))
-    return Drawing(columns, [_strip(row, quorum, columns) for row in quorum.controllers])
+    return Drawing(
+        columns, [_strip(controller, quorum, columns) for controller in quorum.controllers]
+    )
 
 
 def _description(controller: ControllerStatus) -> pb.DescribeQuorumResponse | None:

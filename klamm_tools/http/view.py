@@ -114,7 +114,7 @@ class View:
         while True:
             self._is_survey_due.clear()
             running = self._running_controllers()
-            known = {row.id: row.address for row in self._quorum().voters}
+            known = {voter.id: voter.address for voter in self._quorum().voters}
             try:
                 survey = await self.controllers().describe_controllers(SURVEY_TIMEOUT_MS, request)
             except KlammError:  # `_update` shows the problem, if it lasts.

@@ -10,17 +10,17 @@ Each tool is one module, which calls the functions of `klamm_tools.admin_client`
     options             the argument parsers, and the options of all tools
     command             runs a tool: its exit status, and its requests to the cluster
     output              prints tables and errors
-    config_options      the options of kafka-configs
+    configs_parser      the options of kafka-configs
     group_options       the options that kafka-consumer-groups and kafka-share-groups share
     reset_offsets       --reset-offsets of kafka-consumer-groups
     reassignment_files  the JSON files of kafka-reassign-partitions
     initial_users       the values of kafka-storage format --add-scram
     clients             creates librdkafka's clients for the console tools
     client_options      the console tools' options for properties
-    lines               converts the console producer's input to records
-    sending             sends records for the console producer and the producer performance test
+    line_reader         converts the console producer's input to records
+    topic_producer      sends records for the console producer and the producer performance test
     subscription        subscribes for the console consumer and the consumer performance test
-    consuming           the code that the two console consumers share
+    consumer_loop       the code that the two console consumers share
     record_format       formats the records that the console consumers print
     offsets_format      formats the commits in __consumer_offsets
 

@@ -53,7 +53,7 @@ async def print_versions(client: "KafkaClient") -> None:
         except KlammError as error:
             print(f"{node} -> ERROR: {command.text_of(error)}")
             continue
-        supported = [(row.api_key, row.min_version, row.max_version) for row in response.api_keys]
+        supported = [(api.api_key, api.min_version, api.max_version) for api in response.api_keys]
         rows = ",\n\t".join(describe(supported))
         print(f"{node} -> (\n\t{rows}\n)")
 

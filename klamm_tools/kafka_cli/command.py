@@ -9,8 +9,8 @@ from contextlib import contextmanager
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, Self, TypeVar
 
-from klamm.common.collector import collect_rarely
 from klamm.common.errors import CommitUnknownError, KlammError
+from klamm.common.gc_tuning import collect_rarely
 from klamm.common.interrupts import repeat_lost_interrupts
 
 if TYPE_CHECKING:

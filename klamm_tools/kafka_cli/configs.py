@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from klamm.common.errors import ApiError, KlammError
 from klamm_tools.kafka_cli import command
 from klamm_tools.kafka_cli.command import ToolError
-from klamm_tools.kafka_cli.config_options import (
+from klamm_tools.kafka_cli.configs_parser import (
     BROKERS,
     CLIENT_METRICS,
     CLIENTS,

@@ -16,9 +16,9 @@ from confluent_kafka import (
 
 from klamm.config.sources import ConfigEntry
 from klamm_tools.admin_client.librdkafka import consumer_settings
-from klamm_tools.kafka_cli import client_options, command, consuming
+from klamm_tools.kafka_cli import client_options, command, consumer_loop
 from klamm_tools.kafka_cli.command import ToolError
-from klamm_tools.kafka_cli.consuming import Consuming
+from klamm_tools.kafka_cli.consumer_loop import ConsumerLoop
 from klamm_tools.kafka_cli.options import ToolParser, is_set
 from klamm_tools.kafka_cli.subscription import REFRESH_MS, Subscription
 
@@ -39,7 +39,7 @@ def run(arguments: Sequence[str]) -> int:
     parser = _parser()
     options = _parse(parser, arguments)
     entries = _client_properties(parser, options)
-    text_of = consuming.printed(options)
+    text_of = consumer_loop.printed(options)
     settings = consumer_settings(entries, command.no_effect)
     if options.partition is None and settings.get("group.protocol", "classic") == "classic":
         command.say(
@@ -49,7 +49,7 @@ def run(arguments: Sequence[str]) -> int:
         )
     with command.Signals() as signals:
         own = {"enable.auto.offset.store": False, "topic.metadata.refresh.interval.ms": REFRESH_MS}
-        consumer = _Consuming(Consumer, {**own, **settings}, options, text_of, signals)
+        consumer = _ConsumerLoop(Consumer, {**own, **settings}, options, text_of, signals)
         consumer.properties = {entry.key: entry.text for entry in entries}
         consumer.run()
     return 0
@@ -80,7 +80,7 @@ def _parser() -> ToolParser:
         help="With read_committed, skip the records of open and aborted transactions.",
     )
     add("--skip-message-on-error", action="store_true", help="Skip unreadable records.")
-    consuming.add_options(parser, _CONFIG)
+    consumer_loop.add_options(parser, _CONFIG)
     return parser
 
 
@@ -96,7 +96,7 @@ def _parse(parser: ToolParser, arguments: Sequence[str]) -> Namespace:
     elif options.from_beginning and options.offset is not None:
         parser.fail("Options from-beginning and offset cannot be specified together.")
     parser.require(options, "bootstrap-server")
-    client_options.use_new_names(parser, options, consuming.renamed(_CONFIG), warning="Option")
+    client_options.use_new_names(parser, options, consumer_loop.renamed(_CONFIG), warning="Option")
     offset = (options.offset or ("earliest" if options.from_beginning else "latest")).lower()
     if offset not in ("earliest", "latest") and not offset.isdecimal():
         parser.fail(
@@ -111,7 +111,7 @@ def _client_properties(parser: ToolParser, options: Namespace) -> list[ConfigEnt
     """The properties of the consumer. Exits if options contradict each other."""
     entries = client_options.client_properties(options)
     properties = {entry.key: entry.text for entry in entries}
-    group = consuming.group_id(parser, options, entries, _CONFIG)
+    group = consumer_loop.group_id(parser, options, entries, _CONFIG)
     if group is not None and options.partition is not None:
         parser.fail("Options group and partition cannot be specified together.")
     reset = properties.get("auto.offset.reset", "earliest")
@@ -133,7 +133,7 @@ def _client_properties(parser: ToolParser, options: Namespace) -> list[ConfigEnt
     return [ConfigEntry(key, text, "") for key, text in every.items()]
 
 
-class _Consuming(Consuming[Consumer]):
+class _ConsumerLoop(ConsumerLoop[Consumer]):
     """Commits only records that it has printed."""
 
     properties: Mapping[str, str]

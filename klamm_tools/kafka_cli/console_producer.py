@@ -5,14 +5,14 @@ from argparse import Namespace
 from collections.abc import Iterator, Sequence
 
 from klamm.config.sources import ConfigEntry
-from klamm_tools.kafka_cli import client_options, command, lines
+from klamm_tools.kafka_cli import client_options, command, line_reader
 from klamm_tools.kafka_cli.client_options import Renamed
 from klamm_tools.kafka_cli.command import ToolError
 from klamm_tools.kafka_cli.options import ToolParser, attribute, is_set
-from klamm_tools.kafka_cli.sending import Sending
+from klamm_tools.kafka_cli.topic_producer import TopicProducer
 
 LINE_READER = "LineMessageReader"
-"""The Java class of Kafka's that `lines` replaces."""
+"""The Java class of Kafka's that `line_reader` replaces."""
 
 _RENAMED = (
     Renamed("producer-property", "command-property"),
@@ -50,20 +50,22 @@ def main() -> None:
 
 def run(arguments: Sequence[str]) -> int:
     options = _parse(arguments)
-    reader = lines.LineReader(
+    reader = line_reader.LineReader(
         client_options.tool_properties(
-            options.reader_config, options.reader_property, lines.PROPERTIES
+            options.reader_config, options.reader_property, line_reader.PROPERTIES
         )
     )
     entries = _client_properties(options)
     servers = options.bootstrap_server
     with (
         command.Signals() as signals,
-        Sending(entries, servers, options.topic, signals, is_synchronous=options.sync) as sending,
+        TopicProducer(
+            entries, servers, options.topic, signals, is_synchronous=options.sync
+        ) as sending,
     ):
         if not options.sync:
             sending.log_in_background()
-        for record in reader.records(lines.split_lines(_input())):
+        for record in reader.records(line_reader.split_lines(_input())):
             sending.send(record)
     return 0
 
@@ -88,7 +90,7 @@ def _parser() -> ToolParser:
         kind = str if name == "request-required-acks" else int
         add(f"--{name}", type=kind, metavar="N", help=text)
     parser.add_properties("command-property", "A producer property.")
-    parser.add_properties("reader-property", f"{', '.join(lines.PROPERTIES)}.")
+    parser.add_properties("reader-property", f"{', '.join(line_reader.PROPERTIES)}.")
     add("--reader-config", metavar="FILE", help="A file with properties for --reader-property.")
     add("--line-reader", metavar="CLASS", default=LINE_READER, help=f"Only {LINE_READER}.")
     parser.add_properties("producer-property", "Deprecated alias of --command-property.")

@@ -8,9 +8,9 @@ import confluent_kafka
 from confluent_kafka import Message
 
 from klamm_tools.admin_client.librdkafka import share_consumer_settings
-from klamm_tools.kafka_cli import client_options, command, consuming
+from klamm_tools.kafka_cli import client_options, command, consumer_loop
 from klamm_tools.kafka_cli.command import ToolError
-from klamm_tools.kafka_cli.consuming import Consuming
+from klamm_tools.kafka_cli.consumer_loop import ConsumerLoop
 from klamm_tools.kafka_cli.options import ToolParser
 from klamm_tools.kafka_cli.subscription import POLL_S
 
@@ -34,8 +34,8 @@ def run(arguments: Sequence[str]) -> int:
     parser = _parser()
     options = _parse(parser, arguments)
     entries = client_options.client_properties(options)
-    group = consuming.group_id(parser, options, entries, _CONFIG)
-    text_of = consuming.printed(options)
+    group = consumer_loop.group_id(parser, options, entries, _CONFIG)
+    text_of = consumer_loop.printed(options)
     settings = {
         "client.id": NAME,
         **share_consumer_settings(entries, command.no_effect),
@@ -43,7 +43,7 @@ def run(arguments: Sequence[str]) -> int:
         "share.acknowledgement.mode": "explicit",
     }
     with command.Signals() as signals:
-        _Consuming(confluent_kafka.ShareConsumer, settings, options, text_of, signals).run()
+        _ConsumerLoop(confluent_kafka.ShareConsumer, settings, options, text_of, signals).run()
     return 0
 
 
@@ -70,7 +70,7 @@ def _parser() -> ToolParser:
         help="Release the records, so that they are delivered again.",
     )
     add("--reject-message-on-error", action="store_true", help="Reject unreadable records.")
-    consuming.add_options(parser, _CONFIG)
+    consumer_loop.add_options(parser, _CONFIG)
     return parser
 
 
@@ -81,7 +81,7 @@ def _parse(parser: ToolParser, arguments: Sequence[str]) -> Namespace:
     parser.require(options, "bootstrap-server")
     if options.reject and options.release:
         parser.fail("At most one of --reject and --release may be specified.")
-    client_options.use_new_names(parser, options, consuming.renamed(_CONFIG), warning="Option")
+    client_options.use_new_names(parser, options, consumer_loop.renamed(_CONFIG), warning="Option")
     options.acknowledge_type = confluent_kafka.AcknowledgeType.ACCEPT
     if options.reject or options.release:
         options.acknowledge_type = (
@@ -92,7 +92,7 @@ def _parse(parser: ToolParser, arguments: Sequence[str]) -> Namespace:
     return options
 
 
-class _Consuming(Consuming["confluent_kafka.ShareConsumer"]):
+class _ConsumerLoop(ConsumerLoop["confluent_kafka.ShareConsumer"]):
     """Acknowledges only the records that it has printed, so that other members get the rest."""
 
     def start(self) -> None:

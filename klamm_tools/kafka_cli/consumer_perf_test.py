@@ -12,7 +12,7 @@ from confluent_kafka import Consumer, KafkaException, TopicPartition
 
 from klamm.config.sources import ConfigEntry
 from klamm_tools.admin_client.librdkafka import consumer_settings
-from klamm_tools.kafka_cli import client_options, clients, command, consuming
+from klamm_tools.kafka_cli import client_options, clients, command, consumer_loop
 from klamm_tools.kafka_cli.command import ToolError
 from klamm_tools.kafka_cli.options import ToolParser, attribute, is_set
 from klamm_tools.kafka_cli.subscription import Subscription
@@ -258,7 +258,7 @@ class _Test:
                 )
                 break
             with signals.postponed():
-                records = consuming.records_of(self._subscription.poll(BATCH_MAX))
+                records = consumer_loop.records_of(self._subscription.poll(BATCH_MAX))
             errors.check()
             size = now.size + sum(len(record) + len(record.key() or b"") for record in records)
             now = Progress(time.monotonic(), now.records + len(records), size, self._rebalance_s)

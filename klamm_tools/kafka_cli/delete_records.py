@@ -64,16 +64,16 @@ def _offsets(path: str) -> "dict[TopicPartition, int]":
         raise ToolError("Missing partitions field")
     _expect(content["partitions"], list, "JSON array")
     offsets: dict[TopicPartition, int] = {}
-    for row in content["partitions"]:
-        _expect(row, dict, "JSON object")
+    for partition_data in content["partitions"]:
+        _expect(partition_data, dict, "JSON object")
         for field, (kind, name) in _TYPES.items():
-            if field not in row:
+            if field not in partition_data:
                 raise ToolError(f"No such field exists: `{field}`")
-            _expect(row[field], kind, f"`{name}` value")
-        partition = TopicPartition(row["topic"], row["partition"])
+            _expect(partition_data[field], kind, f"`{name}` value")
+        partition = TopicPartition(partition_data["topic"], partition_data["partition"])
         if partition in offsets:
             raise ToolError(f"Offset json file contains duplicate topic partitions: {partition}")
-        offsets[partition] = row["offset"]
+        offsets[partition] = partition_data["offset"]
     return offsets
 
 

@@ -109,7 +109,8 @@ def _partitions(options: Namespace) -> list[TopicPartition]:
         raise ToolError('Replica election data is missing "partitions" field')
     try:
         partitions = [
-            TopicPartition(str(row["topic"]), int(row["partition"])) for row in data["partitions"]
+            TopicPartition(str(partition["topic"]), int(partition["partition"]))
+            for partition in data["partitions"]
         ]
     except (KeyError, TypeError, ValueError) as error:
         raise ToolError(

@@ -195,7 +195,7 @@ def _add(options: Namespace) -> None:
             "add-controller."
         )
     text = command.read_text(options.command_config)
-    config = {row.key: row.value.strip() for row in read_properties(text)}
+    config = {entry.key: entry.value.strip() for entry in read_properties(text)}
     node_id = _node_id(config)
     directory_id = _directory_id(config)
     listeners = _listeners(config)
@@ -239,7 +239,7 @@ def _directory_id(config: Mapping[str, str]) -> "UUID":
         text = command.read_text(str(Path(path, "meta.properties")))
     except ToolError as error:
         raise ToolError(f"Unable to read meta.properties from {path}") from error
-    ids = [row.value for row in read_properties(text) if row.key == "directory.id"]
+    ids = [entry.value for entry in read_properties(text) if entry.key == "directory.id"]
     if not ids:
         raise ToolError(f"No directory id found in {path}")
     return parse_uuid(ids[0].strip())
@@ -258,9 +258,9 @@ def _listeners(config: Mapping[str, str]) -> "list[Listener]":
         texts = [text.strip() for text in config.get(key, "").split(",")]
         of_controller = tuple(text for text in texts if text.partition(":")[0].upper() in names)
         try:
-            for row in parse_listeners(of_controller, {}, names):
-                found[row.name] = Listener(
-                    name=row.name, host=row.host or "localhost", port=row.port
+            for listener in parse_listeners(of_controller, {}, names):
+                found[listener.name] = Listener(
+                    name=listener.name, host=listener.host or "localhost", port=listener.port
                 )
         except ValueError as error:
             raise ToolError(f"{key} {error}") from error

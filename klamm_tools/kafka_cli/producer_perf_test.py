@@ -15,9 +15,9 @@ from confluent_kafka import KafkaException, Message
 from klamm.config.sources import ConfigEntry
 from klamm_tools.kafka_cli import client_options, clients, command
 from klamm_tools.kafka_cli.command import ToolError
-from klamm_tools.kafka_cli.lines import Record
+from klamm_tools.kafka_cli.line_reader import Record
 from klamm_tools.kafka_cli.options import SubcommandParser, attribute, is_set
-from klamm_tools.kafka_cli.sending import POLL_S, Sending
+from klamm_tools.kafka_cli.topic_producer import POLL_S, TopicProducer
 
 BYTES_A_MB = 1024 * 1024
 SAMPLES_MAX = 500_000
@@ -45,7 +45,10 @@ def run(arguments: Sequence[str]) -> int:
     if servers is None:
         raise ToolError("--bootstrap-server is required.")
     records = _records(options, Random(options.random_seed))
-    with command.Signals() as signals, Sending(entries, servers, options.topic, signals) as sending:
+    with (
+        command.Signals() as signals,
+        TopicProducer(entries, servers, options.topic, signals) as sending,
+    ):
         test = _Test(options, sending, is_transactional="transactional.id" in properties)
         try:
             test.run(records)
@@ -260,7 +263,9 @@ class Stats:
 class _Test:
     """Sends the records, and prints a line at each reporting interval."""
 
-    def __init__(self, options: Namespace, sending: Sending, *, is_transactional: bool) -> None:
+    def __init__(
+        self, options: Namespace, sending: TopicProducer, *, is_transactional: bool
+    ) -> None:
         self._options = options
         self._sending = sending
         self._is_transactional = is_transactional
@@ -273,7 +278,7 @@ class _Test:
         """Send the records, and print the statistics.
 
         Raises:
-            KafkaException: A transaction has failed. And the errors of `Sending.send`.
+            KafkaException: A transaction has failed. And the errors of `TopicProducer.send`.
         """
         options = self._options
         sending = self._sending

@@ -155,7 +155,7 @@ async def _generate(client: "KafkaClient", options: Namespace) -> None:
         command.read_text(options.topics_to_move_json_file), options.broker_list
     )
     current = await _assignment(client, topics)
-    racks = {row.node_id: row.rack for row in (await client.metadata([])).brokers}
+    racks = {broker.node_id: broker.rack for broker in (await client.metadata([])).brokers}
     usable = [broker for broker in brokers if broker in racks]
     if options.disable_rack_aware:
         racks = {}
@@ -188,8 +188,10 @@ async def _assignment(
         if topic.error_code:
             message = f"Topic {topic.name} not found."
             raise ApiError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, message)
-        for row in topic.partitions:
-            found[TopicPartition(str(topic.name), row.partition_index)] = row.replica_nodes
+        for partition in topic.partitions:
+            found[TopicPartition(str(topic.name), partition.partition_index)] = (
+                partition.replica_nodes
+            )
     return found
 
 
@@ -322,8 +324,10 @@ async def _verify(client: "KafkaClient", options: Namespace) -> None:
     others = {partition.topic for partition, _ in plan.partitions if partition not in ongoing}
     current: dict[TopicPartition, Sequence[int]] = {}
     for topic in (await client.metadata(sorted(others))).topics if others else ():
-        for row in topic.partitions:
-            current[TopicPartition(str(topic.name), row.partition_index)] = row.replica_nodes
+        for partition_data in topic.partitions:
+            current[TopicPartition(str(topic.name), partition_data.partition_index)] = (
+                partition_data.replica_nodes
+            )
     print("Status of partition reassignment:")
     for partition, wanted in sorted(plan.partitions):
         replicas = current.get(partition, [])
@@ -402,7 +406,7 @@ async def _remove_limits(client: "KafkaClient", plan: "Plan") -> None:
     from klamm_tools.admin_client.reassignments import remove_limits
 
     live = await client.brokers()
-    brokers = sorted({*live, *(broker for _, row in plan.partitions for broker in row)})
+    brokers = sorted({*live, *(broker for _, partition in plan.partitions for broker in partition)})
     topics = sorted({partition.topic for partition, _ in plan.partitions})
     names = ",".join(map(str, brokers))
     print(f"Clearing broker-level throttles on broker{_plural(brokers)} {names}")

@@ -53,10 +53,12 @@ def read_plan(text: str) -> Plan:
         ToolError: The text is not a valid plan.
     """
     plan = Plan([], {})
-    for row in _rows(text, "partitions"):
-        partition = TopicPartition(_field(row, "topic", str), _field(row, "partition", int))
-        replicas: list[int] = _field(row, "replicas", list)
-        dirs = row.get("log_dirs", [ANY_LOG_DIR] * len(replicas))
+    for partition_data in _rows(text, "partitions"):
+        partition = TopicPartition(
+            _field(partition_data, "topic", str), _field(partition_data, "partition", int)
+        )
+        replicas: list[int] = _field(partition_data, "replicas", list)
+        dirs = partition_data.get("log_dirs", [ANY_LOG_DIR] * len(replicas))
         if len(dirs) != len(replicas):
             raise ToolError(
                 f"Size of replicas list {replicas} is different from size of log dirs list "

@@ -7,7 +7,7 @@ from confluent_kafka import Message
 
 from klamm_tools.admin_client.librdkafka import headers_of
 from klamm_tools.kafka_cli.command import ToolError
-from klamm_tools.kafka_cli.lines import is_true
+from klamm_tools.kafka_cli.line_reader import is_true
 
 FORMATTERS = (
     "DefaultMessageFormatter",

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from klamm.common.ids import parse_uuid, random_cluster_id
-from klamm.config import both_roles, node
+from klamm.config import combined_mode, node
 from klamm.config.controller import controller_listeners
 from klamm.config.listeners import QuorumVoter, parse_voters
 from klamm.config.load import META_PROPERTIES, read_file, with_former_directory
@@ -286,7 +286,7 @@ def _format_directories(
         ).close()
         if path not in formatted:
             print(f"Formatting metadata directory {path} with {METADATA_VERSION} {RELEASE}.")
-    both_roles.mark(settings, cluster_id, node_id)
+    combined_mode.mark(settings, cluster_id, node_id)
     if len(formatted) == len(directories):
         print("All of the log directories are already formatted.")
     return 0

@@ -13,7 +13,7 @@ from klamm.common.clock import SystemClock
 from klamm_tools.admin_client.librdkafka import reset_duration_ms
 from klamm_tools.kafka_cli import command
 from klamm_tools.kafka_cli.command import ToolError
-from klamm_tools.kafka_cli.lines import is_true
+from klamm_tools.kafka_cli.line_reader import is_true
 
 POLL_S = 0.1
 """Python sees Ctrl-C only between two calls of librdkafka."""

@@ -136,7 +136,7 @@ async def _outages(
         outages &= harness.outages
         harness.outages -= outages
         # The end of a pause does not start a node that was killed meanwhile.
-        ended = [it.node for it in outages if state in ("down", harness.nodes[it.node])]
+        ended = [outage.node for outage in outages if state in ("down", harness.nodes[outage.node])]
         await asyncio.gather(*(bring_back(harness, name) for name in ended))
 
 

@@ -183,25 +183,27 @@ def _latest_leaders(views: Mapping[int, MetadataResponseTopic]) -> list[metadata
     """
     if len({view.topic_id for view in views.values() if view.partitions}) > 1:
         return []
-    rows = [row for view in views.values() for row in view.partitions]
+    rows = [partition for view in views.values() for partition in view.partitions]
     rows.sort(key=lambda row: (row.partition_index, row.leader_epoch, -len(row.isr_nodes)))
     latest = {row.partition_index: row for row in rows}
-    if any({row.leader_id, *row.isr_nodes} - views.keys() for row in latest.values()):
+    if any(
+        {partition.leader_id, *partition.isr_nodes} - views.keys() for partition in latest.values()
+    ):
         return []
     return [
         metadata_pb2.Partition(
-            partition=index, leader_id=row.leader_id, leader_epoch=row.leader_epoch
+            partition=index, leader_id=partition.leader_id, leader_epoch=partition.leader_epoch
         )
-        for index, row in latest.items()
+        for index, partition in latest.items()
     ]
 
 
 async def empty_partitions(harness: Harness) -> set[TopicPartition]:
     """The partitions without records, except those of internal topics."""
     partitions = [
-        TopicPartition(topic.name, row.partition)
+        TopicPartition(topic.name, partition.partition)
         for topic in await status.topics(harness)
-        for row in topic.partitions
+        for partition in topic.partitions
         if not topic.name.startswith("__")
     ]
 
@@ -340,7 +342,11 @@ class _Leader:
         producers = (await transactions.producers(self._client, [partition], self._address))[
             partition
         ]
-        ids = [it.producer_id for it in producers if 0 <= it.current_txn_start_offset <= offset]
+        ids = [
+            producer.producer_id
+            for producer in producers
+            if 0 <= producer.current_txn_start_offset <= offset
+        ]
         if not ids:  # The marker is written, but not committed.
             return False
         request = ListTransactionsRequest(state_filters=[], producer_id_filters=ids)

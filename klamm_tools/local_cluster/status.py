@@ -11,7 +11,7 @@ from klamm.v1 import metadata_pb2
 from klamm_tools.admin_client.controllers import all_pages
 from klamm_tools.local_cluster import majority
 from klamm_tools.local_cluster.harness import TIMEOUT_S, Harness
-from klamm_tools.local_cluster.host import advice
+from klamm_tools.local_cluster.host import error_messages
 from klamm_tools.local_cluster.processes.cluster_file import controller_label
 from klamm_tools.local_cluster.timeline import unused_faults
 
@@ -43,7 +43,7 @@ async def leader(harness: Harness, topic: str, partition: int = 0) -> str:
     async def is_led() -> bool:
         nonlocal found
         found = await topics(harness, topic)
-        return bool(found) and all(row.leader_id >= 0 for row in found[0].partitions)
+        return bool(found) and all(partition.leader_id >= 0 for partition in found[0].partitions)
 
     await until(harness, is_led, f"leaders of {topic}")
     last = len(found[0].partitions) - 1
@@ -87,7 +87,7 @@ async def state(harness: Harness) -> str:
             if partition.leader_id < 0 or len(partition.isr) < len(partition.replicas)
         ]
     except KlammError as error:
-        lines.append(advice.for_tests(str(error)))
+        lines.append(error_messages.for_tests(str(error)))
     return "\n".join((*lines, *harness.groups.values(), *unused_faults(harness)))
 
 

@@ -18,8 +18,8 @@ from itertools import pairwise
 from math import inf
 from typing import NamedTuple
 
+from klamm.common.formatting import join_names
 from klamm.common.ids import TopicPartition
-from klamm.common.prose import listed
 from klamm.faults.fault import (
     BROKER_KILLED,
     OUTCOMES,
@@ -474,7 +474,7 @@ def value_text(value: bytes | None) -> str:
 
 def some(names: Sequence[str]) -> str:
     """Format one or more names as an English list that ends by saying how many more there are."""
-    return listed(names, at_most=NAMED_MAX)
+    return join_names(names, at_most=NAMED_MAX)
 
 
 def _is_internal(topic: str) -> bool:

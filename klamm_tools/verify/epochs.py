@@ -42,7 +42,9 @@ async def _epoch_from_broker(server: str, topic: Topic, partition: int) -> int:
 async def _epoch_from_quorum(controllers: ControllerApi, topic: Topic, partition: int) -> int:
     response = await quorum_probe.read(controllers, topic.name, round(TIMEOUT_S * 1_000))
     epochs = {
-        row.partition: row.leader_epoch for each in response.topics for row in each.partitions
+        partition.partition: partition.leader_epoch
+        for each in response.topics
+        for partition in each.partitions
     }
     return epochs.get(partition, NO_EPOCH)
 

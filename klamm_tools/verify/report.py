@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, Literal, NamedTuple
 
-from klamm.common.prose import counted, listed
+from klamm.common.formatting import format_count, join_names
 from klamm_tools.verify.availability import Interruption, State
 from klamm_tools.verify.metadata_history import MetadataFindings, NotChecked
 from klamm_tools.verify.number_set import NumberSet
@@ -150,7 +150,7 @@ def summary(report: Report) -> list[str]:
         )
     if replicas := [replica for _, replica in _replicas(report.partitions)]:
         intact = sum(replica.state is ReplicaState.INTACT for replica in replicas)
-        lines.append(f"{intact} of {counted(len(replicas), 'replica')} read and found intact.")
+        lines.append(f"{intact} of {format_count(len(replicas), 'replica')} read and found intact.")
     return [*lines, *_describe_metadata(report.metadata), _verdict_line(report, totals)]
 
 
@@ -165,7 +165,10 @@ def _verdict_line(report: Report, totals: _Totals) -> str:
     elif judged < len(report.partitions):
         counts += f"; only {judged} of {len(report.partitions)} partitions could be judged"
     sentences = [
-        f"{report.verdict.name}: {counted(totals.acknowledged, 'record')} acknowledged, {counts}.",
+        (
+            f"{report.verdict.name}: {format_count(totals.acknowledged, 'record')} acknowledged, "
+            f"{counts}."
+        ),
         _REPLICA_REMARKS.get(report.replica_verdict),
         _METADATA_REMARKS.get(judge_metadata(report.metadata)),
     ]
@@ -183,8 +186,8 @@ def _describe_metadata(metadata: MetadataFindings | NotChecked) -> Iterator[str]
     if metadata.not_judged is not None:
         yield f"Could not read the metadata at the end: {metadata.not_judged}."
     yield (
-        f"{counted(metadata.acknowledged, 'metadata change')} acknowledged, "
-        f"{len(metadata.lost):,} lost, {counted(metadata.stale_reads, 'stale read')}."
+        f"{format_count(metadata.acknowledged, 'metadata change')} acknowledged, "
+        f"{len(metadata.lost):,} lost, {format_count(metadata.stale_reads, 'stale read')}."
     )
 
 
@@ -253,7 +256,7 @@ def _ranges_text(numbers: NumberSet) -> str:
     ranges = [
         f"#{span[0]}" if len(span) == 1 else f"#{span[0]} to #{span[-1]}" for span in numbers.ranges
     ]
-    return listed(ranges, at_most=RANGES_SHOWN_MAX)
+    return join_names(ranges, at_most=RANGES_SHOWN_MAX)
 
 
 def describe_incidents(
@@ -309,7 +312,7 @@ def by_reason(problems: Iterable[tuple[int, str]]) -> list[tuple[str, str]]:
 def partition_names(partitions: Sequence[int]) -> str:
     """For example, "partition 0" or "partitions 0 and 3"."""
     noun = "partition" if len(partitions) == 1 else "partitions"
-    return f"{noun} {listed([str(partition) for partition in partitions])}"
+    return f"{noun} {join_names([str(partition) for partition in partitions])}"
 
 
 def _seconds(duration_ms: int) -> str:

@@ -75,8 +75,8 @@ def topic_values(topic: "metadata_pb2.Topic") -> Iterator[Update]:
     yield Topic(topic.name), Attribute.PARTITION_COUNT, len(topic.partitions)
     for key, value in topic.configs.items():
         yield Topic(topic.name), key, value
-    for row in topic.partitions:
-        yield from _whole_partition(topic.name, row, row.leader_id)
+    for partition in topic.partitions:
+        yield from _whole_partition(topic.name, partition, partition.leader_id)
 
 
 def _whole_partition(

@@ -5,8 +5,8 @@ from dataclasses import dataclass
 from typing import Any, NamedTuple, assert_never
 from uuid import UUID
 
+from klamm.common.formatting import join_names
 from klamm.common.ids import NO_NODE, format_uuid
-from klamm.common.prose import listed
 from klamm.metadata.access import AccessControlEntry, Permission, ScramMechanism
 from klamm.metadata.records import LogEnd
 from klamm.quorum_status.event_wording import describe_cause
@@ -324,7 +324,7 @@ class Wording:
 
     def _list(self, subjects: Iterable[Subject]) -> str:
         names = list(dict.fromkeys(map(self._owner, subjects)))
-        return listed(names, at_most=NAMES_MAX) or "nothing"
+        return join_names(names, at_most=NAMES_MAX) or "nothing"
 
 
 def interval_text(ms: int) -> str:

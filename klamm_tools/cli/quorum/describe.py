@@ -75,7 +75,7 @@ def describe(
     directory = connection.target.directory
     if directory is not None:
         replicas = _with_names(replicas, directory)
-    controllers = [row.to_json() for row in quorum_status.controllers]
+    controllers = [controller.to_json() for controller in quorum_status.controllers]
     described = {**status_json(response), "replicas": replicas, "controllers": controllers}
     has_leader = quorum_status.state is QuorumState.LEADER
     if format_ is Output.JSON:

@@ -49,10 +49,16 @@ def events(connection: Connection, format_: OutputOption = Output.TABLE) -> None
 
     status = connection.call_controllers(work, at_most_s=FOREVER_S, needs_majority=False)
     if format_ is Output.JSON:
-        output.write_json([_controller_json(row, status.name) for row in status.controllers])
+        output.write_json(
+            [_controller_json(controller, status.name) for controller in status.controllers]
+        )
         return
     now = datetime.now().astimezone()
-    typer.echo("\n\n".join(_controller_text(row, status.name, now) for row in status.controllers))
+    typer.echo(
+        "\n\n".join(
+            _controller_text(controller, status.name, now) for controller in status.controllers
+        )
+    )
 
 
 def _entries(controller: ControllerStatus) -> list[EventEntry] | None:

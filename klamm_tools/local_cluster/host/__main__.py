@@ -8,7 +8,7 @@ import os
 import signal
 import socket
 
-from klamm.common.collector import collect_rarely
+from klamm.common.gc_tuning import collect_rarely
 from klamm_tools.local_cluster.processes.fork_server import STDIN, fork_server
 
 PARENT_CHECK_S = 0.25

@@ -8,7 +8,7 @@ from contextlib import closing, suppress
 from itertools import count
 
 from klamm.common.errors import KlammError
-from klamm_tools.local_cluster.host import advice, messages
+from klamm_tools.local_cluster.host import error_messages, messages
 from klamm_tools.local_cluster.host.messages import SIZE, Call, Response
 
 CANCEL_TIMEOUT_S = 5.0
@@ -103,7 +103,7 @@ def _encode_error(error: BaseException) -> bytes:
     if not isinstance(error, KlammError | TimeoutError | ValueError):
         error.add_note(trace)
     elif len(error.args) == 1 and isinstance(error.args[0], str):
-        error.args = (advice.for_tests(error.args[0]),)
+        error.args = (error_messages.for_tests(error.args[0]),)
     if isinstance(error, KlammError) or type(error).__module__ == "builtins":
         with suppress(TypeError):
             return messages.encode(Response(error=error))

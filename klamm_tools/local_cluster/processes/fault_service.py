@@ -217,7 +217,11 @@ class FaultService:
         Raises:
             TimeoutError: A broker does not confirm the change in time.
         """
-        ended = [it for it in self._faults.values() if not it.outlives_clear and it not in kept]
+        ended = [
+            injected
+            for injected in self._faults.values()
+            if not injected.outlives_clear and injected not in kept
+        ]
         if ended or any(self._cut.values()):
             if not kept:
                 self._cut.clear()
@@ -435,7 +439,7 @@ class FaultService:
         """Decide whether a fault affects a request that matches it. The decision is sent when the
         request may continue."""
         injected = self._faults.get(matched.fault)
-        topics = [row.topic for row in matched.affected]
+        topics = [affected.topic for affected in matched.affected]
         happens = injected is not None and injected.is_meant(topics) and injected.count(broker.name)
         if injected is not None and happens:
             self._notice(matched.affected)
@@ -470,7 +474,7 @@ class FaultService:
         number = signal.SIGKILL if fault.then == APPLICATION_KILLED else signal.SIGTERM
         if fault.then in OF_GROUPS:
             # A commit does not wait for a heartbeat, which could not overtake it.
-            written = tuple(row.topic for row in matched.affected if not row.group)
+            written = tuple(affected.topic for affected in matched.affected if not affected.group)
             with suppress(TimeoutError):
                 await self.rebalance(
                     matched.group,

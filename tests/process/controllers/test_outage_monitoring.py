@@ -14,7 +14,7 @@ import httpx
 import pytest
 
 from controller.server import readiness
-from klamm.rpc.standard import message_class
+from klamm.rpc.standard_messages import message_class
 from klamm_tools.container.own_controller import OwnController
 from klamm_tools.local_cluster.processes.layout import NodeLayout
 from klamm_tools.testing import Cluster

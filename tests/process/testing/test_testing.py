@@ -16,7 +16,7 @@ from confluent_kafka.admin import AdminClient, NewTopic
 from klamm.common.errors import ApiError, CommandError, StartError, UnreachableError
 from klamm.common.not_ready import Awaited
 from klamm_tools.admin_client.controllers import PAGE_SIZE
-from klamm_tools.admin_client.reachable import controllers_of
+from klamm_tools.admin_client.reachability import controllers_of
 from klamm_tools.local_cluster.host.remote import Link
 from klamm_tools.local_cluster.processes.health import NO_RESPONSE, not_ready
 from klamm_tools.testing import AsyncCluster, Cluster

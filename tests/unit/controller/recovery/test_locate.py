@@ -6,7 +6,7 @@ import pytest
 
 from controller.recovery.inspection import locate
 from klamm.common.errors import StartError
-from klamm.config.both_roles import MARK
+from klamm.config.combined_mode import MARK
 
 
 def test_log_dirs_of_a_node_with_both_roles_stands_for_its_controller(tmp_path: Path) -> None:

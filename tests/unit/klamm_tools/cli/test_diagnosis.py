@@ -16,7 +16,7 @@ from klamm.protocol.api import ApiKey
 from klamm.protocol.messages.metadata import MetadataResponse
 from klamm.quorum_status.reasons import NoVoteReason
 from klamm.quorum_status.survey import OwnView, Survey
-from klamm_tools.admin_client.reachable import check_access, check_controllers, check_listening
+from klamm_tools.admin_client.reachability import check_access, check_controllers, check_listening
 from klamm_tools.cli.app import run
 from klamm_tools.cli.network import Network
 from klamm_tools.local_cluster.processes import cluster_file
@@ -193,7 +193,7 @@ def test_no_controller_is_added_to_a_quorum_without_a_leader(
 async def test_an_address_without_a_server_is_reported_at_once(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("klamm_tools.admin_client.reachable.TIMEOUT_S", DEADLINE_S)
+    monkeypatch.setattr("klamm_tools.admin_client.reachability.TIMEOUT_S", DEADLINE_S)
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))  # The port is reserved, but without a server.
         port = taken.getsockname()[1]

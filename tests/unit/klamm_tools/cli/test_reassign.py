@@ -25,7 +25,7 @@ from klamm_tools.admin_client import configs
 from klamm_tools.admin_client.kafka_client import KafkaClient
 from klamm_tools.cli import reassign
 from klamm_tools.cli.app import run
-from klamm_tools.cli.lasting import Lasting
+from klamm_tools.cli.debounce import Debouncer
 from tests.deadline import DEADLINE_S, wait_until
 from tests.unit.broker.api.one_broker import ME, OneBroker, nodes, write_topic
 
@@ -227,7 +227,7 @@ async def test_a_plan_that_cannot_finish_comes_with_a_warning(
 
 
 def test_only_a_lasting_condition_is_reported_and_only_once() -> None:
-    lasting = Lasting[str](3.0)
+    lasting = Debouncer[str](3.0)
     observations = [(0, "ab"), (2, "a"), (3, "ab"), (5, "ab"), (6, "b"), (7, "ab"), (10, "ab")]
     reports = {now_s: lasting.observe(conditions, now_s) for now_s, conditions in observations}
     assert reports == {0: [], 2: [], 3: ["a"], 5: [], 6: ["b"], 7: [], 10: ["a"]}

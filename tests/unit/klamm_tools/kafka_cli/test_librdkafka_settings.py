@@ -11,8 +11,8 @@ from klamm.config.sources import from_file
 from klamm_tools.admin_client.librdkafka import consumer_settings, producer_settings
 from klamm_tools.kafka_cli import clients, command
 from klamm_tools.kafka_cli.command import ToolError
-from klamm_tools.kafka_cli.lines import Record
-from klamm_tools.kafka_cli.sending import BY_KEY, Partitioner
+from klamm_tools.kafka_cli.line_reader import Record
+from klamm_tools.kafka_cli.topic_producer import BY_KEY, Partitioner
 
 STRATEGY = "partition.assignment.strategy=org.apache.kafka.clients.consumer."
 CLASS = "partitioner.class"

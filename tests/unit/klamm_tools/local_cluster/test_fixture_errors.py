@@ -10,7 +10,7 @@ import pytest
 
 from klamm.quorum_status.wording import LOGS_LOST
 from klamm_tools.admin_client.kafka_client import _SEE_STATUS
-from klamm_tools.local_cluster.host.advice import for_tests
+from klamm_tools.local_cluster.host.error_messages import for_tests
 from klamm_tools.local_cluster.processes.node_process import last_log_lines
 from klamm_tools.testing import AsyncCluster, Cluster
 

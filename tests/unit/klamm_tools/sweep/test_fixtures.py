@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
+from klamm_tools.local_cluster.fixture_scopes import end_faults
 from klamm_tools.local_cluster.processes.layout import HOST
-from klamm_tools.local_cluster.visit import end_faults
 from klamm_tools.pytest_fixtures import _port
 
 HEAD = """

@@ -16,7 +16,7 @@ from klamm.config.sources import ConfigEntry
 from klamm_tools.admin_client.librdkafka import BATCH_BYTES, BYTES_A_KB, producer_settings
 from klamm_tools.kafka_cli import clients, command
 from klamm_tools.kafka_cli.command import ToolError
-from klamm_tools.kafka_cli.lines import Record, is_true
+from klamm_tools.kafka_cli.line_reader import Record, is_true
 
 POLL_S = 0.2
 SILENCE_S = 2.0
@@ -76,7 +76,7 @@ class Partitioner:
         return self._partition
 
 
-class Sending:
+class TopicProducer:
     """A producer for one topic. Logs records that fail, and sends what is left at the end."""
 
     def __init__(

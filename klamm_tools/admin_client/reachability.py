@@ -19,8 +19,8 @@ from klamm.common.errors import (
     UnreachableError,
     timeout_causes,
 )
+from klamm.common.formatting import join_names
 from klamm.common.identity import ANY_CLUSTER, Identity
-from klamm.common.prose import listed
 from klamm.config.client import bootstrap_addresses
 from klamm.config.listeners import format_address, parse_address
 from klamm.config.security import PLAIN_TEXT, LinkSecurity
@@ -147,7 +147,7 @@ async def check_listening(addresses: Sequence[str]) -> None:
             for address, refusal in zip(addresses, refusals, strict=True):
                 by_refusal.setdefault(refusal, []).append(address)
             raise UnreachableError(
-                " ".join(f"{refusal} {listed(group)}." for refusal, group in by_refusal.items())
+                " ".join(f"{refusal} {join_names(group)}." for refusal, group in by_refusal.items())
             )
         await asyncio.sleep(LISTEN_S / 10)
 

@@ -106,7 +106,7 @@ def group_id(
     return next(iter(groups), None)
 
 
-class Consuming(ABC, Generic[Client]):
+class ConsumerLoop(ABC, Generic[Client]):
     """Prints records until there are enough or no more arrive. Subclasses count them in `total`."""
 
     def __init__(

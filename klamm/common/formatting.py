@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 
-def listed(names: Sequence[str], *, at_most: int | None = None) -> str:
+def join_names(names: Sequence[str], *, at_most: int | None = None) -> str:
     """`a, b and c`, or `a, b and 4 more` if there are more than `at_most`; empty without names."""
     if at_most is not None and len(names) > at_most:
         names = [*names[:at_most], f"{len(names) - at_most} more"]
@@ -12,6 +12,6 @@ def listed(names: Sequence[str], *, at_most: int | None = None) -> str:
     return f"{', '.join(names[:-1])} and {names[-1]}"
 
 
-def counted(number: int, noun: str) -> str:
+def format_count(number: int, noun: str) -> str:
     """Return a number with its noun, such as `1 topic` or `2 topics`."""
     return f"{number} {noun}" if number == 1 else f"{number:,} {noun}s"

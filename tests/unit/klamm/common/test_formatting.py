@@ -2,7 +2,7 @@
 
 import pytest
 
-from klamm.common.prose import listed
+from klamm.common.formatting import join_names
 
 
 @pytest.mark.parametrize(
@@ -17,4 +17,4 @@ from klamm.common.prose import listed
     ],
 )
 def test_names_are_listed(names: str, at_most: int | None, text: str) -> None:
-    assert listed(names.split(), at_most=at_most) == text
+    assert join_names(names.split(), at_most=at_most) == text

@@ -11,7 +11,7 @@ OUTPUT_LINES_MAX = 50
 """How much of the end of an application's output a failed test's report includes."""
 
 
-class Visit:
+class FunctionScope:
     """One test's use of a cluster, starting with the setup of its fixtures."""
 
     def __init__(self, harness: Harness) -> None:
@@ -38,12 +38,12 @@ class Visit:
         return [*sections, ("what happened to the Kafka cluster", events)]
 
 
-async def begin_visit(harness: Harness) -> Visit:
-    """Begin a test's `Visit`."""
-    return Visit(harness)
+async def begin_function_scope(harness: Harness) -> FunctionScope:
+    """Begin a test's `FunctionScope`."""
+    return FunctionScope(harness)
 
 
-class Setup:
+class FixtureSetup:
     """The setup of a fixture that outlives a test. The faults that it sets belong to it."""
 
     def __init__(self, harness: Harness) -> None:
@@ -65,9 +65,9 @@ def _faults(harness: Harness) -> set[object]:
     return {*harness.faults, *harness.local.network.cuts, *harness.outages}
 
 
-async def begin_setup(harness: Harness) -> Setup:
-    """Begin a fixture's `Setup`."""
-    return Setup(harness)
+async def begin_setup(harness: Harness) -> FixtureSetup:
+    """Begin a fixture's `FixtureSetup`."""
+    return FixtureSetup(harness)
 
 
 async def end_faults(harness: Harness, owner_id: int) -> None:

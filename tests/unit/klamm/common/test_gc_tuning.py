@@ -7,8 +7,8 @@ from collections.abc import Iterator
 import pytest
 
 from klamm import node
-from klamm.common import collector
-from klamm.common.collector import TIMED_BLOCKS_MAX, fits_in_one_step
+from klamm.common import gc_tuning
+from klamm.common.gc_tuning import TIMED_BLOCKS_MAX, fits_in_one_step
 from tests.deadline import wait_until
 
 
@@ -59,7 +59,7 @@ async def test_a_node_measures_its_heap_before_each_collection(
         await wait_until(lambda: measurements > measured_before)
         return reference() is None
 
-    monkeypatch.setattr(collector, "TIMED_INTERVAL_S", 0.001)
+    monkeypatch.setattr(gc_tuning, "TIMED_INTERVAL_S", 0.001)
     monkeypatch.setattr("sys.getallocatedblocks", measure)
     node.on_started()
     heap_blocks = TIMED_BLOCKS_MAX

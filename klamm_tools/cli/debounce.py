@@ -6,7 +6,7 @@ from typing import Generic, TypeVar
 Condition = TypeVar("Condition", bound=Hashable)
 
 
-class Lasting(Generic[Condition]):
+class Debouncer(Generic[Condition]):
     """Reports each condition once, when it has held for `duration_s` without interruption."""
 
     def __init__(self, duration_s: float) -> None:

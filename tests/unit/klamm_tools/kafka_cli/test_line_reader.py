@@ -3,7 +3,7 @@
 import pytest
 
 from klamm_tools.kafka_cli.command import ToolError
-from klamm_tools.kafka_cli.lines import LineReader, Record, split_lines
+from klamm_tools.kafka_cli.line_reader import LineReader, Record, split_lines
 
 
 def test_bytes_that_are_no_text_stay_the_same() -> None:
