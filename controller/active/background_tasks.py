@@ -284,7 +284,7 @@ class BackgroundTasks:
         moved = await self._decide(PeriodicTask.ELECT_LEADERS, make_decision)
         if moved:
             _log.info("elected preferred leaders", partitions=moved)
-        pause_ms = 0 if moved == elect_leaders.MOVED_AT_ONCE_MAX else self._balance_ms
+        pause_ms = 0 if moved == elect_leaders.BALANCE_ELECTIONS_MAX else self._balance_ms
         self._balance_due_ms = self._clock.monotonic_ms() + pause_ms
 
     async def _bootstrap(self) -> None:

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from controller.active.decisions import MetadataStateMachine
 from controller.plan import features
 from controller.plan.decision import Decision
-from controller.plan.features import FeatureChange, FeatureUpdate, Support
+from controller.plan.features import ControllerSupport, FeatureChange, FeatureUpdate
 from controller.plan.view import View
 from controller.quorum.quorum import Quorum
 from controller.quorum.state_machine import Peer
@@ -64,7 +64,7 @@ class FeatureUpdates:
                 for node_id in self._quorum.voters.ids
                 if node_id != me
             }
-            support = Support(supported(), voters)
+            support = ControllerSupport(supported(), voters)
             return features.update(view, updates, support, validate_only=validate_only)
 
         left_ms = max(1, timeout_ms - (self._clock.monotonic_ms() - began_ms))

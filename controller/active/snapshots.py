@@ -19,9 +19,9 @@ from typing import ParamSpec, TypeVar
 
 from controller.active.decisions import MetadataStateMachine
 from controller.plan.retention import (
-    Kept,
+    StoredSnapshot,
     Trigger,
-    gives_way,
+    should_pause,
     snapshot_to_trim_to,
     snapshot_to_trim_to_when_full,
 )
@@ -64,7 +64,7 @@ BUSY_ENCODE_US_MAX = 20_000
 """The longest slice of encoding. When a busy event loop stretches a pause, the next slice grows in
 proportion, up to this limit, so that the snapshot still makes progress under load."""
 
-GIVE_WAY_MS = 500
+FAILOVER_PAUSE_MS = 500
 """How long a snapshot pauses after a large decision, so that the next part of a failover can
 commit."""
 
@@ -201,7 +201,7 @@ class Snapshots:
         self._timestamps = known
         damaged = self._quorum.damaged_snapshots
         kept = [
-            Kept(
+            StoredSnapshot(
                 snapshot_id=snapshot.snapshot_id,
                 size_bytes=snapshot.size_bytes,
                 last_timestamp_ms=known[snapshot.snapshot_id],
@@ -261,7 +261,7 @@ class Snapshots:
         began_ns = self._now_ns()
         slice_us = ENCODE_US_MAX
         waiting = bytearray()
-        gave_way_ms = 0
+        failover_paused_ms = 0
         for piece, _ in pieces:
             waiting += piece
             if self._now_ns() - began_ns < slice_us * 1_000 and len(waiting) < SYNC_BYTES:
@@ -274,22 +274,22 @@ class Snapshots:
                 waiting.clear()
             await asyncio.sleep(PAUSE_MS / 1_000)
             times = max(1, (self._clock.monotonic_ms() - paused_ms) // PAUSE_MS)
-            gave_way_ms = await self._give_way(loaded_bytes, gave_way_ms)
+            failover_paused_ms = await self._pause_for_failover(loaded_bytes, failover_paused_ms)
             began_ns = self._now_ns()
             slice_us = min(times * ENCODE_US_MAX, BUSY_ENCODE_US_MAX)
         await _in_thread(part.append, bytes(waiting))
 
-    async def _give_way(self, loaded_bytes: int, waited_ms: int) -> int:
-        """Pause for as long as large decisions keep being committed; see `retention.gives_way`.
+    async def _pause_for_failover(self, loaded_bytes: int, waited_ms: int) -> int:
+        """Pause for as long as large decisions keep being committed; see `retention.should_pause`.
 
         `loaded_bytes` is the loader's byte count before the last pause. Returns the total time that
         this snapshot has waited, including the earlier `waited_ms`.
         """
         loader = self._metadata.loader
-        while gives_way(loader.loaded_bytes - loaded_bytes, waited_ms, self._latest_bytes):
+        while should_pause(loader.loaded_bytes - loaded_bytes, waited_ms, self._latest_bytes):
             loaded_bytes = loader.loaded_bytes
-            await asyncio.sleep(GIVE_WAY_MS / 1_000)
-            waited_ms += GIVE_WAY_MS
+            await asyncio.sleep(FAILOVER_PAUSE_MS / 1_000)
+            waited_ms += FAILOVER_PAUSE_MS
         return waited_ms
 
     async def _timestamp_ms(self, snapshot_id: OffsetAndEpoch) -> int:

@@ -20,7 +20,7 @@ from klamm.common.ids import NO_NODE, NodeId
 from klamm.common.request_limits import PARTITIONS_MAX
 from klamm.metadata.image import PartitionImage
 
-MOVED_AT_ONCE_MAX = 1_000
+BALANCE_ELECTIONS_MAX = 1_000
 """Maximum number of leaders that `balance` moves in one decision. Kafka uses the same value."""
 
 
@@ -53,7 +53,9 @@ def elect(
     active = partition_leaders.active_brokers(view)
     changes = partition_leaders.Changes(view)
     results: list[ElectionResult] = []
-    for name, number in _all_in_need(view, kind) if requested is None else dict.fromkeys(requested):
+    for name, number in (
+        _all_needing_election(view, kind) if requested is None else dict.fromkeys(requested)
+    ):
         topic = view.image.topics.named(name)
         try:
             if topic is None:
@@ -65,7 +67,7 @@ def elect(
             if kind is ElectionType.PREFERRED:
                 may_lead = _preferred_leader(partition, active)
             else:
-                may_lead = _any(partition, active)
+                may_lead = _unclean_candidates(partition, active)
         except ApiError as error:
             results.append(ElectionResult(name, number, error.code, error.message))
             continue
@@ -107,14 +109,14 @@ def balance(view: View, percentage: int, passed_over: Collection[NodeId] = ()) -
     }
     requested = (
         (name, partition.partition)
-        for name, partition in (_in_need(view, ElectionType.PREFERRED) if due else ())
+        for name, partition in (_needing_election(view, ElectionType.PREFERRED) if due else ())
         if partition.replicas[0] in due and partition.replicas[0] in partition.isr
     )
-    elected = elect(view, ElectionType.PREFERRED, tuple(islice(requested, MOVED_AT_ONCE_MAX)))
+    elected = elect(view, ElectionType.PREFERRED, tuple(islice(requested, BALANCE_ELECTIONS_MAX)))
     return Decision(elected.records, len(elected.results))
 
 
-def _in_need(view: View, kind: ElectionType) -> Iterator[tuple[str, PartitionImage]]:
+def _needing_election(view: View, kind: ElectionType) -> Iterator[tuple[str, PartitionImage]]:
     """The partitions that need an election of this kind, each with the name of its topic."""
     is_preferred = kind is ElectionType.PREFERRED
     for topic in view.image.topics.by_id.values():  # Not sorted, to save time.
@@ -125,10 +127,10 @@ def _in_need(view: View, kind: ElectionType) -> Iterator[tuple[str, PartitionIma
                 yield topic.name, partition
 
 
-def _all_in_need(view: View, kind: ElectionType) -> list[tuple[str, int]]:
+def _all_needing_election(view: View, kind: ElectionType) -> list[tuple[str, int]]:
     found = [
         (name, partition.partition)
-        for name, partition in islice(_in_need(view, kind), PARTITIONS_MAX + 1)
+        for name, partition in islice(_needing_election(view, kind), PARTITIONS_MAX + 1)
     ]
     if len(found) > PARTITIONS_MAX:
         raise ApiError(
@@ -154,7 +156,7 @@ def _preferred_leader(partition: PartitionImage, active: frozenset[NodeId]) -> f
     return frozenset({preferred})
 
 
-def _any(partition: PartitionImage, active: frozenset[NodeId]) -> frozenset[NodeId]:
+def _unclean_candidates(partition: PartitionImage, active: frozenset[NodeId]) -> frozenset[NodeId]:
     """Return the brokers that an unclean election may choose from.
 
     Raises:

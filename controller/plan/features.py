@@ -45,7 +45,7 @@ class FeatureChange(NamedTuple):
     level: int
 
 
-class Support(NamedTuple):
+class ControllerSupport(NamedTuple):
     """The feature levels that the controllers support. Brokers' levels are in the metadata."""
 
     own: Supported
@@ -54,7 +54,11 @@ class Support(NamedTuple):
 
 
 def update(
-    view: View, updates: Sequence[FeatureUpdate], support: Support, *, validate_only: bool = False
+    view: View,
+    updates: Sequence[FeatureUpdate],
+    support: ControllerSupport,
+    *,
+    validate_only: bool = False,
 ) -> Decision[tuple[FeatureChange, ...]]:
     """Change feature levels. No record is written for a level that is already finalized.
 
@@ -122,7 +126,7 @@ def _check_direction(request: FeatureUpdate, before: int) -> None:
         raise _invalid(f"{name} remains at {before}: Klamm does not support downgrading it")
 
 
-def _check_supported(view: View, request: FeatureUpdate, support: Support) -> None:
+def _check_supported(view: View, request: FeatureUpdate, support: ControllerSupport) -> None:
     name, level, _ = request
     if level == 0 and name != METADATA_VERSION:
         return  # Removing a feature needs no support.

@@ -24,7 +24,7 @@ def offline_reason(topic: str, partition: PartitionImage, brokers: Brokers) -> s
     if partition.leader != NO_NODE:
         return ""
     active = [node for node in partition.replicas if node in brokers and brokers[node].active]
-    return _words(elect(partition, brokers, active.__contains__), topic, partition, active)
+    return _explain(elect(partition, brokers, active.__contains__), topic, partition, active)
 
 
 def lasting_offline_reason(topic: str, partition: PartitionImage) -> str:
@@ -36,11 +36,11 @@ def lasting_offline_reason(topic: str, partition: PartitionImage) -> str:
         return ""
     election = elect(partition, EMPTY.brokers, lambda _: False)
     if election.outcome is Outcome.WAITS_FOR_COMPLETE_REPLICA:
-        return _words(election, topic, partition, active=())
+        return _explain(election, topic, partition, active=())
     return f"{_NONE_IS_COMPLETE}. Describe the topic to see what the election is waiting for"
 
 
-def _words(
+def _explain(
     election: Election, topic: str, partition: PartitionImage, active: Collection[NodeId]
 ) -> str:
     start_any = f"Start {_any_of(election.waits_for)}. {_IF_RUNNING}"

@@ -44,7 +44,7 @@ _MIN_INSYNC_KEY = TOPIC_KEYS[MIN_INSYNC]
 _UNCLEAN_KEY = TOPIC_KEYS[UNCLEAN_ELECTION]
 
 
-class Rules(NamedTuple):
+class ElectionRules(NamedTuple):
     """The topic configs that govern the leader elections of one topic."""
 
     min_insync: int = 1
@@ -53,7 +53,7 @@ class Rules(NamedTuple):
     """The topic's `unclean.leader.election.enable`."""
 
 
-def rules_of(view: View, topic: str) -> Rules:
+def rules_of(view: View, topic: str) -> ElectionRules:
     """The election rules that follow from a topic's configs.
 
     A failover calls this for every topic, so it parses only the two values that it needs.
@@ -67,7 +67,7 @@ def rules_of(view: View, topic: str) -> Rules:
     of_cluster = image.config(ResourceType.BROKER, "")
     min_insync = own.get(MIN_INSYNC, of_cluster.get(MIN_INSYNC))
     unclean = own.get(UNCLEAN_ELECTION, of_cluster.get(UNCLEAN_ELECTION))
-    return Rules(
+    return ElectionRules(
         1 if min_insync is None else _MIN_INSYNC_KEY.parse_integer(min_insync),
         view.unclean_default if unclean is None else _UNCLEAN_KEY.parse_boolean(unclean),
     )
@@ -95,7 +95,11 @@ class Update(NamedTuple):
 
 
 def change_to(
-    partition: PartitionImage, update: Update, may_lead: MayLead, rules: Rules, brokers: Brokers
+    partition: PartitionImage,
+    update: Update,
+    may_lead: MayLead,
+    rules: ElectionRules,
+    brokers: Brokers,
 ) -> PartitionChange | None:
     """Apply `update`, elect a leader, and return the resulting change, or None if there is none."""
     return _common_change(partition, update, may_lead, rules) or _any_change(
@@ -104,7 +108,7 @@ def change_to(
 
 
 def _common_change(
-    partition: PartitionImage, update: Update, may_lead: MayLead, rules: Rules
+    partition: PartitionImage, update: Update, may_lead: MayLead, rules: ElectionRules
 ) -> PartitionChange | None:
     """A fast path for `_any_change` that handles most partitions in a failover.
 
@@ -126,7 +130,11 @@ def _common_change(
 
 
 def _any_change(
-    partition: PartitionImage, update: Update, may_lead: MayLead, rules: Rules, brokers: Brokers
+    partition: PartitionImage,
+    update: Update,
+    may_lead: MayLead,
+    rules: ElectionRules,
+    brokers: Brokers,
 ) -> PartitionChange | None:
     updated = _update_replicas(partition, update)
     election = elect(updated, brokers, may_lead, allows_unclean=rules.unclean)
@@ -179,7 +187,9 @@ def _update_replicas(partition: PartitionImage, update: Update) -> PartitionImag
     )
 
 
-def _with_leader(partition: PartitionImage, election: Election, rules: Rules) -> PartitionImage:
+def _with_leader(
+    partition: PartitionImage, election: Election, rules: ElectionRules
+) -> PartitionImage:
     """Return the partition's state after an election.
 
     The eligible leader replicas are cleared if the ISR has reached `min.insync.replicas`, because
@@ -225,15 +235,15 @@ class Changes:
     def __init__(self, view: View) -> None:
         self._view = view
         self._by_topic: dict[TopicId, dict[int, PartitionChange]] = {}
-        self._rules: dict[TopicId, Rules] = {}
-        self._default_rules: Rules | None = None
+        self._rules: dict[TopicId, ElectionRules] = {}
+        self._default_rules: ElectionRules | None = None
         """The cached rules for topics that have no config overrides."""
 
     def of(self, topic_id: TopicId) -> Collection[int]:
         """The indexes of the changed partitions in the topic."""
         return self._by_topic.get(topic_id, ())
 
-    def rules(self, topic_id: TopicId) -> Rules:
+    def rules(self, topic_id: TopicId) -> ElectionRules:
         rules = self._rules.get(topic_id)
         if rules is None:
             name = self._view.image.topics.by_id[topic_id].name
@@ -250,7 +260,7 @@ class Changes:
         partition: PartitionImage,
         update: Update,
         may_lead: MayLead,
-        rules: Rules | None = None,
+        rules: ElectionRules | None = None,
     ) -> PartitionChange | None:
         """Add the result of `change_to` for a partition."""
         rules = rules or self.rules(topic_id)

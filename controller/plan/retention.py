@@ -70,7 +70,7 @@ that anyway.
 """
 
 
-def gives_way(recent_bytes: int, waited_ms: int, latest_bytes: int) -> bool:
+def should_pause(recent_bytes: int, waited_ms: int, latest_bytes: int) -> bool:
     """Whether to pause writing a snapshot so as not to slow down a large failover.
 
     A failover is detected from the log's growth, because that is all a standby can see.
@@ -85,7 +85,7 @@ def gives_way(recent_bytes: int, waited_ms: int, latest_bytes: int) -> bool:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Kept:
+class StoredSnapshot:
     """A snapshot on this node's disk."""
 
     snapshot_id: OffsetAndEpoch
@@ -97,7 +97,7 @@ class Kept:
 
 
 def snapshot_to_trim_to(
-    kept: Sequence[Kept],
+    kept: Sequence[StoredSnapshot],
     log_bytes: int,
     *,
     now_ms: int,
@@ -130,13 +130,13 @@ def snapshot_to_trim_to(
     return kept[gone].snapshot_id if gone else None
 
 
-def snapshot_to_trim_to_when_full(kept: Sequence[Kept]) -> OffsetAndEpoch | None:
+def snapshot_to_trim_to_when_full(kept: Sequence[StoredSnapshot]) -> OffsetAndEpoch | None:
     """Return the snapshot to trim the log to when the disk is full: the newest intact one."""
     intact = [snapshot.snapshot_id for snapshot in kept if not snapshot.damaged]
     return intact[-1] if intact else None
 
 
-def _first_intact(kept: Sequence[Kept], index: int) -> int:
+def _first_intact(kept: Sequence[StoredSnapshot], index: int) -> int:
     """Return the index of the first intact snapshot at or after `index`.
 
     Falls back to the last intact snapshot, or to 0 if all are damaged.

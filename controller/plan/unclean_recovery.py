@@ -95,7 +95,7 @@ def without(recovery: UncleanRecovery, removed: Collection[NodeId]) -> UncleanRe
 # Decisions.
 
 
-def is_under_way(partition: PartitionImage) -> bool:
+def is_in_progress(partition: PartitionImage) -> bool:
     """Whether unclean recovery applies: power failures alone have left no complete replica."""
     is_incomplete = not partition.isr and not partition.elr
     return is_incomplete and bool(partition.recovery.awaited) and not unfit(partition)
@@ -177,7 +177,7 @@ def longest_logs(partition: PartitionImage) -> tuple[NodeId, ...]:
     elected in the meantime.
     """
     recovery = partition.recovery
-    if not is_under_way(partition) or silent(recovery):
+    if not is_in_progress(partition) or silent(recovery):
         return ()
     reported = lengths(recovery)
     intact = {end.replica: reported[end.replica] for end in recovery.ends if not end.is_damaged}

@@ -43,7 +43,7 @@ IMPOSSIBLE_OFFSET = Offset(-1)
 """A base offset that can never match the log, used to force a proposal's rejection."""
 
 
-class Waiting(NamedTuple):
+class WaitingProposal(NamedTuple):
     """A caller that waits for the result of its proposal."""
 
     end_offset: Offset
@@ -65,7 +65,7 @@ class Group:
     """The value of `Proposals.refused_proposals` when the group was created."""
     records: list[NewRecord] = field(default_factory=list)
     size_bytes: int = 0
-    waiting: list[Waiting] = field(default_factory=list)
+    waiting: list[WaitingProposal] = field(default_factory=list)
 
 
 class Proposals:
@@ -144,7 +144,7 @@ class Proposals:
         group.size_bytes += size_bytes
         group.end_offset = Offset(group.end_offset + len(records))
         future: asyncio.Future[Offset] = asyncio.get_running_loop().create_future()
-        group.waiting.append(Waiting(group.end_offset, future, commit_ms))
+        group.waiting.append(WaitingProposal(group.end_offset, future, commit_ms))
         self._count += 1
         return future
 

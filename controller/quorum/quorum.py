@@ -40,7 +40,7 @@ from controller.raft.events import (
     SnapshotWritten,
     TrimRequested,
 )
-from controller.raft.snapshots import Creation, may_create
+from controller.raft.snapshots import CreationVerdict, may_create
 from controller.raft.state import HeldSnapshot, restore
 from controller.raft.voters import ReplicaKey, VoterChange, VoterSet, voters_at
 from klamm.common.clock import Clock
@@ -277,7 +277,7 @@ class Quorum:
             )
         epoch = state.log.epoch_at(Offset(end_offset - 1))
         snapshot_id = OffsetAndEpoch(epoch=epoch, offset=end_offset)
-        if may_create(state, snapshot_id) is Creation.REDUNDANT:
+        if may_create(state, snapshot_id) is CreationVerdict.REDUNDANT:
             return None
         if not self._driver.ends_batch(end_offset):
             raise ValueError(f"offset {end_offset} is in the middle of a batch")

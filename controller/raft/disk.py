@@ -51,7 +51,7 @@ def on_disk_full(state: RaftState, moment: Moment) -> Step:
         case Leader():
             if not state.others:
                 return state, ()
-            return resign.give_up(state, role, LossReason.DISK_FULL, moment)
+            return resign.step_down(state, role, LossReason.DISK_FULL, moment)
         case Follower():
             deadline_ms = max(role.deadline_ms, moment.now_ms + state.config.fetch_timeout_ms)
             retry_ms = moment.within(*DISK_FULL_RETRY_MS)

@@ -65,9 +65,9 @@ class Flusher:
 
     def _retry(self) -> None:
         if not self._flushing and self._unflushed:
-            self._flush_again()
+            self._start_next_flush()
 
-    def _flush_again(self) -> None:
+    def _start_next_flush(self) -> None:
         """Start the next fsync from a callback, where no caller could catch an error."""
         try:
             self.sync()
@@ -111,5 +111,5 @@ class Flusher:
         self._out_of_files = False
         metrics.RAFT_FSYNC.observe(time.perf_counter() - began_s)
         if self._unflushed:
-            self._flush_again()
+            self._start_next_flush()
         self._done(LogFlushed(end, truncations))

@@ -21,7 +21,7 @@ _LAST_OFFSET_DELTA = struct.Struct(">i")
 _DELTA_AT = 23
 
 
-class Tail:
+class RecentBatches:
     """A cache of consecutive whole batches, up to the end of the log."""
 
     def __init__(self) -> None:

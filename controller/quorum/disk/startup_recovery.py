@@ -26,7 +26,7 @@ from functools import cached_property
 from pathlib import Path
 
 from controller.quorum.disk.bounds import QUORUM_BOUNDS, Bounds, BoundsFile, read_bounds
-from controller.quorum.disk.installs import Found, reconcile
+from controller.quorum.disk.installs import Reconciled, reconcile
 from controller.quorum.disk.known_voters import HasPeers, IsVoter, always_voter, latest_voters
 from controller.quorum.disk.quorum_state import QUORUM_STATE, format_state, parse_state
 from controller.raft.state import SavedState
@@ -62,7 +62,7 @@ class RecoveredDisk:
     saved: SavedState
     bounds: BoundsFile
     snapshots: SnapshotFiles
-    found: Found
+    found: Reconciled
     """The log and snapshots that remain after `reconcile`."""
     notices: tuple[str, ...]
     """Messages about what was lost, truncated or replaced."""
@@ -167,7 +167,7 @@ class _StartupRecovery:
         self._known: Bounds | None = None
         self._file: BoundsFile
         self._snapshots = SnapshotFiles(files, self._directory)
-        self._found: Found
+        self._found: Reconciled
 
     def run(self) -> RecoveredDisk:
         try:

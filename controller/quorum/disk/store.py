@@ -21,11 +21,11 @@ from pathlib import Path
 from aiofiles.os import wrap
 
 from controller.quorum.control_records import build_control_batch, describe_batches
-from controller.quorum.disk.installs import Installs, voter_entry, voters_of
+from controller.quorum.disk.installs import SnapshotInstaller, voter_entry, voters_of
 from controller.quorum.disk.known_voters import HasPeers, IsVoter, always_voter
 from controller.quorum.disk.log_outline import LogOutline
 from controller.quorum.disk.quorum_state import QUORUM_STATE, format_state
-from controller.quorum.disk.recent_batches import Tail
+from controller.quorum.disk.recent_batches import RecentBatches
 from controller.quorum.disk.reserved_space import ReservedSpace
 from controller.quorum.disk.scrub import SCRUB_BYTES, SCRUB_EVERY_MS, SnapshotScrub
 from controller.quorum.disk.startup_recovery import (
@@ -59,7 +59,7 @@ _SCAN_BYTES = 1024 * 1024
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Loaded:
+class LoadedState:
     """The state on disk after a restart, all of it durable."""
 
     saved: SavedState
@@ -79,7 +79,7 @@ class LogStore:
         self._opened = opened
         self._log = opened.log
         self.snapshots = opened.snapshots
-        self._installs = Installs(opened.snapshots)
+        self._installs = SnapshotInstaller(opened.snapshots)
         self.snapshot_scrub = SnapshotScrub(opened.snapshots)
         self._reserved_space = ReservedSpace(files, opened.log.directory, opened.snapshots)
         self._bounds = opened.bounds
@@ -87,7 +87,7 @@ class LogStore:
         self._path = opened.log.directory / QUORUM_STATE
         self._clock = clock
         self._replace = partial(wrap(_replace), executor=FSYNC_THREADS)
-        self._tail = Tail()
+        self._tail = RecentBatches()
         self.outline = LogOutline()
         self._is_installing = False
         """True while a snapshot is being installed, or if that failed. `close` then leaves the
@@ -119,13 +119,13 @@ class LogStore:
         """Whether the log was damaged, or had lost records."""
         return self._opened.damaged
 
-    def load(self) -> Loaded:
+    def load(self) -> LoadedState:
         """The recovered vote, log and voters.
 
         Raises:
             StartError: A Voters record is invalid.
         """
-        return Loaded(
+        return LoadedState(
             saved=self._opened.saved,
             log=self._opened.found.log,
             voters=self._voters(),

@@ -154,7 +154,7 @@ class GrpcPeers:
         """
         self._addresses.record(voters)
         for peer in self._peers.values():
-            if peer.leads:
+            if peer.is_leader:
                 self._addresses.choose(peer.node_id, peer.address)
         self._connect_all()
 
@@ -190,7 +190,10 @@ class GrpcPeers:
         for peer in self._peers.values():
             if not peer.has_fallbacks and self._addresses.fallbacks(peer.node_id, peer.address):
                 peer.has_fallbacks = True
-                peer.tasks += [self._spawn(work(peer)) for work in (self._fall_back, self._go_back)]
+                peer.tasks += [
+                    self._spawn(work(peer))
+                    for work in (self._fall_back, self._return_to_recorded_address)
+                ]
 
     def _forget(self, node_id: NodeId) -> None:
         """Forget a controller that was removed. Its id may be used again."""
@@ -207,7 +210,7 @@ class GrpcPeers:
         works = [
             self._keep_connected,
             self._connect_slowly,
-            self._follow_name,
+            self._reconnect_on_dns_change,
             self._leave_wrong_peer,
         ]
         peer.tasks = [self._spawn(work(peer)) for work in (*works, self._log_unreachable)]
@@ -340,7 +343,7 @@ class GrpcPeers:
                 for address in self._addresses.fallbacks(peer.node_id, peer.address):
                     await self._try_address(peer, address, unless=lambda: peer.is_connected)
 
-    async def _go_back(self, peer: "_Peer") -> None:
+    async def _return_to_recorded_address(self, peer: "_Peer") -> None:
         """Switch back to a voter's recorded address once it responds there, and warn until then.
 
         Switching back matters because the node at a fallback address may be running on the voter's
@@ -353,7 +356,7 @@ class GrpcPeers:
             recorded = self._addresses.recorded.get(voter, peer.address)
             if recorded == peer.address or not peer.is_connected:
                 continue
-            responds = await self._try_address(peer, recorded, unless=lambda: peer.leads)
+            responds = await self._try_address(peer, recorded, unless=lambda: peer.is_leader)
             now_s = asyncio.get_running_loop().time()
             is_due = now_s >= self._warned_s.get(voter, -inf) + WRONG_ADDRESS_LOG_S
             if not responds and is_due:
@@ -402,7 +405,7 @@ class GrpcPeers:
         request = pb.ReadIndexRequest(caller=caller)
         return await stub.ReadIndex(request, timeout=self._timeout_ms / 1_000)
 
-    async def _follow_name(self, peer: "_Peer") -> None:
+    async def _reconnect_on_dns_change(self, peer: "_Peer") -> None:
         await dns_watch.wait_address_change(
             parse_address(peer.address)[0], is_connected=lambda: peer.is_connected
         )
@@ -642,7 +645,7 @@ class _Peer:
         self._is_denied = denied
 
     @property
-    def leads(self) -> bool:
+    def is_leader(self) -> bool:
         """Whether the peer recently accepted a fetch, which only a leader does."""
         return asyncio.get_running_loop().time() - self._accepted_s < LEADS_S
 

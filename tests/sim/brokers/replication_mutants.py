@@ -132,7 +132,7 @@ def _only_what_is_sure(
     return _report(view, broker, epoch, tuple(row for row in rows if not row.perhaps), ends)
 
 
-def _eligible_for_ever(*of: Any) -> partition_leaders.Rules:
+def _eligible_for_ever(*of: Any) -> partition_leaders.ElectionRules:
     return _rules_of(*of)._replace(min_insync=4)
 
 

@@ -25,7 +25,7 @@ from controller.raft.events import (
     TrimRequested,
 )
 from controller.raft.messages import FetchSnapshotResponse
-from controller.raft.snapshots import Creation, may_create
+from controller.raft.snapshots import CreationVerdict, may_create
 from controller.raft.voters import voters_at
 from klamm.common.ids import Epoch, Offset, OffsetAndEpoch
 from tests.sim.quorum.disk import TOKEN_BYTES, Entry, Snapshot, Token
@@ -61,8 +61,8 @@ def write(node: "Node") -> None:
     epoch = node.disk.entries[end - 1][0]
     snapshot_id = OffsetAndEpoch(epoch=Epoch(epoch), offset=Offset(end))
     creation = may_create(state, snapshot_id)
-    assert creation is not Creation.INVALID, f"node {node.id} may not write {snapshot_id}"
-    if creation is Creation.REDUNDANT:
+    assert creation is not CreationVerdict.INVALID, f"node {node.id} may not write {snapshot_id}"
+    if creation is CreationVerdict.REDUNDANT:
         return
     snapshot = Snapshot(
         tokens=_tokens(node.id, node.disk.entries[:end]),

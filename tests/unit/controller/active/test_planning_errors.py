@@ -24,7 +24,7 @@ POISON = "retention.ms"
 def plant_bug(monkeypatch: pytest.MonkeyPatch, error: Exception) -> None:
     honest = partition_leaders.rules_of
 
-    def rules_of(view: View, topic: str) -> partition_leaders.Rules:
+    def rules_of(view: View, topic: str) -> partition_leaders.ElectionRules:
         if POISON in view.image.config(ResourceType.TOPIC, topic):
             raise error
         return honest(view, topic)

@@ -3,7 +3,7 @@
 import pytest
 
 from controller.plan.retention import (
-    Kept,
+    StoredSnapshot,
     Trigger,
     snapshot_to_trim_to,
     snapshot_to_trim_to_when_full,
@@ -70,7 +70,7 @@ def test_the_oldest_snapshots_are_deleted_by_size_and_by_age(
     ages_ms: list[int], log_bytes: int, begins: int | None
 ) -> None:
     kept = [
-        Kept(
+        StoredSnapshot(
             snapshot_id=OffsetAndEpoch(Epoch(1), Offset(10 * number)),
             size_bytes=10,
             last_timestamp_ms=10**10 - age_ms,
@@ -86,10 +86,10 @@ def test_the_oldest_snapshots_are_deleted_by_size_and_by_age(
     )
 
 
-def held(kept: str) -> list[Kept]:
+def held(kept: str) -> list[StoredSnapshot]:
     """Returns a snapshot for each letter: s for a sound one, d for a damaged one."""
     return [
-        Kept(
+        StoredSnapshot(
             snapshot_id=OffsetAndEpoch(Epoch(1), Offset(10 * number)),
             size_bytes=10,
             last_timestamp_ms=10**10,

@@ -7,7 +7,7 @@ import pytest
 
 from controller.plan import brokers, features
 from controller.plan.brokers import Registration
-from controller.plan.features import FeatureChange, FeatureUpdate, Support, UpgradeType
+from controller.plan.features import ControllerSupport, FeatureChange, FeatureUpdate, UpgradeType
 from controller.plan.view import View
 from klamm.common.data_format import FORMAT, FORMAT_KEY
 from klamm.common.errors import ApiError, ErrorCode
@@ -26,7 +26,7 @@ from tests.unit.controller.plan.views import registered, replayed
 OTHER = "other.version"
 BOTH = (SupportedFeature(METADATA_VERSION, 22, 23), SupportedFeature(OTHER, 1, 2))
 FORMER = (SupportedFeature(METADATA_VERSION, 22, 22), SupportedFeature(OTHER, 1, 2))
-ALL = Support(BOTH, {NodeId(2): BOTH, NodeId(3): BOTH})
+ALL = ControllerSupport(BOTH, {NodeId(2): BOTH, NodeId(3): BOTH})
 UPGRADE, SAFE, UNSAFE = UpgradeType
 
 
@@ -54,7 +54,9 @@ AT_22 = view_at((METADATA_VERSION, 22))
 TO_23 = FeatureUpdate(METADATA_VERSION, 23)
 
 
-def refused(view: View, *asked: FeatureUpdate, support: Support = ALL) -> tuple[ErrorCode, str]:
+def refused(
+    view: View, *asked: FeatureUpdate, support: ControllerSupport = ALL
+) -> tuple[ErrorCode, str]:
     with pytest.raises(ApiError) as raised:
         features.update(view, asked, support)
     return raised.value.code, raised.value.message
@@ -80,7 +82,7 @@ def test_a_dry_run_returns_the_same_and_writes_nothing() -> None:
 
 @pytest.mark.parametrize("kind", UpgradeType)
 def test_the_present_level_is_accepted_without_a_check(kind: UpgradeType) -> None:
-    nobody = Support((), {NodeId(2): None})
+    nobody = ControllerSupport((), {NodeId(2): None})
     decision = features.update(AT_22, (FeatureUpdate(METADATA_VERSION, 22, kind),), nobody)
     assert not decision.records
     assert decision.results == (FeatureChange(METADATA_VERSION, 22, 22),)
@@ -89,10 +91,25 @@ def test_the_present_level_is_accepted_without_a_check(kind: UpgradeType) -> Non
 @pytest.mark.parametrize(
     ("view", "support", "code", "why"),
     [
-        (AT_22, Support(FORMER, ALL.voters), "INVALID", "this controller only supports"),
-        (AT_22, Support((), ALL.voters), "INVALID", "this controller does not support the feature"),
-        (AT_22, Support(BOTH, {NodeId(3): FORMER}), "INVALID", "controller 3 only .* 22 to 22"),
-        (AT_22, Support(BOTH, {NodeId(3): None}), "FAILED", "controller 3 is not responding"),
+        (AT_22, ControllerSupport(FORMER, ALL.voters), "INVALID", "this controller only supports"),
+        (
+            AT_22,
+            ControllerSupport((), ALL.voters),
+            "INVALID",
+            "this controller does not support the feature",
+        ),
+        (
+            AT_22,
+            ControllerSupport(BOTH, {NodeId(3): FORMER}),
+            "INVALID",
+            "controller 3 only .* 22 to 22",
+        ),
+        (
+            AT_22,
+            ControllerSupport(BOTH, {NodeId(3): None}),
+            "FAILED",
+            "controller 3 is not responding",
+        ),
         (
             view_at((METADATA_VERSION, 22), of={1: BOTH, 2: FORMER}),
             ALL,
@@ -102,7 +119,7 @@ def test_the_present_level_is_accepted_without_a_check(kind: UpgradeType) -> Non
     ],
 )
 def test_a_node_that_does_not_support_the_level_is_named(
-    view: View, support: Support, code: str, why: str
+    view: View, support: ControllerSupport, code: str, why: str
 ) -> None:
     """Also a fenced broker, because it may return (Kafka's testUnsupportedBy)."""
     found, message = refused(view, TO_23, support=support)

@@ -174,7 +174,7 @@ class TestLosses:
             partition(view),
             partition_leaders.Update(nodes(2, 3, 1)),
             nodes(2).__contains__,
-            partition_leaders.Rules(2),
+            partition_leaders.ElectionRules(2),
             view.image.brokers,
         )
         assert change is not None

@@ -8,7 +8,7 @@ import pytest
 
 from controller.plan import brokers, configs
 from controller.plan.configs import Alteration, AlterResource, Operation
-from controller.plan.partition_leaders import Rules, rules_of
+from controller.plan.partition_leaders import ElectionRules, rules_of
 from controller.plan.view import View
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import TopicId
@@ -55,7 +55,9 @@ def test_padded_election_rules_keep_their_meaning(
         ConfigRecord(*resource, "min.insync.replicas", f"2{padding}"),
         ConfigRecord(*resource, "unclean.leader.election.enable", f"{padding}TRUE"),
     ]
-    assert rules_of(replayed(with_topics(1, {}), records), "topic-0") == Rules(2, unclean=True)
+    assert rules_of(replayed(with_topics(1, {}), records), "topic-0") == ElectionRules(
+        2, unclean=True
+    )
 
 
 def test_a_value_over_the_limit_can_be_kept_repeated_or_replaced_but_not_set() -> None:

@@ -15,7 +15,7 @@ import pytest
 
 from controller.quorum.disk.bounds import QUORUM_BOUNDS, Bounds, read_bounds
 from controller.quorum.disk.known_voters import no_peers
-from controller.quorum.disk.store import Loaded, LogStore
+from controller.quorum.disk.store import LoadedState, LogStore
 from controller.raft.effects import AppendChunk, AppendControl
 from controller.raft.voters import VoterSet
 from klamm.common.errors import StartError, StorageError
@@ -38,7 +38,7 @@ from tests.unit.controller.quorum.stores import (
 )
 
 
-def load(files: SimFiles) -> Loaded:
+def load(files: SimFiles) -> LoadedState:
     store = opened(files)
     loaded = store.load()
     store.close()
@@ -49,7 +49,7 @@ def names(files: SimFiles) -> list[str]:
     return [name for name in files.list(DIRECTORY) if "checkpoint" in name and "leader" not in name]
 
 
-def held(loaded: Loaded) -> list[OffsetAndEpoch]:
+def held(loaded: LoadedState) -> list[OffsetAndEpoch]:
     return [snapshot.snapshot_id for snapshot in loaded.snapshots]
 
 

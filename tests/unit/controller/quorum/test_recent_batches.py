@@ -2,7 +2,7 @@
 
 import pytest
 
-from controller.quorum.disk.recent_batches import TAIL_BATCHES_MAX, TAIL_BYTES_MAX, Tail
+from controller.quorum.disk.recent_batches import TAIL_BATCHES_MAX, TAIL_BYTES_MAX, RecentBatches
 from klamm.common.ids import Epoch, Offset
 from klamm.storage.record_batch import build_batch
 from klamm.storage.records import NewRecord
@@ -23,8 +23,8 @@ THIRD = batch(8, 3)
 
 
 @pytest.fixture
-def tail() -> Tail:
-    tail = Tail()
+def tail() -> RecentBatches:
+    tail = RecentBatches()
     tail.append(FIRST)
     tail.append(memoryview(SECOND + THIRD))
     return tail
@@ -47,12 +47,12 @@ def tail() -> Tail:
     ids=str,
 )
 def test_reads_return_complete_batches_and_at_least_one(
-    tail: Tail, start: int, max_bytes: int, up_to: int, read: bytes
+    tail: RecentBatches, start: int, max_bytes: int, up_to: int, read: bytes
 ) -> None:
     assert tail.read(Offset(start), max_bytes, Offset(up_to)) == read
 
 
-def test_a_truncation_clears_the_cache(tail: Tail) -> None:
+def test_a_truncation_clears_the_cache(tail: RecentBatches) -> None:
     tail.clear()
     assert tail.read(Offset(5), 1 << 20, Offset(11)) == b""
     tail.append(SECOND)
@@ -60,7 +60,7 @@ def test_a_truncation_clears_the_cache(tail: Tail) -> None:
 
 
 def test_the_number_and_size_of_cached_batches_is_limited() -> None:
-    tail = Tail()
+    tail = RecentBatches()
     for base in range(TAIL_BATCHES_MAX + 1):
         tail.append(batch(base))
     assert tail.read(Offset(0), 1, Offset(1)) == b""

@@ -123,7 +123,7 @@ async def test_the_connection_to_the_leader_outlasts_a_dead_address_in_the_log(
         await group.write(leader, b"a record that the follower has fetched")
         (follower,) = (member for member in group.all if member is not leader)
         peers = follower.node._peers
-        await wait_until(lambda: peers._peers[leader.node_id].leads)
+        await wait_until(lambda: peers._peers[leader.node_id].is_leader)
         peers.use(VoterSet((Voter(node_id=leader.node_id, endpoint=place(dead_port)),)))
         assert not peers.unreachable()
 

@@ -28,7 +28,7 @@ from controller.raft.messages import (
     FetchSnapshotResponse,
     Refusal,
 )
-from controller.raft.snapshots import Creation, may_create
+from controller.raft.snapshots import CreationVerdict, may_create
 from controller.raft.state import (
     Leader,
     RaftState,
@@ -74,14 +74,14 @@ def trimmed(to: OffsetAndEpoch) -> RaftState:
 
 
 CREATIONS = {
-    "at a batch of the past": (at(3, 1), Creation.ALLOWED),
-    "at the high watermark": (at(6, 5), Creation.ALLOWED),
-    "later than the high watermark": (at(7, 5), Creation.INVALID),
-    "of a much later epoch": (at(5, 4), Creation.INVALID),
-    "diverging: the epoch ends before": (at(5, 1), Creation.INVALID),
-    "of an older epoch": (at(6, 3), Creation.INVALID),
-    "of an epoch that the log has not": (at(3, 2), Creation.INVALID),
-    "at nothing": (at(0, 0), Creation.INVALID),
+    "at a batch of the past": (at(3, 1), CreationVerdict.ALLOWED),
+    "at the high watermark": (at(6, 5), CreationVerdict.ALLOWED),
+    "later than the high watermark": (at(7, 5), CreationVerdict.INVALID),
+    "of a much later epoch": (at(5, 4), CreationVerdict.INVALID),
+    "diverging: the epoch ends before": (at(5, 1), CreationVerdict.INVALID),
+    "of an older epoch": (at(6, 3), CreationVerdict.INVALID),
+    "of an epoch that the log has not": (at(3, 2), CreationVerdict.INVALID),
+    "at nothing": (at(0, 0), CreationVerdict.INVALID),
 }
 
 
@@ -93,7 +93,7 @@ def test_snapshots_contain_only_committed_records(name: str, role: str) -> None:
     if role == "follower":
         state = replace(state, role=FOLLOWER, voted_for=None)
     assert may_create(state, snapshot_id) is expected
-    if expected is Creation.INVALID:
+    if expected is CreationVerdict.INVALID:
         with pytest.raises(AssertionError, match="does not belong to this log"):
             holding(state, snapshot_id)
 
@@ -101,8 +101,8 @@ def test_snapshots_contain_only_committed_records(name: str, role: str) -> None:
 def test_no_snapshot_is_created_before_the_logs_start_or_twice() -> None:
     """Kafka's tests BeforeLogStartOffset and ExistingSnapshot."""
     state = trimmed(FIVE_THREE)
-    assert may_create(state, THREE_ONE) is Creation.REDUNDANT
-    assert may_create(state, FIVE_THREE) is Creation.REDUNDANT
+    assert may_create(state, THREE_ONE) is CreationVerdict.REDUNDANT
+    assert may_create(state, FIVE_THREE) is CreationVerdict.REDUNDANT
     assert step(state, SnapshotWritten(snapshot_id=FIVE_THREE, size_bytes=9), NOW) == (state, ())
 
 
