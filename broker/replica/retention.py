@@ -73,7 +73,7 @@ def _newest_ms(reader: SegmentReader, now_ms: int) -> int:
     try:
         newest_ms = reader.segment.indexes.max_timestamp_ms
         if newest_ms > now_ms:
-            reader.read_youngest_batch()
+            reader.read_max_timestamp_batch()
     except CorruptLogError:
         return NO_TIMESTAMP
     return NO_TIMESTAMP if reader.segment.file.is_damaged else newest_ms

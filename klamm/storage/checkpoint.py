@@ -55,11 +55,11 @@ def write_atomically(files: Files, path: Path, data: bytes, *, durably: bool = T
     Raises:
         OSError: `path` is either the old file or the new one, and complete.
     """
-    write_beside(files, path, data, durably=durably)
-    put_in_place(files, path, durably=durably)
+    write_temporary(files, path, data, durably=durably)
+    rename_temporary(files, path, durably=durably)
 
 
-def write_beside(files: Files, path: Path, data: bytes, *, durably: bool = True) -> None:
+def write_temporary(files: Files, path: Path, data: bytes, *, durably: bool = True) -> None:
     """Write the new content to NAME.tmp. `path` itself is not changed. See `write_atomically`.
 
     Raises:
@@ -75,8 +75,8 @@ def write_beside(files: Files, path: Path, data: bytes, *, durably: bool = True)
         file.close()
 
 
-def put_in_place(files: Files, path: Path, *, durably: bool = True) -> None:
-    """Replace `path` with the file that `write_beside` has written. See `write_atomically`."""
+def rename_temporary(files: Files, path: Path, *, durably: bool = True) -> None:
+    """Replace `path` with the file that `write_temporary` has written. See `write_atomically`."""
     files.rename(path.with_name(path.name + TMP_SUFFIX), path)
     if durably:
         files.sync_directory(path.parent)

@@ -199,7 +199,7 @@ class Log:
         if recovered is None:
             return None
         log = cls(files, directory, config, recovered)
-        log._segments.take_as_synced(log.end_offset)
+        log._segments.mark_synced(log.end_offset)
         log.saved_version = log.version
         log.derived_block = log.block
         return log
@@ -334,7 +334,7 @@ class Log:
         except OSError as error:
             if not is_resource_shortage(error, Operation.WRITE):
                 raise self._failure.record("append to", error) from error
-            self._take_back(_FailedAppend(active, size_bytes, error))
+            self._undo_or_defer(_FailedAppend(active, size_bytes, error))
             raise classify(
                 error, Operation.WRITE, "append to", active.path, len(batches)
             ) from error
@@ -402,7 +402,7 @@ class Log:
             with self._failure.writing("sync", Operation.SYNC):
                 self.files.sync_directory(self.directory)
 
-    def _take_back(self, failed: _FailedAppend) -> None:
+    def _undo_or_defer(self, failed: _FailedAppend) -> None:
         """Roll back a failed append now, or leave it to `_check` if a flush is in progress."""
         active = self._segments.active
         if active is failed.segment and active.size_bytes == failed.size_bytes:
@@ -710,7 +710,7 @@ class Log:
                 with unless_disk_is_full():
                     self._checkpoint.note_log_start(offset)
                 self._checkpoint.sync()
-            self._segments.begin_anew(offset, self.config.index_interval_bytes)
+            self._segments.create_first(offset, self.config.index_interval_bytes)
             self.files.sync_directory(self.directory)
             self._missing_from = None
             self._on_truncated(EpochChain().begin_at(OffsetAndEpoch(epoch=epoch, offset=offset)))

@@ -202,7 +202,7 @@ def peek_header(data: bytes | bytearray | memoryview, start: int = 0) -> BatchHe
     more = header.last_offset_delta
     wrong_offsets = offset < 0 or more < 0 or offset + more >= OFFSET_MAX
     if wrong_offsets or header.magic != MAGIC or header.batch_length < _LENGTH_MIN:
-        raise CorruptBatchError(_why_none(header))
+        raise CorruptBatchError(_why_invalid(header))
     return header
 
 
@@ -216,7 +216,7 @@ def changed_header(data: bytes, **fields: int) -> bytes:
     return _HEADER.pack(*read_raw_header(data)._replace(**fields))
 
 
-def _why_none(header: BatchHeader) -> str:
+def _why_invalid(header: BatchHeader) -> str:
     if header.magic != MAGIC:
         return f"unsupported magic {header.magic}, expected {MAGIC}"
     if header.batch_length < _LENGTH_MIN:
@@ -520,7 +520,7 @@ def read_records(
     Raises:
         CorruptBatchError: The records do not match the header, or exceed `limit`.
     """
-    header, records = _opened(batch, limit, header)
+    header, records = _header_and_records(batch, limit, header)
     return list(_at_append_time(records, header) if header.is_log_append_time else records)
 
 
@@ -539,11 +539,11 @@ def walk_records(
     Raises:
         CorruptBatchError: The iteration reached an invalid record, or the batch exceeds `limit`.
     """
-    header, records = _opened(batch, limit, skip_headers=skip_headers)
+    header, records = _header_and_records(batch, limit, skip_headers=skip_headers)
     yield from _at_append_time(records, header) if header.is_log_append_time else records
 
 
-def _opened(
+def _header_and_records(
     batch: bytes | bytearray | memoryview,
     limit: int,
     header: BatchHeader | None = None,

@@ -87,10 +87,10 @@ class Scan:
         if header.size_bytes > left:
             reason = f"only {left} bytes of a {header.size_bytes}-byte batch are present"
             return Damage(self.position, reason, unfinished=header.base_offset == self.offset)
-        wrong = self._wrong_with(header)
+        wrong = self._problem_with(header)
         return header if wrong is None else Damage(self.position, wrong)
 
-    def _wrong_with(self, header: BatchHeader) -> str | None:
+    def _problem_with(self, header: BatchHeader) -> str | None:
         batch = self._view(header.size_bytes)
         is_whole = verify_checksum(batch)
         self.is_lost = not is_whole and is_lost(batch)

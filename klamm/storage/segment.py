@@ -80,7 +80,7 @@ class Segment:
     ) -> None:
         """
         Args:
-            suffix: Added to the names of the files, until `take_place` removes it.
+            suffix: Added to the names of the files, until `swap_in` removes it.
             size_bytes: If given, the file exists with this size, and is opened when it is needed.
             open_segments: Shared by the segments of a log. If None, the file stays open and the
                 indexes stay in memory.
@@ -263,7 +263,7 @@ class Segment:
         cleaned.indexes.begin()
         return cleaned
 
-    def take_place(self) -> None:
+    def swap_in(self) -> None:
         """Rename the files without their suffix, so that they replace the segment with that name.
 
         The .log file is renamed last. A crash in between leaves indexes that do not belong to it,

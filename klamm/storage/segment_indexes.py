@@ -85,7 +85,7 @@ class SegmentIndexes:
         self._loaded: _Loaded | None = None
         """None after a start, until the indexes are needed."""
         self._bytes_since_entry = 0
-        self._youngest = TimeEntry(NO_TIMESTAMP, self._base_offset)
+        self._max_entry = TimeEntry(NO_TIMESTAMP, self._base_offset)
         self._confirmed_to = self._base_offset
         """No batch before this offset has a larger timestamp than `max_timestamp_ms`."""
         self._memo: dict[Offset, int] = {}
@@ -218,30 +218,30 @@ class SegmentIndexes:
     def max_timestamp_ms(self) -> int:
         """NO_TIMESTAMP if there are no batches, or none with a timestamp."""
         known = self.known_timestamp_ms
-        return self._youngest_entry().timestamp_ms if known is None else known
+        return self._max_timestamp_entry().timestamp_ms if known is None else known
 
     @property
     def known_timestamp_ms(self) -> int | None:
         """`max_timestamp_ms` if it is known without reading the indexes, otherwise None."""
-        return self.flushed_timestamp_ms if self._loaded is None else self._youngest.timestamp_ms
+        return self.flushed_timestamp_ms if self._loaded is None else self._max_entry.timestamp_ms
 
     def position_before(self, timestamp_ms: int) -> int:
         """A position before which all batches are older than `timestamp_ms`."""
         try:
             entry = self._time_index.at_or_before(timestamp_ms)
-            if entry is not None and not self._is_true(entry):
+            if entry is not None and not self._matches_log(entry):
                 raise CorruptIndexError("an entry does not match the log")
         except CorruptIndexError:
             self.rebuild()
             entry = self._time_index.at_or_before(timestamp_ms)
         return 0 if entry is None else self.position_of(entry.last_offset)
 
-    def youngest_batch(self) -> int | None:
+    def max_timestamp_batch(self) -> int | None:
         """The position of the first batch with the largest timestamp; None if there is none."""
-        youngest = self._youngest_entry()
-        if youngest.timestamp_ms == NO_TIMESTAMP:
+        max_entry = self._max_timestamp_entry()
+        if max_entry.timestamp_ms == NO_TIMESTAMP:
             return None
-        return self.position_of(youngest.last_offset)
+        return self.position_of(max_entry.last_offset)
 
     def confirm_timestamp(self) -> bool:
         """Compare `max_timestamp_ms` with a few more of the batches that follow its own, and
@@ -253,21 +253,21 @@ class SegmentIndexes:
         """
         if self._confirmed_to >= self.end_offset:
             return True
-        youngest = self._youngest_entry()
-        walk = self._log_file.walk(self.position_of(max(self._confirmed_to, youngest.last_offset)))
+        max_entry = self._max_timestamp_entry()
+        walk = self._log_file.walk(self.position_of(max(self._confirmed_to, max_entry.last_offset)))
         for _, header in islice(walk, CONFIRMED_HEADERS_MAX):
-            if header.max_timestamp_ms > youngest.timestamp_ms:
+            if header.max_timestamp_ms > max_entry.timestamp_ms:
                 self.rebuild()
                 return True
             self._confirmed_to = header.next_offset
         return next(walk, None) is None
 
-    def _youngest_entry(self) -> TimeEntry:
+    def _max_timestamp_entry(self) -> TimeEntry:
         if self._loaded is None:
             self._load()
-        return self._youngest
+        return self._max_entry
 
-    def _is_true(self, entry: TimeEntry) -> bool:
+    def _matches_log(self, entry: TimeEntry) -> bool:
         """Whether there is a batch with this offset and timestamp. If not, its checksum tells
         whether the batch or the index is damaged."""
         if not self._base_offset <= entry.last_offset < self.end_offset:
@@ -285,7 +285,7 @@ class SegmentIndexes:
         """Clear the indexes and the end offset. `note_batch` then builds them again."""
         self._loaded = _Loaded(OffsetIndex(self._base_offset), TimeIndex(self._base_offset))
         self._bytes_since_entry = 0
-        self._youngest = TimeEntry(NO_TIMESTAMP, self._base_offset)
+        self._max_entry = TimeEntry(NO_TIMESTAMP, self._base_offset)
         self._confirmed_to = Offset(OFFSET_MAX)
         self.end_offset = self._base_offset
         self._memo.clear()
@@ -296,12 +296,12 @@ class SegmentIndexes:
         last_offset = header.last_offset
         if not header.records_count:
             self.may_have_fillers = True
-        if header.max_timestamp_ms > self._youngest.timestamp_ms:
-            self._youngest = TimeEntry(header.max_timestamp_ms, last_offset)
+        if header.max_timestamp_ms > self._max_entry.timestamp_ms:
+            self._max_entry = TimeEntry(header.max_timestamp_ms, last_offset)
         if self._bytes_since_entry > self.interval_bytes:
             loaded = self._loaded or self._load()
             loaded.offset_index.add(OffsetEntry(last_offset, position))
-            loaded.time_index.add(self._youngest)
+            loaded.time_index.add(self._max_entry)
             self._bytes_since_entry = 0
         self._bytes_since_entry += header.size_bytes
         self.end_offset = Offset(last_offset + 1)
@@ -365,10 +365,10 @@ class SegmentIndexes:
             self.rebuild()
             return
         # The time index has the largest timestamp up to the last entry of the offset index.
-        self._youngest = self._time_index.last() or TimeEntry(NO_TIMESTAMP, self._base_offset)
+        self._max_entry = self._time_index.last() or TimeEntry(NO_TIMESTAMP, self._base_offset)
         for _, header in self._walk_from(OffsetIndex.last):
-            if header.max_timestamp_ms > self._youngest.timestamp_ms:
-                self._youngest = TimeEntry(header.max_timestamp_ms, header.last_offset)
+            if header.max_timestamp_ms > self._max_entry.timestamp_ms:
+                self._max_entry = TimeEntry(header.max_timestamp_ms, header.last_offset)
         entry = self._offset_index.last()
         self._bytes_since_entry = position - (0 if entry is None else entry.position)
 
@@ -398,11 +398,11 @@ class SegmentIndexes:
             time_index.truncate(header.next_offset)
         except (CorruptIndexError, CorruptLogError):
             return None
-        youngest = time_index.last() or TimeEntry(NO_TIMESTAMP, self._base_offset)
-        if youngest.timestamp_ms < header.max_timestamp_ms:
+        max_entry = time_index.last() or TimeEntry(NO_TIMESTAMP, self._base_offset)
+        if max_entry.timestamp_ms < header.max_timestamp_ms:
             return None  # The end of the time index is missing.
         self._loaded = _Loaded(offset_index, time_index)
-        self._youngest = youngest
+        self._max_entry = max_entry
         self._bytes_since_entry = header.size_bytes
         self.end_offset = header.next_offset
         self._memo.clear()
@@ -420,14 +420,14 @@ class SegmentIndexes:
         """Load the index files, or rebuild the indexes if that fails."""
         try:
             self._loaded = read = self._read_files()
-            youngest = read.time_index.last()
-            if youngest is None or not self._is_true(youngest):
+            max_entry = read.time_index.last()
+            if max_entry is None or not self._matches_log(max_entry):
                 raise CorruptIndexError("the largest timestamp does not match the log")
-            youngest = self._youngest_with_tail(youngest)
-            if youngest.timestamp_ms < (self.flushed_timestamp_ms or NO_TIMESTAMP):
+            max_entry = self._max_entry_with_tail(max_entry)
+            if max_entry.timestamp_ms < (self.flushed_timestamp_ms or NO_TIMESTAMP):
                 raise CorruptIndexError("the time index is truncated")
             if self._loaded is read:  # Otherwise they were rebuilt by the check.
-                self._youngest = youngest
+                self._max_entry = max_entry
         except CorruptIndexError:
             self.rebuild()
         except (OSError, NotCachedError):
@@ -440,7 +440,7 @@ class SegmentIndexes:
         self.unload()
         return self._loaded
 
-    def _youngest_with_tail(self, youngest: TimeEntry) -> TimeEntry:
+    def _max_entry_with_tail(self, max_entry: TimeEntry) -> TimeEntry:
         """The largest timestamp, given the last one in the time index. The batches after the last
         entry of the offset index may be newer than both files.
 
@@ -449,11 +449,11 @@ class SegmentIndexes:
         """
         entry = self._offset_index.last()
         for position, header in self._walk_from(OffsetIndex.last):
-            if header.max_timestamp_ms > youngest.timestamp_ms:
+            if header.max_timestamp_ms > max_entry.timestamp_ms:
                 if entry is not None and position <= entry.position:
                     raise CorruptIndexError("the time index ends before the offset index")
-                youngest = TimeEntry(header.max_timestamp_ms, header.last_offset)
-        return youngest
+                max_entry = TimeEntry(header.max_timestamp_ms, header.last_offset)
+        return max_entry
 
     def _read_files(self) -> _Loaded:
         kept = None if self._stays_loaded else INDEX_ENTRIES_KEPT
@@ -482,8 +482,8 @@ class SegmentIndexes:
         read_last_byte(self._files, self.offset_index_path)
 
     def _save(self) -> None:
-        youngest = self._youngest_entry()
-        self._time_index.add(youngest)
+        max_entry = self._max_timestamp_entry()
+        self._time_index.add(max_entry)
         # Save the time index first, because it is assumed to cover every batch that the offset
         # index covers.
         self._time_index.save(self._files, self.time_index_path)

@@ -73,10 +73,10 @@ class SegmentReader:
             end = position + header.size_bytes
             return self._read(position, end, Offset(header.base_offset))
 
-    def read_youngest_batch(self) -> bytes:
+    def read_max_timestamp_batch(self) -> bytes:
         """The first batch with the largest timestamp; empty if there is none."""
         with reading(self.segment):
-            position = self.segment.indexes.youngest_batch()
+            position = self.segment.indexes.max_timestamp_batch()
         return b"" if position is None else self.read_batch(position)
 
     def skip_damage(self, offset: Offset) -> Offset:

@@ -88,12 +88,12 @@ class Segments:
         self.active = segment
 
     def remove_all(self) -> None:
-        """Delete the files of all segments, before `begin_anew`. The segments stay in the list
+        """Delete the files of all segments, before `create_first`. The segments stay in the list
         until then, because a log that fails in between is still asked for its offsets."""
         self.remove_detached()  # A new segment may get one of their names.
         self._remove_files(self._all)
 
-    def begin_anew(self, base_offset: Offset, index_interval_bytes: int) -> None:
+    def create_first(self, base_offset: Offset, index_interval_bytes: int) -> None:
         """Create the only segment, after `remove_all`."""
         self.begin(base_offset, index_interval_bytes)
         del self._all[:-1], self._bases[:-1]
@@ -132,7 +132,7 @@ class Segments:
         behind = first + len(old)
         if self._all[first:behind] != [*old] or old[-1].end_offset != new.end_offset:
             return False
-        new.take_place()
+        new.swap_in()
         self._all[first:behind] = [new]
         self._bases[first:behind] = [new.base_offset]
         old[0].file.close()
@@ -173,7 +173,7 @@ class Segments:
             if segment.indexes.unsynced:
                 segment.indexes.sync()
 
-    def take_as_synced(self, end: Offset) -> None:
+    def mark_synced(self, end: Offset) -> None:
         """An earlier process has synced everything before `end`."""
         self.durable_end = end
         self._names_unsynced = False

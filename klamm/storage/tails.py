@@ -16,7 +16,7 @@ from klamm.storage.scan import Scan
 from klamm.storage.segment import Segment
 
 
-class Accepted(NamedTuple):
+class AcceptedSegments(NamedTuple):
     segments: int
     """How many were accepted."""
     end_offset: Offset
@@ -29,7 +29,7 @@ class Tails:
         self.bytes_checked = 0
         self._segments = segments
 
-    def accept(self, count: int, epochs: EpochChain) -> Accepted:
+    def accept(self, count: int, epochs: EpochChain) -> AcceptedSegments:
         """Accept up to `count` segments.
 
         Args:
@@ -41,11 +41,11 @@ class Tails:
             tail = self._find_tail(segment, epochs)
             following = self._segments[number + 1 : number + 2]
             if tail is None or (following and tail != following[0].base_offset):
-                return Accepted(number, end)
+                return AcceptedSegments(number, end)
             segment.indexes.end_offset = end = tail
             if following:
                 segment.seal()
-        return Accepted(count, end)
+        return AcceptedSegments(count, end)
 
     def _find_tail(self, segment: Segment, epochs: EpochChain) -> Offset | None:
         """The end of a segment, found from its last index entry on; None if that fails."""

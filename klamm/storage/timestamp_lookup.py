@@ -77,17 +77,17 @@ def next_batch(log: Log, timestamp_ms: int, start: Offset) -> tuple[Offset, byte
     return log.end_offset, b""
 
 
-def youngest_batch(log: Log) -> bytes:
+def max_timestamp_batch(log: Log) -> bytes:
     """The first batch with the largest timestamp; empty if there is none. Raises as
     `next_batch`."""
     readers = log.readers()
     with reading(readers[-1].segment):
-        youngest = max(readers, key=lambda reader: reader.segment.indexes.max_timestamp_ms)
-        return youngest.read_youngest_batch()
+        newest = max(readers, key=lambda reader: reader.segment.indexes.max_timestamp_ms)
+        return newest.read_max_timestamp_batch()
 
 
-def youngest_header(log: Log, start: Offset) -> tuple[Offset, BatchHeader | None]:
-    """Do one step of a search for the largest timestamp. Unlike `youngest_batch`, it ignores
+def max_timestamp_header(log: Log, start: Offset) -> tuple[Offset, BatchHeader | None]:
+    """Do one step of a search for the largest timestamp. Unlike `max_timestamp_batch`, it ignores
     batches before `start` and batches without records.
 
     Returns:
@@ -99,7 +99,7 @@ def youngest_header(log: Log, start: Offset) -> tuple[Offset, BatchHeader | None
     """
     segment = log.reader_at(max(start, log.log_start_offset)).segment
     with reading(segment):
-        position = segment.indexes.youngest_batch()
+        position = segment.indexes.max_timestamp_batch()
         if position is None:
             return segment.end_offset, None
         header = segment.file.header_at(position)
@@ -112,7 +112,7 @@ def youngest_header(log: Log, start: Offset) -> tuple[Offset, BatchHeader | None
     return headers[-1].next_offset, found
 
 
-def first_not_older(
+def first_at_or_after(
     batch: bytes, timestamp_ms: int, start: Offset = LOG_START
 ) -> Iterator[FoundRecord | None]:
     """Find the first record with this timestamp or a later one, from the offset `start` on.
@@ -128,13 +128,13 @@ def first_not_older(
             yield None
 
 
-def youngest(batch: bytes, start: Offset = LOG_START) -> Iterator[FoundRecord | None]:
+def max_timestamp_record(batch: bytes, start: Offset = LOG_START) -> Iterator[FoundRecord | None]:
     """Find the first record with the largest timestamp, from the offset `start` on. Raises as
-    `first_not_older`."""
+    `first_at_or_after`."""
     found: Record | None = None
     for number, record in enumerate(_records(batch), 1):
-        is_younger = record.timestamp_ms > (NO_TIMESTAMP if found is None else found.timestamp_ms)
-        if is_younger and record.offset >= start:
+        is_newer = record.timestamp_ms > (NO_TIMESTAMP if found is None else found.timestamp_ms)
+        if is_newer and record.offset >= start:
             found = record
         if number % PIECE_RECORDS == 0:
             yield None

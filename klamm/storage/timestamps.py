@@ -78,13 +78,13 @@ def timestamps_of(batch: memoryview, limit: int) -> set[int]:
     return found
 
 
-def stated_timestamp(batch: memoryview) -> int:
+def get_max_timestamp(batch: memoryview) -> int:
     """The largest timestamp according to the header, which must be complete."""
     timestamp_ms: int = struct.unpack_from(">q", batch, _MAX_TIMESTAMP_AT)[0]
     return timestamp_ms
 
 
-def state_timestamp(batch: memoryview, timestamp_ms: int, *, is_append_time: bool) -> None:
+def set_max_timestamp(batch: memoryview, timestamp_ms: int, *, is_append_time: bool) -> None:
     """Write the largest timestamp into the header, in place.
 
     Args:

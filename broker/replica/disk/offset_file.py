@@ -60,7 +60,7 @@ class OffsetFile:
         # Copy them in one step, because the event loop may change them.
         offsets = self.offsets.copy()
         if offsets != self._written:
-            checkpoint.write_beside(self._files, self._path, checkpoint.encode_offsets(offsets))
+            checkpoint.write_temporary(self._files, self._path, checkpoint.encode_offsets(offsets))
             self._written = None  # After an error, the file may have the old or the new ones.
-            checkpoint.put_in_place(self._files, self._path)
+            checkpoint.rename_temporary(self._files, self._path)
             self._written = offsets

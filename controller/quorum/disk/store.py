@@ -46,7 +46,7 @@ from controller.raft.voters import VoterHistory, VoterSet
 from klamm.common.clock import Clock
 from klamm.common.errors import StartError, StorageError, StorageFailedError
 from klamm.common.ids import Offset, OffsetAndEpoch
-from klamm.storage.checkpoint import put_in_place, write_beside
+from klamm.storage.checkpoint import rename_temporary, write_temporary
 from klamm.storage.disk_errors import Operation, classify, is_resource_shortage
 from klamm.storage.epochs import EpochChain
 from klamm.storage.files import FSYNC_THREADS, Buffer, Files
@@ -387,9 +387,9 @@ def _replace(files: Files, path: Path, data: bytes) -> None:
         OSError: The new file was not put in place: nothing has changed.
         StorageError: The directory may contain the old or the new file.
     """
-    write_beside(files, path, data)
+    write_temporary(files, path, data)
     with _disk("replace", path.name):
-        put_in_place(files, path)
+        rename_temporary(files, path)
 
 
 @contextmanager

@@ -54,11 +54,11 @@ def _cleaned_anywhere(self: Cleaner, header: BatchHeader, batch: memoryview) -> 
 
 
 def _first_of_the_batch(batch: bytes, timestamp_ms: int, **_: Any) -> Iterator[FoundRecord | None]:
-    return timestamp_lookup.first_not_older(batch, timestamp_ms)
+    return timestamp_lookup.first_at_or_after(batch, timestamp_ms)
 
 
 def _youngest_of_the_batch(batch: bytes, **_: Any) -> Iterator[FoundRecord | None]:
-    return timestamp_lookup.youngest(batch)
+    return timestamp_lookup.max_timestamp_record(batch)
 
 
 def _all_aborted(self: PartitionLog, start: Offset, batches: Filtered) -> list[AbortedTxn]:
@@ -165,11 +165,11 @@ MUTANTS = (
     Mutant(
         "lookup before the log start",
         "a lookup by time finds a deleted record in the first batch",
-        _patches((list_offsets, "first_not_older", _first_of_the_batch)),
+        _patches((list_offsets, "first_at_or_after", _first_of_the_batch)),
     ),
     Mutant(
         "largest timestamp was deleted",
         "a lookup of the largest timestamp finds a deleted record in the first batch",
-        _patches((list_offsets, "youngest", _youngest_of_the_batch)),
+        _patches((list_offsets, "max_timestamp_record", _youngest_of_the_batch)),
     ),
 )

@@ -31,7 +31,7 @@ from klamm.storage.compression import Compression
 from klamm.storage.index import NO_TIMESTAMP
 from klamm.storage.record_batch import build_batch, peek_header, read_records
 from klamm.storage.records import NewRecord
-from klamm.storage.timestamps import state_timestamp
+from klamm.storage.timestamps import set_max_timestamp
 from tests.clock import FakeClock
 from tests.unit.broker.api.worlds import ME, TOPIC, Replicas, context, partition_image
 
@@ -69,7 +69,7 @@ def response_to(
             compression=codec,
         )
     )
-    state_timestamp(memoryview(batch), stated_ms, is_append_time=False)
+    set_max_timestamp(memoryview(batch), stated_ms, is_append_time=False)
     data = [PartitionProduceData(index=0, records=memoryview(batch))]
     request = ProduceRequest(acks=1, topic_data=[TopicProduceData(name=TOPIC, partition_data=data)])
 

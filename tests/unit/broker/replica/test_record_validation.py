@@ -27,7 +27,7 @@ from klamm.storage.record_batch import (
     with_records,
 )
 from klamm.storage.records import INT64_MAX, CorruptBatchError
-from klamm.storage.timestamp_lookup import first_not_older
+from klamm.storage.timestamp_lookup import first_at_or_after
 from klamm.storage.timestamps import timestamps_of
 from tests.fuzz.record_scans import compare, varint
 from tests.unit.broker.api.produce_and_fetch import request, row
@@ -122,7 +122,7 @@ def test_validation_accepts_exactly_the_batches_that_can_be_read(
     compacted = with_records(peek_header(data), plain, spans[-1:])
     assert list(walk_records(compacted)) == records[-1:]
     for timestamp_ms in timestamps:
-        assert any(first_not_older(bytes(data), timestamp_ms))
+        assert any(first_at_or_after(bytes(data), timestamp_ms))
 
 
 @pytest.mark.slow
@@ -155,7 +155,7 @@ def _compact(data: memoryview) -> None:
 
 
 def _look_up_timestamp(data: memoryview) -> None:
-    assert any(first_not_older(bytes(data), 0))
+    assert any(first_at_or_after(bytes(data), 0))
 
 
 def _read_for_dead_letter(data: memoryview) -> None:

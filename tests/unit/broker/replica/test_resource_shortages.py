@@ -26,7 +26,7 @@ from klamm.storage.checkpoint import CLEAN_SHUTDOWN, write_offsets
 from klamm.storage.epoch_checkpoint import LEADER_EPOCH_CHECKPOINT
 from klamm.storage.record_batch import assign_offsets
 from klamm.storage.segment_indexes import BLOCK_BYTES
-from klamm.storage.timestamp_lookup import youngest_batch
+from klamm.storage.timestamp_lookup import max_timestamp_batch
 from tests.deadline import wait_until
 from tests.sim.disk import SimFiles
 from tests.unit.broker.api.worlds import ME, TOPIC, TWO, Replicas, batch, partition_image
@@ -239,7 +239,7 @@ async def test_files_that_cannot_be_opened_yet_do_not_take_a_partition_offline(
             with pytest.raises(ApiError, match="too many open files"):
                 use()
         with pytest.raises(ApiError, match="too many open files"):
-            await read_log(held, youngest_batch)
+            await read_log(held, max_timestamp_batch)
         held.expire()
     assert held.offline is None
     append(again, b"3")

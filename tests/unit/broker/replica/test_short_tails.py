@@ -70,7 +70,7 @@ async def test_a_start_after_a_power_cut_reads_only_the_tail() -> None:
     with mock.patch.object(SegmentIndexes, "rebuild", side_effect=AssertionError):
         partition = await restarted(broker.files)
         segment = partition.log.active_segment
-        assert segment.indexes.youngest_batch() == segment.indexes.position_of(Offset(last))
+        assert segment.indexes.max_timestamp_batch() == segment.indexes.position_of(Offset(last))
         assert produce(partition, last) == last
 
 

@@ -93,7 +93,7 @@ async def test_an_unchanged_log_keeps_serving_and_is_tried_again(
 @pytest.mark.parametrize(
     ("work", "owner", "name"),
     [
-        (compact, Segment, "take_place"),
+        (compact, Segment, "swap_in"),
         (compact, Segments, "remove_replaced"),
         (expire, Segments, "detach"),
         (expire, Segment, "remove"),
@@ -127,7 +127,7 @@ async def test_retention_goes_on_while_compaction_fails(
     ("work", "owner", "name"),
     [
         (compact, Cleaner, "clean"),
-        (compact, Segment, "take_place"),
+        (compact, Segment, "swap_in"),
         (expire, retention, "expired_before"),
         (expire, Segment, "remove"),
     ],

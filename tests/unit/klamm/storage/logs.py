@@ -11,10 +11,10 @@ from klamm.storage.record_batch import build_batch, iter_batches
 from klamm.storage.records import NewRecord
 from klamm.storage.timestamp_lookup import (
     FoundRecord,
-    first_not_older,
+    first_at_or_after,
+    max_timestamp_batch,
+    max_timestamp_record,
     next_batch,
-    youngest,
-    youngest_batch,
 )
 from tests.sim.disk import SimFiles
 
@@ -66,14 +66,14 @@ def offset_for_timestamp(log: Log, timestamp_ms: int) -> FoundRecord | None:
     record = None
     while record is None and at < log.end_offset:
         at, batch = next_batch(log, timestamp_ms, at)
-        record = last(first_not_older(batch, timestamp_ms)) if batch else None
+        record = last(first_at_or_after(batch, timestamp_ms)) if batch else None
     return record
 
 
 def youngest_record(log: Log) -> FoundRecord | None:
     """Search the log as ListOffsets does for the largest timestamp."""
-    batch = youngest_batch(log)
-    return last(youngest(batch)) if batch else None
+    batch = max_timestamp_batch(log)
+    return last(max_timestamp_record(batch)) if batch else None
 
 
 def last(steps: Iterator[FoundRecord | None]) -> FoundRecord | None:

@@ -28,7 +28,7 @@ from klamm.storage.records import (
     control_key,
     control_type,
 )
-from klamm.storage.timestamps import state_timestamp
+from klamm.storage.timestamps import set_max_timestamp
 
 NOW_MS = 1_700_000_000_000
 CODECS = list(Compression)
@@ -237,7 +237,7 @@ def test_a_compacted_batch_can_be_read_whatever_its_timestamps(
     built = build_batch(new, base_offset=Offset(0), leader_epoch=Epoch(0), timestamp_ms=base_ms)
     batch = memoryview(bytearray(built))
     if is_append_time:
-        state_timestamp(batch, NOW_MS, is_append_time=True)
+        set_max_timestamp(batch, NOW_MS, is_append_time=True)
     header = read_header(batch)
     assert header is not None
     last = read_records(batch)[-1]

@@ -9,7 +9,7 @@ from klamm.storage.compression import Compression
 from klamm.storage.index import NO_TIMESTAMP
 from klamm.storage.record_batch import HEADER_BYTES, build_batch, read_records, verify_checksum
 from klamm.storage.records import CorruptBatchError, NewRecord
-from klamm.storage.timestamps import state_timestamp, timestamps_of
+from klamm.storage.timestamps import set_max_timestamp, timestamps_of
 
 TIME_MS = 1_700_000_000_000
 LIMIT_BYTES = 1 << 20
@@ -70,7 +70,7 @@ def test_the_stated_timestamp_counts_only_as_append_time(
     is_append_time: bool, expected: list[int]
 ) -> None:
     data = batch(TIME_MS, TIME_MS + 5)
-    state_timestamp(data, 1, is_append_time=True)
-    state_timestamp(data, 7, is_append_time=is_append_time)
+    set_max_timestamp(data, 1, is_append_time=True)
+    set_max_timestamp(data, 7, is_append_time=is_append_time)
     assert verify_checksum(data)
     assert [record.timestamp_ms for record in read_records(data)] == expected
