@@ -1,6 +1,6 @@
 """Generates docs/reference/metrics.md from the table of metrics."""
 
-from klamm.telemetry.metrics import TABLE, Row
+from klamm.telemetry.metrics import TABLE, MetricDefinition
 
 _HEAD = """\
 # Metrics
@@ -34,6 +34,6 @@ def reference_markdown() -> str:
     return "\n".join(sections)
 
 
-def _cells(row: Row) -> str:
+def _cells(row: MetricDefinition) -> str:
     labels = ", ".join(f"`{label}`" for label in row.labels)
     return f"| `{row.name}` | {row.kind} | {labels} | {row.doc} | {row.kafka_name} |\n"

@@ -194,8 +194,8 @@ REMOVED_KEYS = frozenset(
 """The keys above that Kafka 4.0 removed. Older configuration files still set them."""
 
 
-def _key(row: str) -> ConfigKey:
-    name, kind, *default = row.split()
+def _key(line: str) -> ConfigKey:
+    name, kind, *default = line.split()
     return ConfigKey(
         name=name,
         kind=Kind(kind),
@@ -207,5 +207,5 @@ def _key(row: str) -> ConfigKey:
 
 
 INERT_KEYS: KeyTable = table(
-    *(_key(row) for row in _ROWS.strip().splitlines()),
+    *(_key(line) for line in _ROWS.strip().splitlines()),
 )

@@ -37,7 +37,7 @@ _LATENCY_BUCKETS_S = (
 
 
 @dataclass(frozen=True, slots=True)
-class Row:
+class MetricDefinition:
     """A metric, for the table in the documentation and its test."""
 
     name: str
@@ -50,15 +50,15 @@ class Row:
     doc: str
 
 
-TABLE: list[Row] = []
+TABLE: list[MetricDefinition] = []
 
 
 def _declare(
     registries: Sequence[CollectorRegistry],
     metric: Gauge | Counter | Histogram,
-    row: Row,
+    definition: MetricDefinition,
 ) -> None:
-    TABLE.append(row)
+    TABLE.append(definition)
     for registry in registries:
         registry.register(metric)
 
@@ -73,7 +73,7 @@ def _gauge(
     where: Sequence[CollectorRegistry], name: str, kafka: str, doc: str, *labels: str
 ) -> Gauge:
     metric = Gauge(name, doc, labels, registry=None)
-    _declare(where, metric, Row(name, "gauge", _nodes(where), kafka, labels, doc))
+    _declare(where, metric, MetricDefinition(name, "gauge", _nodes(where), kafka, labels, doc))
     return metric
 
 
@@ -81,7 +81,7 @@ def _counter(
     where: Sequence[CollectorRegistry], name: str, kafka: str, doc: str, *labels: str
 ) -> Counter:
     metric = Counter(name, doc, labels, registry=None)
-    _declare(where, metric, Row(name, "counter", _nodes(where), kafka, labels, doc))
+    _declare(where, metric, MetricDefinition(name, "counter", _nodes(where), kafka, labels, doc))
     return metric
 
 
@@ -89,7 +89,7 @@ def _histogram(
     where: Sequence[CollectorRegistry], name: str, kafka: str, doc: str, *labels: str
 ) -> Histogram:
     metric = Histogram(name, doc, labels, registry=None, buckets=_LATENCY_BUCKETS_S)
-    _declare(where, metric, Row(name, "histogram", _nodes(where), kafka, labels, doc))
+    _declare(where, metric, MetricDefinition(name, "histogram", _nodes(where), kafka, labels, doc))
     return metric
 
 

@@ -32,10 +32,12 @@ async def elect(
     topics: dict[str, list[int]] = {}
     for topic, partition in partitions or ():
         topics.setdefault(topic, []).append(partition)
-    rows = [TopicPartitions(topic=name, partitions=indexes) for name, indexes in topics.items()]
+    topic_partitions = [
+        TopicPartitions(topic=name, partitions=indexes) for name, indexes in topics.items()
+    ]
     request = ElectLeadersRequest(
         election_type=kind,
-        topic_partitions=None if partitions is None else rows,
+        topic_partitions=None if partitions is None else topic_partitions,
         timeout_ms=TIMEOUT_MS,
     )
     response = await client.any(request)

@@ -41,8 +41,8 @@ from klamm_tools.admin_client.kafka_client import (
     Coordinator,
     CoordinatorType,
     KafkaClient,
-    Part,
     Result,
+    ResultT,
     by_partition,
     by_topic,
     check,
@@ -176,35 +176,35 @@ async def describe(client: KafkaClient, name: str) -> Group:
         return await _describe_classic(client, name)
     try:
         request = ConsumerGroupDescribeRequest(group_ids=[name])
-        row = await _send(client, name, request, lambda response: response.groups[0])
+        group = await _send(client, name, request, lambda response: response.groups[0])
     except ApiError as error:
         if error.code not in (ErrorCode.GROUP_ID_NOT_FOUND, ErrorCode.UNSUPPORTED_VERSION):
             raise
         return await _describe_classic(client, name)
     return Group(
         name,
-        row.group_state,
+        group.group_state,
         await client.coordinator(CoordinatorType.GROUP, name),
-        row.assignor_name,
-        [_member(member) for member in row.members],
-        row.group_epoch,
-        row.assignment_epoch,
+        group.assignor_name,
+        [_member(member) for member in group.members],
+        group.group_epoch,
+        group.assignment_epoch,
     )
 
 
 async def _describe_classic(client: KafkaClient, name: str) -> Group:
     request = DescribeGroupsRequest(groups=[name])
-    row = await _send(client, name, request, lambda response: response.groups[0])
+    group = await _send(client, name, request, lambda response: response.groups[0])
     return Group(
         name,
-        row.group_state,
+        group.group_state,
         await client.coordinator(CoordinatorType.GROUP, name),
-        row.protocol_data,
-        [_classic_member(member) for member in row.members],
+        group.protocol_data,
+        [_classic_member(member) for member in group.members],
     )
 
 
-def _member(row: consumer_group_describe.Member) -> Member:
+def _member(member: consumer_group_describe.Member) -> Member:
     def partitions_of(assignment: consumer_group_describe.Assignment) -> list[TopicPartition]:
         return [
             TopicPartition(topic.topic_name, partition)
@@ -213,39 +213,44 @@ def _member(row: consumer_group_describe.Member) -> Member:
         ]
 
     return Member(
-        row.member_id,
-        row.instance_id,
-        row.client_id,
-        row.client_host,
-        partitions_of(row.assignment),
-        partitions_of(row.target_assignment),
-        row.member_epoch,
-        None if row.member_type < 0 else row.member_type == _UPGRADED,
-        tuple(row.subscribed_topic_names),
-        row.subscribed_topic_regex or "",
+        member.member_id,
+        member.instance_id,
+        member.client_id,
+        member.client_host,
+        partitions_of(member.assignment),
+        partitions_of(member.target_assignment),
+        member.member_epoch,
+        None if member.member_type < 0 else member.member_type == _UPGRADED,
+        tuple(member.subscribed_topic_names),
+        member.subscribed_topic_regex or "",
     )
 
 
-def _classic_member(row: describe_groups.DescribedGroupMember) -> Member:
-    assigned = consumer_protocol.assignment(bytes(row.member_assignment))
+def _classic_member(result: describe_groups.DescribedGroupMember) -> Member:
+    assigned = consumer_protocol.assignment(bytes(result.member_assignment))
     partitions = [
         TopicPartition(topic.topic, partition)
         for topic in assigned
         for partition in topic.partitions
     ]
     member = Member(
-        row.member_id, row.group_instance_id, row.client_id, row.client_host, partitions, []
+        result.member_id,
+        result.group_instance_id,
+        result.client_id,
+        result.client_host,
+        partitions,
+        [],
     )
-    subscription = consumer_protocol.subscription(bytes(row.member_metadata))
+    subscription = consumer_protocol.subscription(bytes(result.member_metadata))
     return member._replace(topics=tuple(subscription.topics if subscription else ()))
 
 
 async def fetch_offsets(client: KafkaClient, name: str) -> dict[TopicPartition, Committed]:
     """The committed offsets of a group; none if there is no such group."""
     request = OffsetFetchRequest(group_id=name, groups=[OffsetFetchRequestGroup(group_id=name)])
-    row = await _send(client, name, request, _offsets_of_group)
+    group = await _send(client, name, request, _offsets_of_group)
     found = {}
-    for topic in row.topics:
+    for topic in group.topics:
         for partition in topic.partitions:
             check(partition)
             if partition.committed_offset >= 0:
@@ -403,14 +408,17 @@ async def delete_offsets(
     request = OffsetDeleteRequest(group_id=name, topics=topics)
     result = await _send(client, name, request, lambda response: response)
     return {
-        partition: error_of(row.error_code) if row.error_code else None
-        for partition, row in by_partition(result.topics).items()
+        partition: error_of(part.error_code) if part.error_code else None
+        for partition, part in by_partition(result.topics).items()
     }
 
 
 async def _send(
-    client: KafkaClient, name: str, request: Request[Response], result: Callable[[Response], Part]
-) -> Part:
+    client: KafkaClient,
+    name: str,
+    request: Request[Response],
+    result: Callable[[Response], ResultT],
+) -> ResultT:
     """Send a request to the group's coordinator (see `KafkaClient.send_to_coordinator`)."""
     kind = CoordinatorType.GROUP
     return await client.send_to_coordinator(
@@ -427,5 +435,5 @@ def _offsets_of_group(
 
 def _worst_partition(response: OffsetCommitResponse) -> Result:
     """Return a partition with an error, if there is one."""
-    rows = list(by_partition(response.topics).values())
-    return next((row for row in rows if row.error_code), rows[0])
+    results = list(by_partition(response.topics).values())
+    return next((result for result in results if result.error_code), results[0])

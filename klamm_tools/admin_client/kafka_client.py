@@ -93,19 +93,19 @@ class PartitionResult(Result, Protocol):
     partition_index: int
 
 
-Part = TypeVar("Part", bound=Result)
-Row_co = TypeVar("Row_co", bound=PartitionResult, covariant=True)
-Row = TypeVar("Row", bound=PartitionResult)
+ResultT = TypeVar("ResultT", bound=Result)
+PartitionT_co = TypeVar("PartitionT_co", bound=PartitionResult, covariant=True)
+PartitionT = TypeVar("PartitionT", bound=PartitionResult)
 
 
-class TopicResult(Protocol[Row_co]):
-    """A topic in a response, with a row for each of its partitions."""
+class TopicResult(Protocol[PartitionT_co]):
+    """A topic in a response, with a result for each of its partitions."""
 
     @property
     def name(self) -> str | None: ...
 
     @property
-    def partitions(self) -> Iterable[Row_co]: ...
+    def partitions(self) -> Iterable[PartitionT_co]: ...
 
 
 class CoordinatorType(IntEnum):
@@ -386,24 +386,24 @@ class KafkaClient:
         self,
         partitions: Iterable[TopicPartition],
         request: Callable[[Topics], Request[Response]],
-        rows_of: Callable[[Response], Mapping[TopicPartition, Row]],
+        results_of: Callable[[Response], Mapping[TopicPartition, PartitionT]],
         *,
         waits: bool = True,
         version_max: int = VERSION_MAX,
-    ) -> dict[TopicPartition, Row]:
-        """Send a request to the leaders of these partitions. Returns each partition's row of the
+    ) -> dict[TopicPartition, PartitionT]:
+        """Send a request to the leaders of these partitions. Returns each partition's part of the
         response, which may have an error code.
 
         Args:
             partitions: The partitions, which may belong to any topics.
             request: Builds the request for one leader's partitions.
-            rows_of: Finds each partition's row in a response, usually with `by_partition`.
+            results_of: Finds each partition's result in a response, usually with `by_partition`.
             waits: Whether to retry while partitions have no leader. Otherwise they are omitted.
             version_max: The highest version of the request that may be used.
 
         Raises the errors of `any`, and ApiError if a topic or partition does not exist.
         """
-        found: dict[TopicPartition, Row] = {}
+        found: dict[TopicPartition, PartitionT] = {}
         left = set(partitions)
         began_s = time.monotonic()
         while left:
@@ -418,9 +418,9 @@ class KafkaClient:
                     is_slow |= isinstance(error, _SlowBrokerError)
                     continue
                 found |= {
-                    partition: row
-                    for partition, row in rows_of(response).items()
-                    if row.error_code not in _LEADER_CHANGES
+                    partition: result
+                    for partition, result in results_of(response).items()
+                    if result.error_code not in _LEADER_CHANGES
                 }
             left -= found.keys()
             if not waits and not is_slow:
@@ -437,13 +437,15 @@ class KafkaClient:
         addresses = {broker.node_id: (broker.host, broker.port) for broker in response.brokers}
         for topic in response.topics:
             check(topic)
-        rows = by_partition(response.topics)
-        if missing := ",".join(f"{name}-{index}" for name, index in set(partitions) - rows.keys()):
+        described = by_partition(response.topics)
+        if missing := ",".join(
+            f"{name}-{index}" for name, index in set(partitions) - described.keys()
+        ):
             why = f'The partitions "{missing}" do not exist'
             raise ApiError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, why)
         led: dict[int, list[TopicPartition]] = {}
         for partition in partitions:
-            led.setdefault(rows[partition].leader_id, []).append(partition)
+            led.setdefault(described[partition].leader_id, []).append(partition)
         return {
             addresses[leader]: by_topic(partitions)
             for leader, partitions in led.items()
@@ -461,13 +463,13 @@ class KafkaClient:
         began_s = time.monotonic()
         while True:
             response = await self.any(find)
-            row = response.coordinators[0] if response.coordinators else response
-            if row.error_code not in _RETRIABLE:
-                check(row)
-                found = Coordinator(row.node_id, row.host, row.port)
+            result = response.coordinators[0] if response.coordinators else response
+            if result.error_code not in _RETRIABLE:
+                check(result)
+                found = Coordinator(result.node_id, result.host, result.port)
                 self._coordinators[kind, name] = found
                 return found
-            self.obstacle = f"{name} has no coordinator ({ErrorCode(row.error_code).name})"
+            self.obstacle = f"{name} has no coordinator ({ErrorCode(result.error_code).name})"
             await self._wait_to_retry(began_s)
 
     async def send_to_coordinator(
@@ -475,10 +477,10 @@ class KafkaClient:
         kind: CoordinatorType,
         name: str,
         request: Request[Response],
-        result: Callable[[Response], Part],
+        result: Callable[[Response], ResultT],
         *,
         version_max: int = VERSION_MAX,
-    ) -> Part:
+    ) -> ResultT:
         """Send a request to the coordinator of a group or transactional id, retrying while there is
         no coordinator or it is loading.
 
@@ -501,11 +503,11 @@ class KafkaClient:
             except UnreachableError as error:  # There will be another coordinator.
                 self.obstacle = str(error)
             else:
-                row = result(response)
-                if row.error_code not in _RETRIABLE:
-                    check(row)
-                    return row
-                code = ErrorCode(row.error_code).name
+                part = result(response)
+                if part.error_code not in _RETRIABLE:
+                    check(part)
+                    return part
+                code = ErrorCode(part.error_code).name
                 self.obstacle = f"the coordinator for {name} is not ready ({code})"
             del self._coordinators[kind, name]
             await self._wait_to_retry(began_s)
@@ -629,8 +631,8 @@ def by_topic(partitions: Iterable[TopicPartition]) -> Topics:
     return topics
 
 
-def by_partition(topics: Iterable[TopicResult[Row]]) -> dict[TopicPartition, Row]:
-    """The rows for partitions in the topics of a response."""
+def by_partition(topics: Iterable[TopicResult[PartitionT]]) -> dict[TopicPartition, PartitionT]:
+    """The results for partitions in the topics of a response."""
     return {
         TopicPartition(topic.name or "", partition.partition_index): partition
         for topic in topics
@@ -638,15 +640,15 @@ def by_partition(topics: Iterable[TopicResult[Row]]) -> dict[TopicPartition, Row
     }
 
 
-def check(row: Result) -> None:
+def check(result: Result) -> None:
     """Check the error code of a response, or of a part of it.
 
     Raises:
         ApiError: The response, or this part of it, has an error code. Its message is the broker's,
             or else Kafka's description of the code.
     """
-    if row.error_code:
-        raise error_of(row.error_code, getattr(row, "error_message", None))
+    if result.error_code:
+        raise error_of(result.error_code, getattr(result, "error_message", None))
 
 
 def error_of(code: int, message: str | None = None) -> ApiError:

@@ -69,13 +69,13 @@ async def find_with_errors(
             timeout_ms=TIMEOUT_MS,
         )
 
-    rows = await client.send_to_leaders(
+    results = await client.send_to_leaders(
         partitions, request, lambda response: by_partition(response.topics), waits=waits
     )
     return {
-        partition: error_of(row.error_code) if row.error_code else row.offset
-        for partition, row in sorted(rows.items())
-        if row.error_code or row.offset >= 0
+        partition: error_of(result.error_code) if result.error_code else result.offset
+        for partition, result in sorted(results.items())
+        if result.error_code or result.offset >= 0
     }
 
 
@@ -121,12 +121,12 @@ async def delete_records(
             timeout_ms=TIMEOUT_MS,
         )
 
-    rows = await client.send_to_leaders(
+    results = await client.send_to_leaders(
         offsets, request, lambda response: by_partition(response.topics)
     )
     return {
-        partition: error_of(row.error_code) if row.error_code else row.low_watermark
-        for partition, row in sorted(rows.items())
+        partition: error_of(result.error_code) if result.error_code else result.low_watermark
+        for partition, result in sorted(results.items())
     }
 
 

@@ -51,7 +51,8 @@ async def describe(client: Client) -> Quorum:
         raise ApiError(ErrorCode.LEADER_NOT_AVAILABLE, "The quorum has no leader. Try again.")
     listeners = {
         node.node_id: [
-            Listener(name=row.name, host=row.host, port=row.port) for row in node.listeners
+            Listener(name=listener.name, host=listener.host, port=listener.port)
+            for listener in node.listeners
         ]
         for node in response.nodes
     }

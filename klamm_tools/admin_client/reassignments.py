@@ -81,20 +81,25 @@ async def alter(
     topics: dict[str, list[ReassignablePartition]] = {}
     for (topic, index), replicas in wanted.items():
         brokers = None if replicas is None else list(replicas)
-        row = ReassignablePartition(partition_index=index, replicas=brokers)
-        topics.setdefault(topic, []).append(row)
+        result = ReassignablePartition(partition_index=index, replicas=brokers)
+        topics.setdefault(topic, []).append(result)
     request = AlterPartitionReassignmentsRequest(
         timeout_ms=TIMEOUT_MS,
         allow_replication_factor_change=allow_replication_factor_change,
-        topics=[ReassignableTopic(name=name, partitions=rows) for name, rows in topics.items()],
+        topics=[
+            ReassignableTopic(name=name, partitions=partitions)
+            for name, partitions in topics.items()
+        ],
     )
     response = await client.any(request)
     check(response)
     return {
-        TopicPartition(topic.name, row.partition_index): error_of(row.error_code, row.error_message)
+        TopicPartition(topic.name, result.partition_index): error_of(
+            result.error_code, result.error_message
+        )
         for topic in response.responses
-        for row in topic.partitions
-        if row.error_code
+        for result in topic.partitions
+        if result.error_code
     }
 
 
@@ -201,9 +206,10 @@ async def ongoing_copies(client: KafkaClient) -> dict[TopicPartition, Move]:
     """The sources and destinations of the partitions that are moving."""
     return {
         partition: Move(
-            frozenset(row.replicas) - set(row.adding_replicas), frozenset(row.adding_replicas)
+            frozenset(reassignment.replicas) - set(reassignment.adding_replicas),
+            frozenset(reassignment.adding_replicas),
         )
-        for partition, row in (await ongoing(client)).items()
+        for partition, reassignment in (await ongoing(client)).items()
     }
 
 

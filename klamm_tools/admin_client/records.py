@@ -93,7 +93,7 @@ async def read(
     fetched = await _fetch(client, topic, positions)
     next_positions = dict(positions)
     records: list[StoredRecord] = []
-    left = {index: rows.records for index, rows in fetched.items() if rows.records}
+    left = {index: data.records for index, data in fetched.items() if data.records}
     while left and len(records) < limit:
         index = min(left, key=lambda index: (left[index][0].timestamp_ms, index))
         record = left[index].popleft()
@@ -101,9 +101,9 @@ async def read(
         next_positions[index] = record.offset + 1
         if not left[index]:
             del left[index]
-    for index, rows in fetched.items():
+    for index, data in fetched.items():
         if index not in left:
-            next_positions[index] = max(next_positions[index], rows.end)
+            next_positions[index] = max(next_positions[index], data.end)
     return records, next_positions
 
 
@@ -113,7 +113,7 @@ async def _partitions(client: KafkaClient, topic: str) -> list[int]:
     return sorted(partition.partition_index for partition in response.topics[0].partitions)
 
 
-async def _fetch_rows(
+async def _fetch_partitions(
     client: KafkaClient, topic: str, positions: Mapping[int, int]
 ) -> dict[int, PartitionData]:
     """Each partition's part of a fetch response. A broker leaves out records that it has yet to
@@ -130,26 +130,29 @@ async def _fetch_rows(
         ]
         return FetchRequest(topics=[FetchTopic(topic=topic, partitions=partitions)])
 
-    def rows_of(response: FetchResponse) -> dict[TopicPartition, PartitionData]:
+    def results_of(response: FetchResponse) -> dict[TopicPartition, PartitionData]:
         check(response)
         return {
-            TopicPartition(fetched.topic, row.partition_index): row
+            TopicPartition(fetched.topic, partition_data.partition_index): partition_data
             for fetched in response.responses
-            for row in fetched.partitions
+            for partition_data in fetched.partitions
         }
 
-    rows: dict[int, PartitionData] = {}
+    fetched_partitions: dict[int, PartitionData] = {}
     size_bytes = 0
     topic_partitions = [TopicPartition(topic, index) for index in positions]
     while topic_partitions and size_bytes < FETCHED_BYTES_MAX:
         responses = await client.send_to_leaders(
-            topic_partitions, request, rows_of, waits=False, version_max=LEADERS_VERSION
+            topic_partitions, request, results_of, waits=False, version_max=LEADERS_VERSION
         )
         left_out = []
-        for (_, index), row in responses.items():
-            rows[index] = row
-            size_bytes += len(row.records or b"")
-            if not (row.error_code or row.records) and positions[index] < row.high_watermark:
+        for (_, index), partition_data in responses.items():
+            fetched_partitions[index] = partition_data
+            size_bytes += len(partition_data.records or b"")
+            if (
+                not (partition_data.error_code or partition_data.records)
+                and positions[index] < partition_data.high_watermark
+            ):
                 left_out.append(TopicPartition(topic, index))
         if len(left_out) == len(topic_partitions):
             raise ApiError(
@@ -158,7 +161,7 @@ async def _fetch_rows(
                 "Try again",
             )
         topic_partitions = left_out
-    return rows
+    return fetched_partitions
 
 
 async def _fetch(
@@ -166,12 +169,12 @@ async def _fetch(
 ) -> dict[int, Fetched]:
     fetched: dict[int, Fetched] = {}
     lost: list[int] = []
-    for index, row in (await _fetch_rows(client, topic, positions)).items():
-        if row.error_code == ErrorCode.OFFSET_OUT_OF_RANGE:
+    for index, partition_data in (await _fetch_partitions(client, topic, positions)).items():
+        if partition_data.error_code == ErrorCode.OFFSET_OUT_OF_RANGE:
             lost.append(index)
             continue
-        check(row)
-        fetched[index] = decode_batches(row.received_records, positions[index])
+        check(partition_data)
+        fetched[index] = decode_batches(partition_data.received_records, positions[index])
     if lost:
         first = await positions_at(client, topic, Timestamp.EARLIEST)
         again = {index: first[index] for index in lost if first[index] > positions[index]}
@@ -187,7 +190,9 @@ def decode_batches(
     transactions. The first batch may begin before it."""
     records = deque[Record]()
     end = start
-    coming = deque(sorted((row.first_offset, row.producer_id) for row in aborted or ()))
+    coming = deque(
+        sorted((transaction.first_offset, transaction.producer_id) for transaction in aborted or ())
+    )
     aborting: set[int] = set()
     for header, batch in iter_batches(data):
         end = header.next_offset

@@ -61,34 +61,34 @@ async def describe(client: KafkaClient, name: str) -> Group:
         ApiError: The group does not exist (GROUP_ID_NOT_FOUND).
     """
     request = ShareGroupDescribeRequest(group_ids=[name])
-    row = await client.send_to_coordinator(
+    group = await client.send_to_coordinator(
         CoordinatorType.GROUP, name, request, lambda response: response.groups[0]
     )
     return Group(
         name,
-        row.group_state,
+        group.group_state,
         await client.coordinator(CoordinatorType.GROUP, name),
-        row.assignor_name,
-        [_member(member) for member in row.members],
-        row.group_epoch,
-        row.assignment_epoch,
+        group.assignor_name,
+        [_member(member) for member in group.members],
+        group.group_epoch,
+        group.assignment_epoch,
     )
 
 
-def _member(row: share_group_describe.Member) -> Member:
+def _member(member: share_group_describe.Member) -> Member:
     partitions = [
         TopicPartition(topic.topic_name, partition)
-        for topic in row.assignment.topic_partitions
+        for topic in member.assignment.topic_partitions
         for partition in topic.partitions
     ]
     return Member(
-        row.member_id,
+        member.member_id,
         None,
-        row.client_id,
-        row.client_host,
+        member.client_id,
+        member.client_host,
         partitions,
         partitions,
-        row.member_epoch,
+        member.member_epoch,
     )
 
 
@@ -97,11 +97,11 @@ async def offsets(client: KafkaClient, name: str) -> dict[TopicPartition, Start 
     request = DescribeShareGroupOffsetsRequest(
         groups=[DescribeShareGroupOffsetsRequestGroup(group_id=name, topics=None)]
     )
-    row = await client.send_to_coordinator(
+    group = await client.send_to_coordinator(
         CoordinatorType.GROUP, name, request, lambda response: response.groups[0]
     )
     found: dict[TopicPartition, Start | None] = {}
-    for topic in row.topics:
+    for topic in group.topics:
         for partition in topic.partitions:
             check(partition)
             lag = None if partition.lag < 0 else partition.lag
@@ -153,6 +153,6 @@ async def delete_offsets(
         CoordinatorType.GROUP, name, request, lambda response: response
     )
     return {
-        row.topic_name: error_of(row.error_code, row.error_message) if row.error_code else None
-        for row in result.responses
+        part.topic_name: error_of(part.error_code, part.error_message) if part.error_code else None
+        for part in result.responses
     }

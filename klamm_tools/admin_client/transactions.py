@@ -85,8 +85,8 @@ async def list_transactions(
                 "exception",
             )
         found += [
-            Listed(row.transactional_id, broker_id, row.producer_id, row.transaction_state)
-            for row in response.transaction_states
+            Listed(state.transactional_id, broker_id, state.producer_id, state.transaction_state)
+            for state in response.transaction_states
         ]
     return sorted(found)
 
@@ -144,16 +144,16 @@ async def producers(
         )
 
     if broker is None:
-        rows = await client.send_to_leaders(
+        results = await client.send_to_leaders(
             partitions, request, lambda response: by_partition(response.topics)
         )
     else:
         topics = by_topic(partitions)
         result = await client.send(broker, request(topics))
-        rows = by_partition(result.topics)
-    for row in rows.values():
-        check(row)
-    return {partition: row.active_producers for partition, row in rows.items()}
+        results = by_partition(result.topics)
+    for part in results.values():
+        check(part)
+    return {partition: part.active_producers for partition, part in results.items()}
 
 
 async def producer_at(
@@ -190,10 +190,10 @@ async def abort_at(client: KafkaClient, partition: TopicPartition, producer: Pro
         )
         return WriteTxnMarkersRequest(markers=[marker])
 
-    rows = await client.send_to_leaders(
+    results = await client.send_to_leaders(
         [partition], request, lambda response: by_partition(response.markers[0].topics)
     )
-    check(rows[partition])
+    check(results[partition])
 
 
 async def hanging(

@@ -123,18 +123,18 @@ class _Plan:
         self._led = Counter(partition.replicas[0] for partition in partitions if partition.replicas)
 
     def moves(self) -> list[Move]:
-        rows = [self._placed(partition) for partition in self._partitions]
-        pairs = list(zip(self._partitions, rows, strict=True))
+        assignments = [self._placed(partition) for partition in self._partitions]
+        pairs = list(zip(self._partitions, assignments, strict=True))
         if self._constraints.to:
-            movable = [row for partition, row in pairs if partition.has_leader]
+            movable = [assignment for partition, assignment in pairs if partition.has_leader]
             _until_nothing_changes(movable, self._spread)
             _until_nothing_changes(movable, self._balanced_by_average)
             _until_nothing_changes(movable, self._balanced)
-            _until_nothing_changes(rows, self._leader_balanced)
+            _until_nothing_changes(assignments, self._leader_balanced)
         return [
-            Move(partition, tuple(row))
-            for partition, row in pairs
-            if tuple(row) != partition.replicas
+            Move(partition, tuple(assignment))
+            for partition, assignment in pairs
+            if tuple(assignment) != partition.replicas
         ]
 
     def _may(self, broker_id: int) -> bool:
@@ -151,64 +151,73 @@ class _Plan:
             if self._constraints.factor is None
             else self._constraints.factor
         )
-        row = [replica for replica in partition.replicas if self._may(replica)]
-        while len(row) > count:
-            row.remove(max(row, key=lambda broker: self._removal_order(broker, row, partition)))
-        self._held.subtract(set(partition.replicas) - set(row))
-        while len(row) < count:
-            if not self._spare(row):
-                raise _too_few_brokers(partition, count, len(row))
-            self._add(row, partition)
-        self._replace_unavailable(row, partition)
-        if row[0] != partition.replicas[0]:
-            leader = min(row, key=lambda broker: (broker not in self._available, self._led[broker]))
-            self._lead(row, leader, partition.replicas[0])
-        return row
+        assignment = [replica for replica in partition.replicas if self._may(replica)]
+        while len(assignment) > count:
+            assignment.remove(
+                max(
+                    assignment,
+                    key=lambda broker: self._removal_order(broker, assignment, partition),
+                )
+            )
+        self._held.subtract(set(partition.replicas) - set(assignment))
+        while len(assignment) < count:
+            if not self._spare(assignment):
+                raise _too_few_brokers(partition, count, len(assignment))
+            self._add(assignment, partition)
+        self._replace_unavailable(assignment, partition)
+        if assignment[0] != partition.replicas[0]:
+            leader = min(
+                assignment, key=lambda broker: (broker not in self._available, self._led[broker])
+            )
+            self._lead(assignment, leader, partition.replicas[0])
+        return assignment
 
-    def _replace_unavailable(self, row: list[int], partition: Partition) -> None:
+    def _replace_unavailable(self, assignment: list[int], partition: Partition) -> None:
         """Replace the replicas that would keep the move from starting or from completing."""
-        while self._spare(row) and (blocking := self._blocking(row, partition)):
-            replaced = max(blocking, key=lambda broker: self._removal_order(broker, row, partition))
-            row.remove(replaced)
+        while self._spare(assignment) and (blocking := self._blocking(assignment, partition)):
+            replaced = max(
+                blocking, key=lambda broker: self._removal_order(broker, assignment, partition)
+            )
+            assignment.remove(replaced)
             self._held.subtract([replaced])
-            self._add(row, partition)
-        unregistered = self._rejected(row, partition)
-        if unregistered and tuple(row) != partition.replicas:
-            raise _too_few_brokers(partition, len(row), len(row) - len(unregistered))
+            self._add(assignment, partition)
+        unregistered = self._rejected(assignment, partition)
+        if unregistered and tuple(assignment) != partition.replicas:
+            raise _too_few_brokers(partition, len(assignment), len(assignment) - len(unregistered))
 
-    def _blocking(self, row: Sequence[int], partition: Partition) -> list[int]:
-        """The brokers in `row` that keep a move to it from starting or from completing."""
+    def _blocking(self, assignment: Sequence[int], partition: Partition) -> list[int]:
+        """The brokers in `assignment` that keep a move to it from starting or from completing."""
         # Without a leader, other brokers would not help.
-        awaited = partition.towards(row).awaited if partition.has_leader else ()
+        awaited = partition.towards(assignment).awaited if partition.has_leader else ()
         unavailable = [broker_id for broker_id in awaited if broker_id not in self._available]
-        return self._rejected(row, partition) or unavailable
+        return self._rejected(assignment, partition) or unavailable
 
-    def _rejected(self, row: Sequence[int], partition: Partition) -> list[int]:
-        """The unregistered brokers in `row`, if it has to be sent to the controllers. They reject
-        such a broker even if it already has a replica."""
-        if tuple(row) == partition.replicas and not partition.is_overdue:
+    def _rejected(self, assignment: Sequence[int], partition: Partition) -> list[int]:
+        """The unregistered brokers in `assignment`, if it has to be sent to the controllers. They
+        reject such a broker even if it already has a replica."""
+        if tuple(assignment) == partition.replicas and not partition.is_overdue:
             return []
-        return [broker_id for broker_id in row if broker_id not in self._brokers]
+        return [broker_id for broker_id in assignment if broker_id not in self._brokers]
 
-    def _spare(self, row: Sequence[int]) -> list[int]:
+    def _spare(self, assignment: Sequence[int]) -> list[int]:
         """The brokers that can get another replica of this partition."""
-        return [broker_id for broker_id in self._free if broker_id not in row]
+        return [broker_id for broker_id in self._free if broker_id not in assignment]
 
-    def _add(self, row: list[int], partition: Partition) -> None:
-        candidates = self._spare(row)
+    def _add(self, assignment: list[int], partition: Partition) -> None:
+        candidates = self._spare(assignment)
         if not partition.has_leader:  # Nothing can be copied, so prefer the existing replicas.
             candidates = [spare for spare in candidates if spare in partition.leaving] or candidates
-        row.append(min(candidates, key=lambda broker: self._rank(broker, row)))
-        self._held[row[-1]] += 1
+        assignment.append(min(candidates, key=lambda broker: self._rank(broker, assignment)))
+        self._held[assignment[-1]] += 1
 
-    def _rank(self, broker_id: int, row: Iterable[int]) -> tuple[int, int, int]:
-        """How unsuitable a broker is for a partition with other replicas in `row`. Lower is
+    def _rank(self, broker_id: int, assignment: Iterable[int]) -> tuple[int, int, int]:
+        """How unsuitable a broker is for a partition with other replicas in `assignment`. Lower is
         better."""
         load = self._brokers[broker_id].load if broker_id in self._brokers else 0
-        return self._replicas_in_rack(broker_id, row), self._held[broker_id], load
+        return self._replicas_in_rack(broker_id, assignment), self._held[broker_id], load
 
     def _removal_order(
-        self, broker_id: int, row: Sequence[int], partition: Partition
+        self, broker_id: int, assignment: Sequence[int], partition: Partition
     ) -> tuple[int, ...]:
         """Which replica to remove first: the highest value. The leader's is removed last."""
         is_unavailable = broker_id not in self._available
@@ -216,79 +225,81 @@ class _Plan:
             broker_id not in self._brokers,
             is_unavailable and broker_id in partition.joining,
             is_unavailable,
-            self._replicas_in_rack(broker_id, row),
+            self._replicas_in_rack(broker_id, assignment),
             broker_id not in partition.isr,
-            broker_id != row[0],
+            broker_id != assignment[0],
             self._held[broker_id],
         )
 
-    def _replicas_in_rack(self, broker_id: int, row: Iterable[int]) -> int:
+    def _replicas_in_rack(self, broker_id: int, assignment: Iterable[int]) -> int:
         """The number of other replicas in the same rack."""
         rack = self._rack(broker_id)
-        return sum(self._rack(other) == rack for other in row if other != broker_id)
+        return sum(self._rack(other) == rack for other in assignment if other != broker_id)
 
     def _rack(self, broker_id: int) -> str:
         return self._brokers[broker_id].rack if broker_id in self._brokers else ""
 
-    def _lead(self, row: list[int], leader: int, former: int) -> None:
+    def _lead(self, assignment: list[int], leader: int, former: int) -> None:
         self._led.subtract([former])
         self._led[leader] += 1
-        row.remove(leader)
-        row.insert(0, leader)
+        assignment.remove(leader)
+        assignment.insert(0, leader)
 
-    def _spread(self, row: list[int]) -> bool:
+    def _spread(self, assignment: list[int]) -> bool:
         """Move a replica from the partition's fullest rack to a rack with at least two fewer."""
         giver = max(
-            row,
-            key=lambda broker: (self._replicas_in_rack(broker, row), self._held[broker]),
+            assignment,
+            key=lambda broker: (self._replicas_in_rack(broker, assignment), self._held[broker]),
         )
-        rest = [broker_id for broker_id in row if broker_id != giver]
+        rest = [broker_id for broker_id in assignment if broker_id != giver]
         taker = min(self._spare(rest), key=lambda broker: self._rank(broker, rest))
         if self._replicas_in_rack(taker, rest) >= self._replicas_in_rack(giver, rest):
             return False
-        self._replace(row, giver, taker)
+        self._replace(assignment, giver, taker)
         return True
 
-    def _replace(self, row: list[int], giver: int, taker: int) -> None:
-        row[row.index(giver)] = taker
+    def _replace(self, assignment: list[int], giver: int, taker: int) -> None:
+        assignment[assignment.index(giver)] = taker
         self._held.subtract([giver])
         self._held[taker] += 1
-        if row[0] == taker:
-            self._lead(row, taker, giver)
+        if assignment[0] == taker:
+            self._lead(assignment, taker, giver)
 
-    def _balanced_by_average(self, row: list[int]) -> bool:
+    def _balanced_by_average(self, assignment: list[int]) -> bool:
         """Move a replica from a broker above the average to one below it."""
         mean = sum(self._held[broker_id] for broker_id in self._free) / len(self._free)
-        return self._moved(row, lambda giver, taker: self._held[taker] < mean < self._held[giver])
+        return self._moved(
+            assignment, lambda giver, taker: self._held[taker] < mean < self._held[giver]
+        )
 
-    def _balanced(self, row: list[int]) -> bool:
+    def _balanced(self, assignment: list[int]) -> bool:
         """The same for two brokers that are both above or both below the average, as in a small
         rack."""
-        return self._moved(row, lambda _giver, _taker: True)
+        return self._moved(assignment, lambda _giver, _taker: True)
 
-    def _moved(self, row: list[int], may: Callable[[int, int], bool]) -> bool:
-        for giver in row:
-            rest = [broker_id for broker_id in row if broker_id != giver]
+    def _moved(self, assignment: list[int], may: Callable[[int, int], bool]) -> bool:
+        for giver in assignment:
+            rest = [broker_id for broker_id in assignment if broker_id != giver]
             takers = [
                 broker_id
                 for broker_id in self._free
-                if broker_id not in row
+                if broker_id not in assignment
                 and may(giver, broker_id)
                 and self._held[giver] - self._held[broker_id] > 1
                 and self._replicas_in_rack(broker_id, rest) <= self._replicas_in_rack(giver, rest)
             ]
             if takers:
                 taker = min(takers, key=lambda broker: self._rank(broker, rest))
-                self._replace(row, giver, taker)
+                self._replace(assignment, giver, taker)
                 return True
         return False
 
-    def _leader_balanced(self, row: list[int]) -> bool:
+    def _leader_balanced(self, assignment: list[int]) -> bool:
         """Make another replica the preferred leader if its broker leads fewer partitions."""
-        least = min(row, key=lambda broker: self._led[broker])
-        if self._led[row[0]] - self._led[least] < 2:
+        least = min(assignment, key=lambda broker: self._led[broker])
+        if self._led[assignment[0]] - self._led[least] < 2:
             return False
-        self._lead(row, least, row[0])
+        self._lead(assignment, least, assignment[0])
         return True
 
 
@@ -299,11 +310,13 @@ def _too_few_brokers(partition: Partition, needed: int, found: int) -> CommandEr
     )
 
 
-def _until_nothing_changes(rows: list[list[int]], change: Callable[[list[int]], bool]) -> None:
-    """Apply `change` to all rows until nothing changes. This terminates, because each change brings
-    two counts closer together."""
+def _until_nothing_changes(
+    assignments: list[list[int]], change: Callable[[list[int]], bool]
+) -> None:
+    """Apply `change` to all assignments until nothing changes. This terminates, because each change
+    brings two counts closer together."""
     changed = True
     while changed:
         changed = False
-        for row in rows:
-            changed |= change(row)
+        for assignment in assignments:
+            changed |= change(assignment)

@@ -89,15 +89,15 @@ def _node_command(verb: str) -> Callable[[list[str], Path | None], None]:
         from klamm_tools.local_cluster import lifecycle
 
         where = target.find_directory(directory)
-        rows = _find_all(where, nodes)
-        for row in rows:
-            if row.state is Process.DOWN and verb in ("pause", "resume"):
-                raise CommandError(f"{row.name} is down: start it with `klamm start {row.name}`.")
-        for row in rows:
-            lifecycle.change_node(where, verb, row.name, output.note)
-            is_needless = row.state is command.needless_if
-            result = f"is already {row.state}" if is_needless else command.done
-            typer.echo(f"{row.name} {result}")
+        selected = _find_all(where, nodes)
+        for node in selected:
+            if node.state is Process.DOWN and verb in ("pause", "resume"):
+                raise CommandError(f"{node.name} is down: start it with `klamm start {node.name}`.")
+        for node in selected:
+            lifecycle.change_node(where, verb, node.name, output.note)
+            is_needless = node.state is command.needless_if
+            result = f"is already {node.state}" if is_needless else command.done
+            typer.echo(f"{node.name} {result}")
 
     return run
 
@@ -124,14 +124,14 @@ def restart(nodes: NodesArgument, directory: DirOption = None) -> None:
     from klamm_tools.local_cluster.supervisor import send_command
 
     where = target.find_directory(directory)
-    rows = _find_all(where, nodes)
+    selected = _find_all(where, nodes)
     # Unlike `change_node`, stop nothing if the node could not be restarted, either because Klamm
     # has been updated or because there is no supervisor.
     check_data_format(where)
-    for row in rows:
-        send_command(where, "stop", row.name)
-        lifecycle.change_node(where, "start", row.name, output.note)
-        typer.echo(f"{row.name} restarted")
+    for node in selected:
+        send_command(where, "stop", node.name)
+        lifecycle.change_node(where, "start", node.name, output.note)
+        typer.echo(f"{node.name} restarted")
 
 
 def cut(

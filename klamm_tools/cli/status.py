@@ -239,14 +239,14 @@ def _with_processes(cluster: dict[str, Any], directory: Path) -> dict[str, Any]:
     The pid is null if the node is down. Nodes on other machines are left unchanged.
     """
     nodes = cluster_file.read(directory)
-    for kind, rows in (("controllers", nodes.controllers), ("brokers", nodes.brokers)):
-        known = {row.node_id: row for row in rows}
+    for kind, processes in (("controllers", nodes.controllers), ("brokers", nodes.brokers)):
+        known = {process.node_id: process for process in processes}
         for node in cluster[kind] or ():
             if node["id"] in known:
-                row = known[node["id"]]
-                node |= {"name": row.name, "pid": row.pid, "process": row.state}
+                process = known[node["id"]]
+                node |= {"name": process.name, "pid": process.pid, "process": process.state}
                 if kind == "brokers":
-                    node["address"] = row.address
+                    node["address"] = process.address
     return {
         **cluster,
         "cluster_id": cluster["cluster_id"] or nodes.cluster_id,

@@ -270,9 +270,13 @@ def _release(connection: Connection, throttle: Throttle, selected: set[str]) -> 
 
 async def _describe(client: KafkaClient) -> Cluster:
     rates = {}
-    for broker, rows in (await configs.describe_brokers(client, list(NO_RATES))).items():
-        own = (row for row in rows if row.config_source == ConfigSource.DYNAMIC_BROKER_CONFIG)
-        rates[broker] = NO_RATES | {row.name: row.value for row in own}
+    for broker, entries in (await configs.describe_brokers(client, list(NO_RATES))).items():
+        own = (
+            config
+            for config in entries
+            if config.config_source == ConfigSource.DYNAMIC_BROKER_CONFIG
+        )
+        rates[broker] = NO_RATES | {config.name: config.value for config in own}
     return (await _describe_without_rates(client))._replace(rates=rates)
 
 
@@ -283,8 +287,8 @@ async def _describe_without_rates(client: KafkaClient) -> Cluster:
         client, sorted(topic_ids), list(NO_LISTS), if_exists=True
     )
     lists = {}
-    for topic, rows in of_topics.items():
-        values = {row.name: row.value for row in rows}
+    for topic, entries in of_topics.items():
+        values = {config.name: config.value for config in entries}
         for side in Side:
             lists[topic, side] = ThrottledReplicas.parse(values.get(side.replicas_key) or "")
     return Cluster(lists, {}, await reassignments.ongoing_copies(client), topic_ids)

@@ -465,16 +465,18 @@ async def _is_true(harness: Harness, condition: Condition, fault: ActiveFault | 
         return False
     names = () if condition.topic is None else (condition.topic,)
     if names or condition.in_sync or condition.leader_not:
-        rows = [
+        partitions = [
             partition
             for topic in await status.topics(harness, *names)
             for partition in topic.partitions
         ]
-        if (names and not rows) or any(row.leader_id < 0 for row in rows):
+        if (names and not partitions) or any(partition.leader_id < 0 for partition in partitions):
             return False
-        if condition.in_sync and any(set(row.isr) != set(row.replicas) for row in rows):
+        if condition.in_sync and any(
+            set(partition.isr) != set(partition.replicas) for partition in partitions
+        ):
             return False
-        leaders = {row.partition: f"broker-{row.leader_id}" for row in rows}
+        leaders = {partition.partition: f"broker-{partition.leader_id}" for partition in partitions}
         if names and leaders.get(condition.partition) in (None, condition.leader_not):
             return False
     if condition.group is None:

@@ -25,7 +25,7 @@ def of_topics(topics: Iterable[pb.Topic], brokers: Iterable[pb.Broker]) -> list[
     """
     serving = {broker.broker_id for broker in brokers if broker.state != pb.BROKER_STATE_FENCED}
     ranked = [(_severity(topic), topic.name.startswith(INTERNAL), topic) for topic in topics]
-    ranked.sort(key=lambda row: (WORST_FIRST.index(row[0]), row[1]))
+    ranked.sort(key=lambda rank: (WORST_FIRST.index(rank[0]), rank[1]))
     found = []
     capacity = PARTITIONS_MAX
     for severity, is_internal, topic in ranked:
@@ -39,10 +39,10 @@ def of_topics(topics: Iterable[pb.Topic], brokers: Iterable[pb.Broker]) -> list[
                 "summary": _summary(topic),
                 "partition_count": len(topic.partitions),
                 "partitions": [
-                    {broker: _state(row, broker, broker in serving) for broker in row.replicas}
-                    for row in shown
+                    {broker: _state(rank, broker, broker in serving) for broker in rank.replicas}
+                    for rank in shown
                 ],
-                "rejecting": [row.partition for row in shown if _rejects_writes(topic, row)],
+                "rejecting": [rank.partition for rank in shown if _rejects_writes(topic, rank)],
             }
         )
     return found

@@ -76,11 +76,11 @@ def _outage_notes(quorum: QuorumStatus) -> list[str]:
     return [*wording.notes(quorum, explained=explained), wording.problem(quorum, quorum.name)]
 
 
-def _controller(row: ControllerStatus) -> Json:
+def _controller(controller: ControllerStatus) -> Json:
     return {
-        **row.to_json(),
-        "role_text": wording.role(row),
-        "active": row.state is ControllerState.ACTIVE,
+        **controller.to_json(),
+        "role_text": wording.role(controller),
+        "active": controller.state is ControllerState.ACTIVE,
     }
 
 

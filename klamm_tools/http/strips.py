@@ -134,13 +134,15 @@ def _boundaries(own: pb.DescribeQuorumResponse) -> set[int]:
     return offsets
 
 
-def _strip(row: ControllerStatus, quorum: QuorumStatus, columns: list[tuple[int, int]]) -> Strip:
-    own = _description(row)
-    hears = [_hears(row, other) for other in quorum.controllers]
+def _strip(
+    controller: ControllerStatus, quorum: QuorumStatus, columns: list[tuple[int, int]]
+) -> Strip:
+    own = _description(controller)
+    hears = [_hears(controller, other) for other in quorum.controllers]
     if own is None:
-        caption = f"{row.state}, log unknown"
+        caption = f"{controller.state}, log unknown"
         return Strip(
-            name=row.name,
+            name=controller.name,
             caption=caption,
             high_watermark=None,
             boxes=[None for _ in columns],
@@ -157,8 +159,8 @@ def _strip(row: ControllerStatus, quorum: QuorumStatus, columns: list[tuple[int,
     truncated = _shown_truncation(own)
     entries = entries_from_wire(own.responder_events)
     return Strip(
-        name=row.name,
-        caption=f"{wording.role(row)}, epoch {own.leader_epoch}",
+        name=controller.name,
+        caption=f"{wording.role(controller)}, epoch {own.leader_epoch}",
         high_watermark=min(own.high_watermark, _log_end(own)),
         boxes=boxes,
         truncated=[_box(truncated, start, end) for start, end in columns] if truncated else [],

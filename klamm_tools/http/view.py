@@ -139,8 +139,10 @@ class View:
 
     def _running_controllers(self) -> set[int]:
         local = self._local_controllers()
-        rows = () if local is None else local.controllers
-        return {row.id for row in rows if row.process is Process.RUNNING}
+        controllers = () if local is None else local.controllers
+        return {
+            controller.id for controller in controllers if controller.process is Process.RUNNING
+        }
 
     def _quorum(self) -> QuorumStatus:
         """The state of the quorum. What a controller said before it was killed does not count."""

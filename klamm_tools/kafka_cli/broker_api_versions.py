@@ -37,7 +37,7 @@ async def print_versions(client: "KafkaClient") -> None:
     from klamm.protocol.messages.api_versions import ApiVersionsRequest
     from klamm_tools.admin_client.kafka_client import check
 
-    for broker in sorted((await client.metadata([])).brokers, key=lambda row: row.node_id):
+    for broker in sorted((await client.metadata([])).brokers, key=lambda node: node.node_id):
         node = (
             f"{broker.host}:{broker.port} (id: {broker.node_id} rack: {broker.rack or 'null'} "
             "isFenced: false)"
@@ -54,8 +54,8 @@ async def print_versions(client: "KafkaClient") -> None:
             print(f"{node} -> ERROR: {command.text_of(error)}")
             continue
         supported = [(api.api_key, api.min_version, api.max_version) for api in response.api_keys]
-        rows = ",\n\t".join(describe(supported))
-        print(f"{node} -> (\n\t{rows}\n)")
+        lines = ",\n\t".join(describe(supported))
+        print(f"{node} -> (\n\t{lines}\n)")
 
 
 def describe(supported: Iterable[tuple[int, int, int]]) -> list[str]:

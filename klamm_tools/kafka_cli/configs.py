@@ -278,23 +278,23 @@ async def _describe_configs(
             print(f"Default configs for {kind} in the cluster are:")
         else:
             print(f"{'All' if is_all else 'Dynamic'} configs for {kind[:-1]} {name} are:")
-        rows = await configs.describe(client, _resource(kind, name), with_synonyms=True)
+        entries = await configs.describe(client, _resource(kind, name), with_synonyms=True)
         source = None if is_all else _dynamic_source(kind, name)
-        for row in sorted(rows, key=lambda row: row.name):
-            if source in (None, row.config_source):
-                _print_config(row)
+        for entry in sorted(entries, key=lambda entry: entry.name):
+            if source in (None, entry.config_source):
+                _print_config(entry)
 
 
-def _print_config(row: "Config") -> None:
+def _print_config(entry: "Config") -> None:
     from klamm_tools.admin_client.configs import ConfigSource
 
     synonyms = [
         f"{ConfigSource(synonym.source).name}:{synonym.name}={_or_null(synonym.value)}"
-        for synonym in row.synonyms
+        for synonym in entry.synonyms
     ]
-    is_sensitive = str(row.is_sensitive).lower()
+    is_sensitive = str(entry.is_sensitive).lower()
     print(
-        f"  {row.name}={_or_null(row.value)} sensitive={is_sensitive} "
+        f"  {entry.name}={_or_null(entry.value)} sensitive={is_sensitive} "
         f"synonyms={{{', '.join(synonyms)}}}"
     )
 

@@ -129,14 +129,14 @@ async def _describe(client: "Client") -> None:
     from klamm_tools.admin_client import cluster
 
     response = await cluster.describe_features(client)
-    finalized = {row.name: row.max_version_level for row in response.finalized_features}
+    finalized = {feature.name: feature.max_version_level for feature in response.finalized_features}
     epoch = response.finalized_features_epoch
-    for row in sorted(response.supported_features, key=lambda row: row.name):
+    for feature in sorted(response.supported_features, key=lambda feature: feature.name):
         print(
-            f"Feature: {row.name}",
-            f"SupportedMinVersion: {_level_text(row.name, row.min_version)}",
-            f"SupportedMaxVersion: {_level_text(row.name, row.max_version)}",
-            f"FinalizedVersionLevel: {_level_text(row.name, finalized.get(row.name, 0))}",
+            f"Feature: {feature.name}",
+            f"SupportedMinVersion: {_level_text(feature.name, feature.min_version)}",
+            f"SupportedMaxVersion: {_level_text(feature.name, feature.max_version)}",
+            f"FinalizedVersionLevel: {_level_text(feature.name, finalized.get(feature.name, 0))}",
             f"Epoch: {epoch if epoch >= 0 else '-'}",
             sep="\t",
         )

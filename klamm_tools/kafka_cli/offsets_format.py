@@ -60,8 +60,8 @@ def line_of(message: Message) -> bytes:
     except MalformedFrameError as error:
         raise ToolError(f"Could not read record at offset {message.offset()}: {error}") from error
     fields = {"group": parsed.group, "topic": parsed.topic, "partition": parsed.partition}
-    row = {"key": {"type": _version(key), "data": fields}, "value": commit}
-    return json.dumps(row, separators=(",", ":"), ensure_ascii=False).encode() + b"\n"
+    record = {"key": {"type": _version(key), "data": fields}, "value": commit}
+    return json.dumps(record, separators=(",", ":"), ensure_ascii=False).encode() + b"\n"
 
 
 def _version(data: bytes) -> int:

@@ -202,7 +202,9 @@ async def _log_dirs(
     from klamm_tools.admin_client.reassignments import Replica, log_dirs
 
     replicas = [
-        Replica(*partition, broker) for partition, row in assignment.items() for broker in row
+        Replica(*partition, broker)
+        for partition, replicas in assignment.items()
+        for broker in replicas
     ]
     found = await log_dirs(client, replicas)
     return {replica: dirs.current for replica, dirs in found.items() if dirs.current is not None}
@@ -223,7 +225,9 @@ async def _execute(client: "KafkaClient", options: Namespace) -> None:
         )
     live = await client.brokers()
     wanted = dict(plan.partitions)
-    if unknown := [broker for row in wanted.values() for broker in row if broker not in live]:
+    if unknown := [
+        broker for replicas in wanted.values() for broker in replicas if broker not in live
+    ]:
         raise ToolError(f"Unknown broker id {unknown[0]}")
     every = await _assignment(client, (partition.topic for partition in wanted))
     if missing := [str(partition) for partition in wanted if partition not in every]:
@@ -418,11 +422,16 @@ async def _remove_limits(client: "KafkaClient", plan: "Plan") -> None:
 async def _list(client: "KafkaClient", _options: Namespace) -> None:
     from klamm_tools.admin_client.reassignments import ongoing
 
-    rows = await ongoing(client)
-    print("Current partition reassignments:" if rows else "No partition reassignments found.")
-    for partition, row in sorted(rows.items()):
-        text = f"{partition}: replicas: {','.join(map(str, row.replicas))}."
-        for word, brokers in (("adding", row.adding_replicas), ("removing", row.removing_replicas)):
+    reassignments = await ongoing(client)
+    print(
+        "Current partition reassignments:" if reassignments else "No partition reassignments found."
+    )
+    for partition, reassignment in sorted(reassignments.items()):
+        text = f"{partition}: replicas: {','.join(map(str, reassignment.replicas))}."
+        for word, brokers in (
+            ("adding", reassignment.adding_replicas),
+            ("removing", reassignment.removing_replicas),
+        ):
             if brokers:
                 text += f" {word}: {','.join(map(str, brokers))}."
         print(text)

@@ -36,10 +36,10 @@ def read_topics(text: str, broker_list: str) -> tuple[list[int], list[str]]:
         brokers = [int(broker) for broker in broker_list.split(",")]
     except ValueError:
         raise ToolError(f"--broker-list must look like 1,2,…, got {broker_list}") from None
-    if twice := _twice(brokers):
+    if twice := _duplicates(brokers):
         raise ToolError(f"Broker list contains duplicate entries: [{_join(twice)}]")
-    topics = [str(_field(row, "topic", str)) for row in _rows(text, "topics")]
-    if repeated := _twice(topics):
+    topics = [str(_field(entry, "topic", str)) for entry in _entries(text, "topics")]
+    if repeated := _duplicates(topics):
         raise ToolError(
             f"List of topics to reassign contains duplicate entries: [{_join(repeated)}]"
         )
@@ -53,7 +53,7 @@ def read_plan(text: str) -> Plan:
         ToolError: The text is not a valid plan.
     """
     plan = Plan([], {})
-    for partition_data in _rows(text, "partitions"):
+    for partition_data in _entries(text, "partitions"):
         partition = TopicPartition(
             _field(partition_data, "topic", str), _field(partition_data, "partition", int)
         )
@@ -81,14 +81,14 @@ def check(plan: Plan) -> None:
         raise ToolError("Partition reassignment list cannot be empty")
     if any(not replicas for _, replicas in plan.partitions):
         raise ToolError("Partition replica list cannot be empty")
-    if twice := _twice(partition for partition, _ in plan.partitions):
+    if twice := _duplicates(partition for partition, _ in plan.partitions):
         raise ToolError(
             f"Partition reassignment contains duplicate topic partitions: {_join(twice, ',')}"
         )
     repeated = [
         f"{partition} contains multiple entries for {_join(brokers, ',')}"
         for partition, replicas in plan.partitions
-        if (brokers := _twice(replicas))
+        if (brokers := _duplicates(replicas))
     ]
     if repeated:
         raise ToolError(
@@ -114,7 +114,7 @@ def encode(
     return json.dumps({"version": VERSION, "partitions": partitions}, separators=(",", ":"))
 
 
-def _rows(text: str, name: str) -> list[dict[str, Any]]:
+def _entries(text: str, name: str) -> list[dict[str, Any]]:
     try:
         data = json.loads(text)
     except ValueError as error:
@@ -123,21 +123,21 @@ def _rows(text: str, name: str) -> list[dict[str, Any]]:
         raise ToolError(f'The file must be {{"version": {VERSION}, "{name}": […]}}')
     if data.get("version", VERSION) != VERSION:
         raise ToolError(f"Not supported version field value {data['version']}")
-    rows = data.get(name, [])
-    if not isinstance(rows, list) or any(not isinstance(row, dict) for row in rows):
+    entries = data.get(name, [])
+    if not isinstance(entries, list) or any(not isinstance(entry, dict) for entry in entries):
         raise ToolError(f'"{name}" must be a list of objects')
-    return rows
+    return entries
 
 
-def _field(row: Mapping[str, Any], name: str, kind: type) -> Any:
-    if name not in row:
+def _field(entry: Mapping[str, Any], name: str, kind: type) -> Any:
+    if name not in entry:
         raise ToolError(f"No such field exists: `{name}`")
-    if not isinstance(row[name], kind):
-        raise ToolError(f'"{name}" is invalid in {json.dumps(row)}')
-    return row[name]
+    if not isinstance(entry[name], kind):
+        raise ToolError(f'"{name}" is invalid in {json.dumps(entry)}')
+    return entry[name]
 
 
-def _twice(items: Iterable[Item]) -> list[Item]:
+def _duplicates(items: Iterable[Item]) -> list[Item]:
     return [item for item, count in Counter(items).items() if count > 1]
 
 

@@ -106,11 +106,11 @@ class Subscription:
         if self._reset_ms is not None and partitions:
             time_ms = max(self._clock.wall_ms() - self._reset_ms, 0)
             committed = consumer.committed(partitions, command.TIMEOUT_S)
-            starts = [row for row in committed if row.offset != OFFSET_INVALID]
+            starts = [position for position in committed if position.offset != OFFSET_INVALID]
             if others := [
-                TopicPartition(row.topic, row.partition, time_ms)
-                for row in committed
-                if row.offset == OFFSET_INVALID
+                TopicPartition(position.topic, position.partition, time_ms)
+                for position in committed
+                if position.offset == OFFSET_INVALID
             ]:
                 starts += consumer.offsets_for_times(others, command.TIMEOUT_S)
             (consumer.incremental_assign if self._is_incremental else consumer.assign)(starts)

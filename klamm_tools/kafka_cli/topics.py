@@ -326,7 +326,7 @@ def _print_topic(
     if options.topics_with_overrides:
         return
     min_isr_key = TOPIC_KEYS["min.insync.replicas"]
-    min_isr_text = next(str(row.value) for row in of_topic if row.name == min_isr_key.name)
+    min_isr_text = next(str(config.value) for config in of_topic if config.name == min_isr_key.name)
     min_isr = min_isr_key.parse_integer(min_isr_text)
     for partition in partitions:
         move = moves.get(partition.partition_index)

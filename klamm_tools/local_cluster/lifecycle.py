@@ -213,14 +213,14 @@ def change_node(directory: Path, command: str, node: str, say: Say = lambda _: N
     Raises:
         CommandError: There is no such node, or the command failed.
     """
-    row = cluster_file.read(directory).node(node)
+    running = cluster_file.read(directory).node(node)
     try:
-        send_command(directory, command, row.name, say)
+        send_command(directory, command, running.name, say)
     except NoSupervisorError:
-        if command not in _SIGNALS or not state.is_node_running(directory, row):
+        if command not in _SIGNALS or not state.is_node_running(directory, running):
             raise
-        assert row.pid is not None
-        os.kill(row.pid, _SIGNALS[command])
+        assert running.pid is not None
+        os.kill(running.pid, _SIGNALS[command])
 
 
 def disconnect(directory: Path, side: Sequence[str], others: Sequence[str]) -> Cut:
@@ -316,8 +316,8 @@ def _stop_orphans(directory: Path) -> bool:
     running."""
     cluster = cluster_file.read(directory)
     any_ran = False
-    for rows in (cluster.brokers, cluster.controllers):
-        orphans = [row for row in rows if state.is_node_running(directory, row)]
+    for nodes in (cluster.brokers, cluster.controllers):
+        orphans = [running for running in nodes if state.is_node_running(directory, running)]
         any_ran = any_ran or bool(orphans)
         for number in (signal.SIGCONT, signal.SIGTERM, signal.SIGKILL):
             for orphan in orphans:

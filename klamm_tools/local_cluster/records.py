@@ -183,9 +183,15 @@ def _latest_leaders(views: Mapping[int, MetadataResponseTopic]) -> list[metadata
     """
     if len({view.topic_id for view in views.values() if view.partitions}) > 1:
         return []
-    rows = [partition for view in views.values() for partition in view.partitions]
-    rows.sort(key=lambda row: (row.partition_index, row.leader_epoch, -len(row.isr_nodes)))
-    latest = {row.partition_index: row for row in rows}
+    partitions = [partition for view in views.values() for partition in view.partitions]
+    partitions.sort(
+        key=lambda partition: (
+            partition.partition_index,
+            partition.leader_epoch,
+            -len(partition.isr_nodes),
+        )
+    )
+    latest = {partition.partition_index: partition for partition in partitions}
     if any(
         {partition.leader_id, *partition.isr_nodes} - views.keys() for partition in latest.values()
     ):
@@ -379,9 +385,9 @@ class _Leader:
             replica_id=CLIENT_REPLICA_ID, isolation_level=isolation_level, topics=[topic]
         )
         response = await self._client.send(self._address, request)
-        (row,) = response.topics[0].partitions
-        check(row)
-        return row.offset
+        (result,) = response.topics[0].partitions
+        check(result)
+        return result.offset
 
     async def _fetch(self, offset: int) -> PartitionData:
         """The partition's part of a fetch response.

@@ -174,7 +174,7 @@ def planned(
         for turn, trial in enumerate(plan.trials(kind))
     ]
     distinct: dict[object, Trial] = {}
-    for _, trial in sorted(ranked, key=lambda row: row[0]):
+    for _, trial in sorted(ranked, key=lambda item: item[0]):
         distinct.setdefault((trial.fault, trial.aim), trial)  # A request can name several topics.
     return [*distinct.values()]
 
@@ -236,7 +236,7 @@ class _Plan:
                 # The code's state at its last request differs most from its state at the first.
                 turn = 0 if number == 0 else 1 if number == count - 1 else number + 1
                 candidates += [(turn, number, index, subject, similar)] * (similar[0] == kind.api)
-        for _, number, index, subject, similar in sorted(candidates, key=lambda row: row[:3]):
+        for _, number, index, subject, similar in sorted(candidates, key=lambda item: item[:3]):
             request = self._requests[index]
             topic = dict(subject[1]).get("topic")
             if not self._applies(kind, request, is_input=topic in self._inputs):

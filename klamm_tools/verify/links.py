@@ -62,19 +62,19 @@ class Links:
         """The replicas according to `metadata`. Raises ApiError if there is no leader."""
         check(metadata.topics[0])
         live = {broker.node_id: (broker.host, broker.port) for broker in metadata.brokers}
-        row = by_partition(metadata.topics).get(TopicPartition(topic, partition))
-        if row is not None:  # A broker that has just been fenced may still be listed.
-            live = {node: live[node] for node in live.keys() - row.offline_replicas}
-        if row is None or row.leader_id not in live:
+        described = by_partition(metadata.topics).get(TopicPartition(topic, partition))
+        if described is not None:  # A broker that has just been fenced may still be listed.
+            live = {node: live[node] for node in live.keys() - described.offline_replicas}
+        if described is None or described.leader_id not in live:
             raise ApiError(ErrorCode.LEADER_NOT_AVAILABLE, "There is no leader")
         return cls(
             client=client,
             topic=topic,
             partition=partition,
-            leader_id=row.leader_id,
-            epoch=row.leader_epoch,
-            assigned=row.replica_nodes,
-            isr=row.isr_nodes,
+            leader_id=described.leader_id,
+            epoch=described.leader_epoch,
+            assigned=described.replica_nodes,
+            isr=described.isr_nodes,
             live=live,
         )
 

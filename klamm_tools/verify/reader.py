@@ -232,9 +232,9 @@ class PartitionReader:
             except UnreachableError as error:
                 # The client's message lists the brokers in an order that changes with each call.
                 raise UnreachableError("No broker is responding") from error
-            row = by_partition(metadata.topics).get(TopicPartition(name, self._partition))
-            if row is not None:
-                self.replicas.on_assigned(row.replica_nodes)
+            described = by_partition(metadata.topics).get(TopicPartition(name, self._partition))
+            if described is not None:
+                self.replicas.on_assigned(described.replica_nodes)
             yield Links.of(client, metadata, name, self._partition)
 
 

@@ -50,10 +50,10 @@ def updates(record: "pb.MetadataRecord", topics: Mapping[bytes, str]) -> Iterato
                 yield Broker(change.broker_id), Attribute.STATE, state
         case "partition":
             name = topics.get(record.partition.topic_id, "?")
-            rows = record.partition.partitions
-            yield Topic(name), Attribute.PARTITION_COUNT, rows[-1].partition + 1
-            for row in rows:
-                yield from _whole_partition(name, row, row.leader)
+            partitions = record.partition.partitions
+            yield Topic(name), Attribute.PARTITION_COUNT, partitions[-1].partition + 1
+            for partition in partitions:
+                yield from _whole_partition(name, partition, partition.leader)
         case "partition_change":
             yield from _changed_partitions(record.partition_change, topics)
         case "remove_topic":
@@ -80,12 +80,12 @@ def topic_values(topic: "metadata_pb2.Topic") -> Iterator[Update]:
 
 
 def _whole_partition(
-    topic: str, row: "pb.NewPartition | metadata_pb2.Partition", leader: int
+    topic: str, created: "pb.NewPartition | metadata_pb2.Partition", leader: int
 ) -> Iterator[Update]:
-    partition = Partition(topic, row.partition)
+    partition = Partition(topic, created.partition)
     yield partition, Attribute.LEADER, leader
-    yield partition, Attribute.ISR, tuple(row.isr)
-    yield partition, Attribute.REPLICAS, tuple(row.replicas)
+    yield partition, Attribute.ISR, tuple(created.isr)
+    yield partition, Attribute.REPLICAS, tuple(created.replicas)
 
 
 def _changed_partitions(

@@ -131,12 +131,12 @@ class Cluster:
         self,
         kind: str,
         path: tuple[object, ...],
-        rows: Iterable[Json],
+        resources: Iterable[Json],
         following: str | None = None,
     ) -> Json:
         """`following` is the URL of the next page, if there can be more."""
         metadata = {"self": self._url(path), "next": following}
-        return {"kind": f"{kind}List", "metadata": metadata, "data": list(rows)}
+        return {"kind": f"{kind}List", "metadata": metadata, "data": list(resources)}
 
     def related(self, *path: object) -> Json:
         return {"related": self._url(path)}
@@ -213,15 +213,15 @@ async def describe_broker(cluster: Here, broker_id: int) -> Json:
     return one_of(_brokers(cluster), broker_id=broker_id)
 
 
-def one_of(rows: Iterable[Json], **wanted: object) -> Json:
+def one_of(resources: Iterable[Json], **wanted: object) -> Json:
     """The resource with these fields.
 
     Raises:
         HTTPException: There is none.
     """
-    for row in rows:
-        if all(row[name] == value for name, value in wanted.items()):
-            return row
+    for resource in resources:
+        if all(resource[name] == value for name, value in wanted.items()):
+            return resource
     fields = " and ".join(f"{name} {value!r}" for name, value in wanted.items())
     raise HTTPException(404, f"nothing matches {fields}")
 

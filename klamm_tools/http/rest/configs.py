@@ -67,7 +67,7 @@ def _routes_for(path: str, owner_of: Callable[..., Owner]) -> APIRouter:
 
     async def describe(cluster: Cluster, owner: Owner) -> list[Json]:
         found = await configs.describe(cluster.client, owner.resource, with_synonyms=True)
-        return [_row(cluster, owner, config) for config in found]
+        return [_config_json(cluster, owner, config) for config in found]
 
     @api.get("")
     async def list_configs(cluster: Here, owner: Owner = Depends(owner_of)) -> Json:
@@ -77,9 +77,9 @@ def _routes_for(path: str, owner_of: Callable[..., Owner]) -> APIRouter:
     @api.get("/{config}")
     async def describe_config(cluster: Here, config: str, owner: Owner = Depends(owner_of)) -> Json:
         """Describe one config, with its value and source."""
-        for row in await describe(cluster, owner):
-            if row["name"] == config:
-                return row
+        for resource in await describe(cluster, owner):
+            if resource["name"] == config:
+                return resource
         raise HTTPException(404, f"unknown config {config}")
 
     @api.put("/{config}", status_code=204)
@@ -109,7 +109,7 @@ def _routes_for(path: str, owner_of: Callable[..., Owner]) -> APIRouter:
     return api
 
 
-def _row(cluster: Cluster, owner: Owner, config: Config) -> Json:
+def _config_json(cluster: Cluster, owner: Owner, config: Config) -> Json:
     source = ConfigSource(config.config_source)
     return cluster.resource(
         owner.kind,

@@ -24,11 +24,11 @@ class NewPosition(Body):
 @routes.get("")
 async def list_groups(cluster: Here) -> Json:
     """List the consumer groups with their states."""
-    rows = [
-        _row(cluster, group.group_id, group.group_state, group.group_type)
+    resources = [
+        _group_json(cluster, group.group_id, group.group_state, group.group_type)
         for group in await groups.list_groups(cluster.client)
     ]
-    return cluster.collection("KafkaConsumerGroup", (GROUPS,), rows)
+    return cluster.collection("KafkaConsumerGroup", (GROUPS,), resources)
 
 
 @routes.get("/{group}")
@@ -37,7 +37,7 @@ async def describe_group(cluster: Here, group: GroupId) -> Json:
     found = await groups.describe(cluster.client, group)
     kind = "Classic" if found.epoch is None else "Consumer"
     return {
-        **_row(cluster, group, found.state, kind),
+        **_group_json(cluster, group, found.state, kind),
         "partition_assignor": found.assignor,
         "coordinator": cluster.related("brokers", found.coordinator.broker_id),
     }
@@ -53,7 +53,7 @@ async def delete_group(cluster: Here, group: GroupId) -> None:
 async def list_consumers(cluster: Here, group: GroupId) -> Json:
     """List the members of a consumer group."""
     found = await groups.describe(cluster.client, group)
-    rows = (
+    resources = (
         cluster.resource(
             "KafkaConsumer",
             (GROUPS, group, "consumers", member.id),
@@ -68,7 +68,7 @@ async def list_consumers(cluster: Here, group: GroupId) -> Json:
         )
         for member in found.members
     )
-    return cluster.collection("KafkaConsumer", (GROUPS, group, "consumers"), rows)
+    return cluster.collection("KafkaConsumer", (GROUPS, group, "consumers"), resources)
 
 
 @routes.get("/{group}/consumers/{consumer}")
@@ -101,15 +101,15 @@ async def summarize_lag(cluster: Here, group: GroupId) -> Json:
 async def list_lags(cluster: Here, group: GroupId) -> Json:
     """The group's committed offset and lag in each partition."""
     _, positions = await groups.progress(cluster.client, group, waits=False)
-    rows = (_lag(cluster, group, position) for position in positions)
-    return cluster.collection("KafkaConsumerLag", (GROUPS, group, "lags"), rows)
+    resources = (_lag(cluster, group, position) for position in positions)
+    return cluster.collection("KafkaConsumerLag", (GROUPS, group, "lags"), resources)
 
 
 @routes.get("/{group}/lags/{topic}/partitions/{partition}")
 async def describe_lag(cluster: Here, group: GroupId, topic: str, partition: int) -> Json:
     """The group's committed offset and lag in one partition."""
-    rows = (await list_lags(cluster, group))["data"]
-    return one_of(rows, topic_name=topic, partition_id=partition)
+    resources = (await list_lags(cluster, group))["data"]
+    return one_of(resources, topic_name=topic, partition_id=partition)
 
 
 @routes.put("/{group}/lags/{topic}/partitions/{partition}", status_code=204)
@@ -123,7 +123,7 @@ async def set_position(
     )
 
 
-def _row(cluster: Cluster, name: str, state: str, kind: str) -> Json:
+def _group_json(cluster: Cluster, name: str, state: str, kind: str) -> Json:
     return cluster.resource(
         "KafkaConsumerGroup",
         (GROUPS, name),

@@ -107,9 +107,9 @@ async def read_records(
     query = urlencode({"from": after, "limit": limit}, safe=":,")
     if cut is not None:
         query += f"&cut={cut}"
-    rows = [_row(cluster, topic, record, cut) for record in found]
+    resources = [_record_json(cluster, topic, record, cut) for record in found]
     return cluster.collection(
-        "KafkaRecord", path, rows, following=f"{cluster.related(*path)['related']}?{query}"
+        "KafkaRecord", path, resources, following=f"{cluster.related(*path)['related']}?{query}"
     )
 
 
@@ -146,11 +146,11 @@ async def produce_records(cluster: Here, topic: str, request: Request) -> Respon
 
     def results_text() -> str:
         results = send(brokers_of(request), topic, _objects(body))
-        rows = (
+        resources = (
             _receipt(cluster, topic, *result) if isinstance(result, tuple) else _refusal(result)
             for result in results
         )
-        return "\n".join(map(json.dumps, rows))
+        return "\n".join(map(json.dumps, resources))
 
     return Response(await asyncio.to_thread(results_text), media_type="application/json")
 
@@ -191,7 +191,7 @@ def _objects(text: str) -> list[object]:
     return values
 
 
-def send(brokers: Brokers, topic: str, rows: Sequence[object]) -> list[Result]:
+def send(brokers: Brokers, topic: str, records: Sequence[object]) -> list[Result]:
     """Produce records, each a NewRecord or its JSON, and block until all have a result.
 
     Raises:
@@ -199,7 +199,7 @@ def send(brokers: Brokers, topic: str, rows: Sequence[object]) -> list[Result]:
         UnreachableError: No broker responds.
     """
     servers = asyncio.run(brokers.for_librdkafka())
-    return _Sending(_producer(servers, brokers.security), topic).send(rows)
+    return _Sending(_producer(servers, brokers.security), topic).send(records)
 
 
 @lru_cache(maxsize=1)
@@ -224,11 +224,11 @@ class _Sending:
         self._topic = topic
         self._results: dict[int, Result] = {}
 
-    def send(self, rows: Sequence[object]) -> list[Result]:
+    def send(self, records: Sequence[object]) -> list[Result]:
         """Produce records, and wait for the responses. Returns a result for each."""
-        for index, row in enumerate(rows):
+        for index, item in enumerate(records):
             try:
-                record = NewRecord.model_validate(row)
+                record = NewRecord.model_validate(item)
                 self._produce(record, partial(self._finish, index, record))
             except ValidationError as error:
                 self._results[index] = ValueError(problems(error.errors()))
@@ -238,9 +238,9 @@ class _Sending:
                 self._results[index] = ValueError("the JSON is nested too deeply")
             except ValueError as error:
                 self._results[index] = error
-        while len(self._results) < len(rows):  # It ends with the delivery timeout.
+        while len(self._results) < len(records):  # It ends with the delivery timeout.
             self._producer.poll(POLL_S)
-        return [self._results[index] for index in range(len(rows))]
+        return [self._results[index] for index in range(len(records))]
 
     def _produce(
         self, record: NewRecord, on_delivery: Callable[[KafkaError | None, Message], None]
@@ -311,7 +311,7 @@ def _size(data: Data | None, encoded: bytes | None) -> Json | None:
     return None if data is None else {"type": data.type, "size": len(encoded or b"")}
 
 
-def _row(cluster: Cluster, topic: str, stored: StoredRecord, cut: int | None) -> Json:
+def _record_json(cluster: Cluster, topic: str, stored: StoredRecord, cut: int | None) -> Json:
     record = stored.record
     return {
         "kind": "KafkaRecord",
@@ -339,10 +339,10 @@ def _data(data: bytes | None, cut: int | None) -> Json | None:
     shown = data if cut is None else data[:cut]
     try:
         data.decode()
-        row = {"type": "STRING", "data": shown.decode(errors="ignore")}
+        fields = {"type": "STRING", "data": shown.decode(errors="ignore")}
     except UnicodeDecodeError:
-        row = {"type": "BINARY", "data": base64.b64encode(shown).decode()}
-    return row if len(shown) == len(data) else {**row, "cut": True}
+        fields = {"type": "BINARY", "data": base64.b64encode(shown).decode()}
+    return fields if len(shown) == len(data) else {**fields, "cut": True}
 
 
 def time_text(timestamp_ms: int) -> str | None:

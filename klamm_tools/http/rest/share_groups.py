@@ -25,20 +25,22 @@ class NewStart(Body):
 @routes.get("")
 async def list_share_groups(cluster: Here) -> Json:
     """List the share groups with their states."""
-    rows = []
+    resources = []
     for listed in await share_groups.list_groups(cluster.client):
         try:
-            rows.append(_row(cluster, await share_groups.describe(cluster.client, listed.group_id)))
+            resources.append(
+                _group_json(cluster, await share_groups.describe(cluster.client, listed.group_id))
+            )
         except ApiError as error:
             if error.code is not ErrorCode.GROUP_ID_NOT_FOUND:  # It was deleted meanwhile.
                 raise
-    return cluster.collection("KafkaShareGroup", (GROUPS,), rows)
+    return cluster.collection("KafkaShareGroup", (GROUPS,), resources)
 
 
 @routes.get("/{group}")
 async def describe_share_group(cluster: Here, group: GroupId) -> Json:
     """Describe a share group."""
-    return _row(cluster, await share_groups.describe(cluster.client, group))
+    return _group_json(cluster, await share_groups.describe(cluster.client, group))
 
 
 @routes.delete("/{group}", status_code=204)
@@ -52,7 +54,7 @@ async def delete_share_group(cluster: Here, group: GroupId) -> None:
 async def list_share_group_consumers(cluster: Here, group: GroupId) -> Json:
     """List the members of a share group."""
     found = await share_groups.describe(cluster.client, group)
-    rows = (
+    resources = (
         cluster.resource(
             "KafkaShareGroupConsumer",
             (GROUPS, group, "consumers", member.id),
@@ -66,7 +68,7 @@ async def list_share_group_consumers(cluster: Here, group: GroupId) -> Json:
         )
         for member in found.members
     )
-    return cluster.collection("KafkaShareGroupConsumer", (GROUPS, group, "consumers"), rows)
+    return cluster.collection("KafkaShareGroupConsumer", (GROUPS, group, "consumers"), resources)
 
 
 @routes.get("/{group}/consumers/{consumer}")
@@ -81,7 +83,7 @@ async def list_share_group_lags(cluster: Here, group: GroupId) -> Json:
     and `lag` is the number of later records that are not finished yet."""
     starts = await share_groups.offsets(cluster.client, group)
     ends = await offsets.find(cluster.client, starts, Timestamp.LATEST, waits=False)
-    rows = (
+    resources = (
         cluster.resource(
             "KafkaShareGroupLag",
             (GROUPS, group, "lags", topic, "partitions", partition),
@@ -94,7 +96,7 @@ async def list_share_group_lags(cluster: Here, group: GroupId) -> Json:
         )
         for (topic, partition), start in starts.items()
     )
-    return cluster.collection("KafkaShareGroupLag", (GROUPS, group, "lags"), rows)
+    return cluster.collection("KafkaShareGroupLag", (GROUPS, group, "lags"), resources)
 
 
 @routes.get("/{group}/lags/{topic}/partitions/{partition}")
@@ -102,8 +104,8 @@ async def describe_share_group_lag(
     cluster: Here, group: GroupId, topic: str, partition: int
 ) -> Json:
     """The share group's progress in one partition."""
-    rows = (await list_share_group_lags(cluster, group))["data"]
-    return one_of(rows, topic_name=topic, partition_id=partition)
+    resources = (await list_share_group_lags(cluster, group))["data"]
+    return one_of(resources, topic_name=topic, partition_id=partition)
 
 
 @routes.put("/{group}/lags/{topic}/partitions/{partition}", status_code=204)
@@ -117,7 +119,7 @@ async def set_start(
     )
 
 
-def _row(cluster: Cluster, group: Group) -> Json:
+def _group_json(cluster: Cluster, group: Group) -> Json:
     return cluster.resource(
         "KafkaShareGroup",
         (GROUPS, group.name),

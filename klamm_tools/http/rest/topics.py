@@ -32,8 +32,8 @@ routes = APIRouter(prefix=f"{OF_CLUSTER}/topics", route_class=RestRoute)
 async def list_topics(cluster: Here) -> Json:
     """List the topics."""
     described = await topics.describe(cluster.client, await topics.names(cluster.client))
-    rows = (_topic(cluster, topic) for topic in described)
-    return cluster.collection("KafkaTopic", ("topics",), rows)
+    resources = (_topic(cluster, topic) for topic in described)
+    return cluster.collection("KafkaTopic", ("topics",), resources)
 
 
 @routes.post("", status_code=201)
@@ -49,7 +49,9 @@ async def create_topic(cluster: Here, topic: NewTopic) -> Json:
         configs={config.name: config.value for config in topic.configs},
         validate_only=topic.validate_only,
     )
-    return _topic_row(cluster, topic.topic_name, created.num_partitions, created.replication_factor)
+    return _topic_json(
+        cluster, topic.topic_name, created.num_partitions, created.replication_factor
+    )
 
 
 @routes.get("/{topic}")
@@ -75,8 +77,8 @@ async def delete_topic(cluster: Here, topic: str) -> None:
 async def list_partitions(cluster: Here, topic: str) -> Json:
     """List the partitions of a topic."""
     found = await _find(cluster, topic)
-    rows = (_partition(cluster, topic, partition) for partition in found.partitions)
-    return cluster.collection("KafkaPartition", ("topics", topic, "partitions"), rows)
+    resources = (_partition(cluster, topic, partition) for partition in found.partitions)
+    return cluster.collection("KafkaPartition", ("topics", topic, "partitions"), resources)
 
 
 @routes.get("/{topic}/partitions/{partition}")
@@ -91,12 +93,12 @@ async def _find(cluster: Cluster, name: str) -> Topic:
 
 def _topic(cluster: Cluster, topic: Topic) -> Json:
     replicas = len(topic.partitions[0].replica_nodes)
-    return _topic_row(
+    return _topic_json(
         cluster, str(topic.name), len(topic.partitions), replicas, is_internal=topic.is_internal
     )
 
 
-def _topic_row(
+def _topic_json(
     cluster: Cluster, name: str, partitions: int, replicas: int, *, is_internal: bool = False
 ) -> Json:
     path = "topics", name

@@ -81,16 +81,16 @@ async def produce_to_partition(
 async def _produce(
     cluster: Cluster, topic: str, partition: int | None, request: Request
 ) -> JSONResponse:
-    rows = await _read(request, partition)
+    new_records = await _read(request, partition)
     try:
         known = await topics.partitions_for_producer(cluster.client, topic)
     except ApiError as error:
         if error.code is not ErrorCode.UNKNOWN_TOPIC_OR_PARTITION:
             raise
         return _not_found(NO_TOPIC, "Topic not found.")
-    if any(row.partition_id not in (None, *known) for row in rows):
+    if any(record.partition_id not in (None, *known) for record in new_records):
         return _not_found(NO_PARTITION, "Partition not found.")
-    results = await asyncio.to_thread(records.send, brokers_of(request), topic, rows)
+    results = await asyncio.to_thread(records.send, brokers_of(request), topic, new_records)
     response = {"offsets": [*map(_offset, results)], "key_schema_id": None, "value_schema_id": None}
     return JSONResponse(response, media_type=CONTENT_TYPE)
 
@@ -108,21 +108,21 @@ async def _read(request: Request, partition: int | None) -> list[NewRecord]:
         raise HTTPException(415, f"the content type must be {allowed}; schemas are not supported")
     try:
         body = Records.model_validate(json.loads(await records.read_body(request)))
-        rows = [
+        new_records = [
             NewRecord(
-                partition_id=row.partition if partition is None else partition,
-                key=Data(type=kind, data=row.key),
-                value=Data(type=kind, data=row.value),
+                partition_id=record.partition if partition is None else partition,
+                key=Data(type=kind, data=record.key),
+                value=Data(type=kind, data=record.value),
             )
-            for row in body.records
+            for record in body.records
         ]
-        for row in rows:  # Nothing is stored if one of them is invalid.
-            records.encode(row.key), records.encode(row.value)
+        for record in new_records:  # Nothing is stored if one of them is invalid.
+            records.encode(record.key), records.encode(record.value)
     except ValidationError as error:
         raise HTTPException(422, problems(error.errors())) from None
     except RecursionError:
         raise ValueError("the JSON is nested too deeply") from None
-    return rows
+    return new_records
 
 
 def _not_found(code: int, message: str) -> JSONResponse:

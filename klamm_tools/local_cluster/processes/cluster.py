@@ -567,11 +567,11 @@ def _check_same(
 def _check_nothing_runs(layout: ClusterLayout) -> None:
     """Raise an error if nodes are still running after their supervisor was killed."""
     try:
-        rows = cluster_file.read(layout.directory).nodes
+        nodes = cluster_file.read(layout.directory).nodes
     except CommandError:
         return
     orphans = [
-        f"{row.name} (pid {row.pid})" for row in rows if is_node_running(layout.directory, row)
+        f"{node.name} (pid {node.pid})" for node in nodes if is_node_running(layout.directory, node)
     ]
     if orphans:
         raise StartError(

@@ -8,11 +8,11 @@ from prometheus_client.core import CounterMetricFamily
 
 from klamm.telemetry import metrics
 from klamm.telemetry.kafka_names import IDLE, RATES, RENAMED, TOTALS, KafkaNames
-from klamm.telemetry.metrics import BROKER, CONTROLLER, TABLE, Row, exposition
+from klamm.telemetry.metrics import BROKER, CONTROLLER, TABLE, MetricDefinition, exposition
 
 
 @pytest.mark.parametrize("row", TABLE, ids=lambda row: row.name)
-def test_each_metric_follows_the_rules(row: Row) -> None:
+def test_each_metric_follows_the_rules(row: MetricDefinition) -> None:
     assert re.fullmatch(r"(raft|controller|broker|kafka|klamm)_[a-z_]+", row.name)
     assert row.doc.endswith(".")
     assert not re.search(r"(_ms|_rate|_percent|_avg|_count)$", row.name)
