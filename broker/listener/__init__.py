@@ -5,7 +5,7 @@
                limits,           │                          │ now, or later
                idle sweep        └◀── socket ◀── outbox ◀── FIFO of responses
 
-    protection        sets up a listener's TLS and SASL
+    security          sets up a listener's TLS and SASL
     authentication    determines which user a client is
     dispatch          decodes a request, calls its handler, and encodes the response
     intake            decides which requests to handle next, and when to stop reading

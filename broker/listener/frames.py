@@ -36,15 +36,15 @@ UNLEASED_BYTES_MAX = 64 * 1024 * 1024
 SHORT_SCRATCH_BYTES = 4 * 1024
 """Above that limit, only this much of a frame is read before it has a lease."""
 
-STRANGER_SCRATCH_BYTES = 512
+LOGIN_SCRATCH_BYTES = 512
 """How much to read at a time from an unauthenticated client, between frames. A full scratch buffer
 can contain 16,384 empty frames, and splitting those takes 10 ms."""
 
-STRANGER_BYTES = 16 * 1024
+LOGIN_BYTES = 16 * 1024
 """The total buffer size that an unauthenticated client is always allowed. Logins are smaller,
 except for very large tokens."""
 
-STRANGERS_BYTES_MAX = 16 * 1024 * 1024
+UNAUTHENTICATED_BYTES_MAX = 16 * 1024 * 1024
 """It is allowed more as long as all unauthenticated clients together stay below this."""
 
 GROWTH = 4
@@ -72,15 +72,21 @@ class Scratch:
     """The state that all of a thread's connections share: a temporary receive buffer, and the total
     size of their incomplete frames."""
 
-    __slots__ = ("buffer", "short_buffer", "stranger_buffer", "strangers_bytes", "unleased_bytes")
+    __slots__ = (
+        "buffer",
+        "login_buffer",
+        "short_buffer",
+        "unauthenticated_bytes",
+        "unleased_bytes",
+    )
 
     def __init__(self) -> None:
         self.buffer = memoryview(bytearray(SCRATCH_BYTES))
         self.short_buffer = self.buffer[:SHORT_SCRATCH_BYTES]
-        self.stranger_buffer = self.buffer[:STRANGER_SCRATCH_BYTES]
+        self.login_buffer = self.buffer[:LOGIN_SCRATCH_BYTES]
         self.unleased_bytes = 0
         """Buffers of frames that have not arrived completely, and have no lease."""
-        self.strangers_bytes = 0
+        self.unauthenticated_bytes = 0
         """The buffers of unauthenticated clients, including their complete frames. These do not
         count towards `unleased_bytes`."""
 
@@ -96,7 +102,7 @@ class FrameReader:
     __slots__ = (
         "_filled",
         "_frame",
-        "_is_stranger",
+        "_is_unauthenticated",
         "_login_bytes",
         "_needs_lease",
         "_scratch",
@@ -118,27 +124,27 @@ class FrameReader:
         self._needs_lease = False
         self._unleased_bytes = 0
         """This frame's contribution to `Scratch.unleased_bytes`."""
-        self._is_stranger = False
+        self._is_unauthenticated = False
         self._login_bytes = 0
         """The size of the complete frames that count against the budget for unauthenticated
         clients."""
 
-    def set_limits(self, frame_bytes_max: int, *, is_stranger: bool) -> None:
+    def set_limits(self, frame_bytes_max: int, *, is_unauthenticated: bool) -> None:
         """Set the size of the largest frame, and whether the client still has to authenticate."""
         self.frame_bytes_max = frame_bytes_max
         size_bytes = self._unleased_bytes
         self._count_unleased(0)
         self._forget_login()
-        self._is_stranger = is_stranger
+        self._is_unauthenticated = is_unauthenticated
         self._count_unleased(size_bytes)
 
     @property
     def is_over_budget(self) -> bool:
         """Whether the client is unauthenticated, and its frames exceed their budget."""
         return (
-            self._is_stranger
-            and self._login_bytes + self._unleased_bytes > STRANGER_BYTES
-            and self._scratch.strangers_bytes > STRANGERS_BYTES_MAX
+            self._is_unauthenticated
+            and self._login_bytes + self._unleased_bytes > LOGIN_BYTES
+            and self._scratch.unauthenticated_bytes > UNAUTHENTICATED_BYTES_MAX
         )
 
     @property
@@ -176,8 +182,8 @@ class FrameReader:
         """Returns the buffer for the next bytes; it is never empty."""
         frame = self._frame
         if frame is None:
-            if self._is_stranger:
-                return self._scratch.stranger_buffer
+            if self._is_unauthenticated:
+                return self._scratch.login_buffer
             return self._scratch.short_buffer if self._scratch.is_short else self._scratch.buffer
         if self._filled == len(frame):
             larger = LargeFrame(min(len(frame) * GROWTH, self._size))
@@ -203,9 +209,9 @@ class FrameReader:
             return []
         self._frame = None
         self._count_unleased(0)
-        if self._is_stranger:
+        if self._is_unauthenticated:
             self._login_bytes += len(frame)
-            self._scratch.strangers_bytes += len(frame)
+            self._scratch.unauthenticated_bytes += len(frame)
         return [frame]
 
     def _cut(self, count: int) -> list[bytearray]:
@@ -234,7 +240,7 @@ class FrameReader:
 
     def _begin(self, size: int, head: memoryview) -> None:
         is_short = self._scratch.is_short
-        self._needs_lease = not self._is_stranger and (is_short or size > FIRST_BUFFER_BYTES)
+        self._needs_lease = not self._is_unauthenticated and (is_short or size > FIRST_BUFFER_BYTES)
         first_bytes = min(FIRST_BUFFER_BYTES, self.frame_bytes_max // FIRST_SHARE)
         capacity = min(size, max(1, len(head), 0 if is_short else first_bytes))
         self._frame = LargeFrame(capacity)
@@ -244,12 +250,12 @@ class FrameReader:
         self._filled = len(head)
 
     def _forget_login(self) -> None:
-        self._scratch.strangers_bytes -= self._login_bytes
+        self._scratch.unauthenticated_bytes -= self._login_bytes
         self._login_bytes = 0
 
     def _count_unleased(self, size_bytes: int) -> None:
-        if self._is_stranger:
-            self._scratch.strangers_bytes += size_bytes - self._unleased_bytes
+        if self._is_unauthenticated:
+            self._scratch.unauthenticated_bytes += size_bytes - self._unleased_bytes
         else:
             self._scratch.unleased_bytes += size_bytes - self._unleased_bytes
         self._unleased_bytes = size_bytes

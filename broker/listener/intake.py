@@ -21,7 +21,7 @@ EXCLUSIVE = -1
 with `Api.is_exclusive`."""
 
 
-class Pause(IntEnum):
+class PauseReason(IntEnum):
     """Why a connection is not being read. An IntEnum, because sets can hash it without a Python
     call."""
 
@@ -49,7 +49,7 @@ class Intake:
 
     def __init__(self) -> None:
         self.backlog: deque[bytearray] = deque()
-        self.reasons: set[Pause] = set()
+        self.reasons: set[PauseReason] = set()
         """The reasons that stay in effect until they are explicitly removed."""
         self.changes = 0
         """The number of changes (`Api.is_change`) and long requests in progress."""
@@ -68,7 +68,7 @@ class Intake:
         return (
             in_flight < REQUESTS_IN_FLIGHT_MAX
             and unsent_bytes < UNSENT_BYTES_MAX
-            and Pause.THROTTLED not in self.reasons
+            and PauseReason.THROTTLED not in self.reasons
             and not (self.changes and self._must_wait())
         )
 
@@ -79,7 +79,7 @@ class Intake:
             return False
         return int.from_bytes(self.backlog[0][:2]) != self.changing
 
-    def pause(self, *, has_capacity: bool) -> Pause | None:
+    def pause(self, *, has_capacity: bool) -> PauseReason | None:
         """Return why reading should pause, or None if it need not. `has_capacity` is the result of
         that method.
 
@@ -89,5 +89,5 @@ class Intake:
         if self.reasons:
             return min(self.reasons)
         if not has_capacity:
-            return Pause.FULL
-        return Pause.BEHIND if len(self.backlog) > 1 else None
+            return PauseReason.FULL
+        return PauseReason.BEHIND if len(self.backlog) > 1 else None

@@ -18,8 +18,8 @@ from heapq import nsmallest
 from broker.listener.connection import Connection, Identify
 from broker.listener.dispatch import Client, ConnectionFault, Dispatcher
 from broker.listener.frames import FrameReader, Scratch
-from broker.listener.protection import Protection
 from broker.listener.queued import QueuedRequests
+from broker.listener.security import SecuritySetup
 from broker.peers import sending_broker
 from broker.quotas.connections import ConnectionQuotas
 from klamm.common.clock import Clock, SystemClock
@@ -48,7 +48,7 @@ IDLE_S_MIN = 10.0
 LINGER_MS_MAX = 5_000
 """How long a closing connection waits for the client to receive its last responses."""
 
-STRANGERS_MAX = 1_000
+UNAUTHENTICATED_MAX = 1_000
 """The maximum number of connections that are in their TLS handshake or have not authenticated."""
 
 HANDSHAKE_TIMEOUT_S = 10.0
@@ -70,8 +70,8 @@ class Listeners:
         self._config = config
         self._quotas = quotas or ConnectionQuotas()
         self._scratch = Scratch()
-        self._strangers = UnauthenticatedConnections(STRANGERS_MAX)
-        self._strange_brokers = UnauthenticatedConnections(STRANGERS_MAX)
+        self._unauthenticated_clients = UnauthenticatedConnections(UNAUTHENTICATED_MAX)
+        self._unauthenticated_brokers = UnauthenticatedConnections(UNAUTHENTICATED_MAX)
         """A separate budget for the listener that only brokers use, so that clients cannot displace
         them."""
         self._queued: QueuedRequests | None = None
@@ -150,17 +150,17 @@ class Listeners:
         backlog = config.socket_listen_backlog_size
         for name, sockets in self._sockets.items():
             security = config.security[name]
-            protection = await Protection.load(
+            setup = await SecuritySetup.load(
                 security, clock or SystemClock(), users, config.cluster_id
             )
-            if protection.renewal is not None:
-                self._renewals.append(asyncio.create_task(protection.renewal, name=f"tls {name}"))
+            if setup.renewal is not None:
+                self._renewals.append(asyncio.create_task(setup.renewal, name=f"tls {name}"))
             login_turns = ConnectionTurns(loop)
             make = partial(
-                self._connection, dispatcher, name, queued, turns, login_turns, protection.identify
+                self._connection, dispatcher, name, queued, turns, login_turns, setup.identify
             )
             port = sockets[0].getsockname()[1]
-            context = protection.context
+            context = setup.context
             protocol = make if context is None else partial(_with_tls, make, context, login_turns)
             for socket in sockets:
                 self._servers.append(await descriptors.accept(protocol, socket, backlog))
@@ -194,8 +194,12 @@ class Listeners:
 
     # Called by connections: see `ListenerCallbacks`.
 
-    def strangers(self, connection: Connection) -> UnauthenticatedConnections:
-        return self._strange_brokers if self._is_brokers(connection) else self._strangers
+    def unauthenticated(self, connection: Connection) -> UnauthenticatedConnections:
+        return (
+            self._unauthenticated_brokers
+            if self._is_brokers(connection)
+            else self._unauthenticated_clients
+        )
 
     def admit(self, connection: Connection, host: str) -> str | None:
         limits = self._config.dynamic
@@ -209,7 +213,7 @@ class Listeners:
             )
         count = len(self._connections)
         is_full = count >= limits.max_connections and not self._is_brokers(connection)
-        if is_full and not self._strangers.close_one():
+        if is_full and not self._unauthenticated_clients.close_one():
             return f"too many connections: {count} are already open (max.connections)"
         self._connections[connection] = None
         self._by_host[host] += 1
@@ -232,7 +236,7 @@ class Listeners:
         own = config.inter_broker_listener_name
         return len(config.listeners) > 1 and connection.listener == own
 
-    def leave(self, connection: Connection, host: str) -> None:
+    def on_connection_closed(self, connection: Connection, host: str) -> None:
         self._connections.pop(connection, None)
         if not self._connections:
             self._empty.set()
@@ -241,7 +245,7 @@ class Listeners:
             del self._by_host[host]
         BROKER_CONNECTIONS.labels(connection.listener).dec()
 
-    def fault(self, client: Client, fault: ConnectionFault) -> None:
+    def log_fault(self, client: Client, fault: ConnectionFault) -> None:
         BROKER_CONNECTIONS_REFUSED.labels(fault.reason).inc()
         fields = {"peer": client, "listener": client.listener, "reason": fault}
         if fault.reason not in ("limit", "tls"):

@@ -27,7 +27,7 @@ COUNT_MAX = 8
 NEVER_S = 10 * DEADLINE_S
 
 LIMITS = (
-    (listeners, "STRANGERS_MAX"),
+    (listeners, "UNAUTHENTICATED_MAX"),
     (health, "CONNECTIONS_MAX"),
     (zookeeper_server, "CONNECTIONS_MAX"),
     (server, "UNAUTHENTICATED_MAX"),
@@ -137,7 +137,7 @@ async def test_a_bug_in_identifying_a_tls_client_closes_its_connection(
     loop = asyncio.get_running_loop()
     loop.set_exception_handler(lambda _, context: errors.append(type(context["exception"])))
     identify = Mock(side_effect=[None, ZeroDivisionError])  # `kafka` connects a client of its own.
-    monkeypatch.setattr("broker.listener.protection._by_certificate", identify)
+    monkeypatch.setattr("broker.listener.security._by_certificate", identify)
     async with kafka("SSL", tmp_path) as port:
         client = await connect(port.number, has_tls=True)
         assert await client.is_closed()
@@ -148,7 +148,7 @@ async def test_large_requests_of_strangers_have_a_small_budget(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Beyond it, they are closed, and usual logins still work."""
-    monkeypatch.setattr(frames, "STRANGERS_BYTES_MAX", 600_000)
+    monkeypatch.setattr(frames, "UNAUTHENTICATED_BYTES_MAX", 600_000)
     monkeypatch.setattr(listeners, "AUTHENTICATE_S_MAX", NEVER_S)
     async with kafka("SASL_PLAINTEXT", tmp_path, **FEW_BYTES) as port:
         closed = await come(port, LARGE_REQUEST + bytes(400_000), has_tls=False, count=12)

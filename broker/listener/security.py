@@ -24,7 +24,7 @@ from klamm.security.principals import PrincipalRules
 
 
 @dataclass(frozen=True, slots=True)
-class Protection:
+class SecuritySetup:
     context: ssl.SSLContext | None
     """None for plaintext."""
     identify: Identify | None
@@ -38,7 +38,7 @@ class Protection:
         clock: Clock,
         users: Callable[[], Mapping[ScramUser, ScramCredential]],
         cluster_id: str,
-    ) -> "Protection":
+    ) -> "SecuritySetup":
         """The settings of a listener.
 
         Raises:
@@ -59,7 +59,7 @@ class Protection:
         if security.sasl is not None:
             authenticator = Authenticator(security, clock, users, cluster_id)
             identify = partial(_by_sasl, authenticator, security.sasl)
-        return Protection(context, identify, renewal)
+        return SecuritySetup(context, identify, renewal)
 
 
 def _by_certificate(
@@ -86,10 +86,10 @@ def _by_sasl(
     """Begin SASL authentication. Until it is complete, requests must be small."""
     authentication = Authentication(authenticator, sasl)
     whole_bytes_max = reader.frame_bytes_max
-    reader.set_limits(min(sasl.request_bytes_max, whole_bytes_max), is_stranger=True)
+    reader.set_limits(min(sasl.request_bytes_max, whole_bytes_max), is_unauthenticated=True)
 
     def on_authenticated() -> None:
-        reader.set_limits(whole_bytes_max, is_stranger=False)
+        reader.set_limits(whole_bytes_max, is_unauthenticated=False)
         client.on_authenticated(authentication.principal)
 
     authentication.on_authenticated = on_authenticated

@@ -59,7 +59,7 @@ async def test_large_logins_count_against_the_budget_until_they_are_answered(
 ) -> None:
     """The broker holds on to a failed login while it delays the response."""
     budget_bytes = 1_000_000
-    monkeypatch.setattr(frames, "STRANGERS_BYTES_MAX", budget_bytes)
+    monkeypatch.setattr(frames, "UNAUTHENTICATED_BYTES_MAX", budget_bytes)
     request = SaslAuthenticateRequest(auth_bytes=f"\0{WIDE}{'x' * 400_000}\0a".encode())
     login = frame(ApiKey.SASL_AUTHENTICATE, 1, request)
     handled = 0
@@ -83,7 +83,7 @@ async def test_large_logins_count_against_the_budget_until_they_are_answered(
 async def test_a_closed_connection_returns_its_share_of_the_budget(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(frames, "STRANGERS_BYTES_MAX", 150_000)
+    monkeypatch.setattr(frames, "UNAUTHENTICATED_BYTES_MAX", 150_000)
     request = SaslAuthenticateRequest(auth_bytes=bytes(100_000))
     async with listening(LOGIN, **KEYS) as server:
         for _ in range(3):
