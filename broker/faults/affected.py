@@ -53,7 +53,9 @@ def affected_partitions(
     ]
 
 
-def fetched_places(services: BrokerServices, response: FetchResponse) -> list[SelectorValues]:
+def fetched_selector_values(
+    services: BrokerServices, response: FetchResponse
+) -> list[SelectorValues]:
     """The topics and partitions of the records in a response."""
     return [
         {"topic": name, "partition": partition_data.partition_index}

@@ -22,7 +22,7 @@ from broker.api.declaration import Api, Role
 from broker.api.error_responses import error_response
 from broker.api.served import APIS
 from broker.faults import logs
-from broker.faults.affected import affected_partitions, fetched_places, topic_name
+from broker.faults.affected import affected_partitions, fetched_selector_values, topic_name
 from broker.faults.link import FaultLink, OnAdvance, OnLook
 from broker.faults.reads import Reads
 from broker.faults.responses import has_error, keep_innermost_errors, merge
@@ -72,7 +72,7 @@ class Faults:
         self._cut: tuple[str, ...] = ()
         self._cut_changed = asyncio.Event()
 
-    async def follow(self, socket: str, node: str, advance: OnAdvance, look: OnLook) -> None:
+    async def connect(self, socket: str, node: str, advance: OnAdvance, look: OnLook) -> None:
         """Connect to the `FaultService`, and carry out its commands from now on; see
         `FaultLink.connect`. If the service does not respond, the broker runs without faults."""
         try:
@@ -119,26 +119,30 @@ class Faults:
             return api.handle(services, context, request)
         if is_fetch and (refusal := _without_session(request)):
             return refusal
-        places = _places(services, context, api.role, request)
+        selector_values = _selector_values(services, context, api.role, request)
         response = api.handle(services, context, request)
-        return self._record(services, context, places, response) if places else response
+        return (
+            self._record(services, context, selector_values, response)
+            if selector_values
+            else response
+        )
 
     async def _record(
         self,
         services: BrokerServices,
         context: RequestContext,
-        places: list[SelectorValues],
+        selector_values: list[SelectorValues],
         response: AnyResponse | Awaitable[AnyResponse],
     ) -> AnyResponse:
         response = await _wait_for_response(response)
         is_done = not has_error(response)
         if isinstance(response, FetchResponse):
-            fetched = fetched_places(services, response)
-            places = fetched or places
+            fetched = fetched_selector_values(services, response)
+            selector_values = fetched or selector_values
             is_done = bool(fetched)
         api = context.api_key.title
         client_id = context.client_id or ""
-        self._link.send(RecordedRequest(api, client_id, places, is_done))
+        self._link.send(RecordedRequest(api, client_id, selector_values, is_done))
         return response
 
     def _read(
@@ -172,7 +176,7 @@ class _FaultyApi:
 
     def __init__(self, api: Api, faults: Mapping[int, Fault], link: FaultLink) -> None:
         self._api = api
-        self._happens = link.happens
+        self._should_inject = link.should_inject
         self._of_requests = {n: fault for n, fault in faults.items() if not fault.is_of_response}
         self._of_responses = {n: fault for n, fault in faults.items() if fault.is_of_response}
 
@@ -214,13 +218,15 @@ class _FaultyApi:
             if affected is None:
                 continue
             partitions = self._partitions(services, context, affected, fault)
-            if not await self._happens(number, partitions, _group(request)):
+            if not await self._should_inject(number, partitions, _group(request)):
                 continue
             if fault.then in (REQUEST_LOST, APPLICATION_KILLED):
                 raise self._lost(fault)
             if fault.then in OF_LOGS:
-                places = _places(services, context, self._api.role, affected)
-                marked += await logs.change(services, context, affected, places, fault.then)
+                selector_values = _selector_values(services, context, self._api.role, affected)
+                marked += await logs.change(
+                    services, context, affected, selector_values, fault.then
+                )
             if fault.error is not None:
                 refused.append(self._refused(context, affected, fault))
                 causes.append((affected, fault.error))
@@ -281,12 +287,14 @@ class _FaultyApi:
         for number, (fault, partitions) in faults.items():
             topics: tuple[str, ...] = ()
             if fault.is_of_consumers and isinstance(response, FetchResponse):
-                places = fetched_places(services, response)
-                topics = tuple({place["topic"] for place in places if _selects(fault, place)})
+                selector_values = fetched_selector_values(services, response)
+                topics = tuple(
+                    {values["topic"] for values in selector_values if _selects(fault, values)}
+                )
                 if not topics:
                     continue
-            happens = await self._happens(number, partitions, group, topics)
-            if happens and fault.then == RESPONSE_LOST:
+            is_injected = await self._should_inject(number, partitions, group, topics)
+            if is_injected and fault.then == RESPONSE_LOST:
                 raise self._lost(fault)
         return response
 
@@ -307,8 +315,8 @@ class _FaultyApi:
         if fault.client_id not in (None, context.client_id):
             return None, request
 
-        def is_affected(place: SelectorValues) -> bool:
-            return _selects(fault, place) and _is_here(services, self._api.role, place)
+        def is_affected(values: SelectorValues) -> bool:
+            return _selects(fault, values) and _has_role(services, self._api.role, values)
 
         return _divided(services, context, request, is_affected)
 
@@ -347,8 +355,8 @@ def _keep_from_being_overtaken(
                     context.connection.in_flight.on_refused(name, partition_data.index)
 
 
-def _selects(fault: Fault, place: SelectorValues) -> bool:
-    return all(getattr(fault, name) in (None, place.get(name)) for name in SELECTORS)
+def _selects(fault: Fault, values: SelectorValues) -> bool:
+    return all(getattr(fault, name) in (None, values.get(name)) for name in SELECTORS)
 
 
 def _group(request: Any) -> str:
@@ -364,19 +372,19 @@ def _without_session(request: FetchRequest) -> FetchResponse | None:
     return None
 
 
-def _places(
+def _selector_values(
     services: BrokerServices, context: RequestContext, role: Role, request: Any
 ) -> list[SelectorValues]:
     """A request's partitions, groups and transactional ids for which this broker has `role`."""
-    places: list[SelectorValues] = []
+    selector_values: list[SelectorValues] = []
 
-    def note(place: SelectorValues) -> bool:
-        if _is_here(services, role, place):
-            places.append(place)
+    def note(values: SelectorValues) -> bool:
+        if _has_role(services, role, values):
+            selector_values.append(values)
         return False
 
     _divided(services, context, request, note)
-    return places
+    return selector_values
 
 
 def _is_of_application(context: RequestContext) -> bool:
@@ -390,12 +398,12 @@ def _divided(
     """Like `matching.divided`, but `affects` gets topic names even if the request uses topic
     ids."""
 
-    def named(place: SelectorValues) -> bool:
-        topic = place.get("topic")
+    def named(values: SelectorValues) -> bool:
+        topic = values.get("topic")
         if isinstance(topic, UUID):
             topic_image = services.image.topics.by_id.get(TopicId(topic))
-            place = {**place, "topic": topic_image and topic_image.name}
-        return affects(place)
+            values = {**values, "topic": topic_image and topic_image.name}
+        return affects(values)
 
     return divided(results_of(context.api_key, context.api_version), request, named)
 
@@ -404,19 +412,19 @@ async def _wait_for_response(response: AnyResponse | Awaitable[AnyResponse]) -> 
     return await response if isinstance(response, Awaitable) else response
 
 
-def _is_here(services: BrokerServices, role: Role, place: SelectorValues) -> bool:
-    """Whether this broker has `role` for the partition, group or transactional id in `place`."""
+def _has_role(services: BrokerServices, role: Role, values: SelectorValues) -> bool:
+    """Whether this broker has `role` for the partition, group or transactional id in `values`."""
     try:
         match role:
-            case Role.LEADER if "partition" in place:
-                partition = services.replicas.partition(place["topic"], place["partition"])
+            case Role.LEADER if "partition" in values:
+                partition = services.replicas.partition(values["topic"], values["partition"])
                 return partition is not None and partition.leader is not None
-            case Role.REPLICA if "partition" in place:
-                return services.replicas.partition(place["topic"], place["partition"]) is not None
-            case Role.GROUP_COORDINATOR if "group" in place:
-                services.groups.partitions.of(place["group"])
-            case Role.TRANSACTION_COORDINATOR if "transactional_id" in place:
-                services.transactions.coordinator.partitions.of(place["transactional_id"])
+            case Role.REPLICA if "partition" in values:
+                return services.replicas.partition(values["topic"], values["partition"]) is not None
+            case Role.GROUP_COORDINATOR if "group" in values:
+                services.groups.partitions.of(values["group"])
+            case Role.TRANSACTION_COORDINATOR if "transactional_id" in values:
+                services.transactions.coordinator.partitions.of(values["transactional_id"])
     except ApiError:
         return False
     return True

@@ -62,7 +62,7 @@ class FaultLink:
             await self._advancing
         self._reading = asyncio.create_task(self._read(reader), name="faults")
 
-    async def happens(
+    async def should_inject(
         self,
         fault: int,
         affected: list[AffectedPartition],

@@ -61,7 +61,7 @@ async def change(
     services: BrokerServices,
     context: RequestContext,
     request: Any,
-    places: Iterable[SelectorValues],
+    selector_values: Iterable[SelectorValues],
     then: str,
 ) -> list[SelectorValues]:
     """Apply one of `fault.OF_LOGS` before a request is handled. The records of a Produce may be
@@ -71,15 +71,15 @@ async def change(
         The partitions for `append_markers`, after the request was handled.
     """
     if then == PRODUCTION_LOG:
-        for partition in _led(services, places):
+        for partition in _led(services, selector_values):
             with suppress(ApiError, TimeoutError):
                 await _begin_at_large_offset(partition)
     marked: list[SelectorValues] = []
     for topic in request.topic_data if context.api_key is ApiKey.PRODUCE else ():
         name = topic_name(services, topic.name, topic.topic_id)
         for partition_data in topic.partition_data:
-            place: SelectorValues = {"topic": name, "partition": partition_data.index}
-            for partition in _led(services, [place]):
+            values: SelectorValues = {"topic": name, "partition": partition_data.index}
+            for partition in _led(services, [values]):
                 with suppress(ApiError, CorruptBatchError):
                     if 0 < len(partition_data.records or b"") <= BATCH_BYTES_MAX:
                         _check(services, partition, partition_data.records)
@@ -87,24 +87,26 @@ async def change(
                             partition, context, partition_data.records, then
                         )
                         is_marked = not peek_header(partition_data.records).is_transactional
-                        marked += [place] if is_marked and then == PRODUCTION_LOG else []
+                        marked += [values] if is_marked and then == PRODUCTION_LOG else []
     return marked
 
 
-def append_markers(services: BrokerServices, places: Iterable[SelectorValues]) -> None:
+def append_markers(services: BrokerServices, selector_values: Iterable[SelectorValues]) -> None:
     """Append an abort marker and a commit marker to each of these partitions. The aborted
     transaction has no records, because read_uncommitted consumers would receive them."""
-    for partition in _led(services, places):
+    for partition in _led(services, selector_values):
         with suppress(ApiError):
             partition.end_transaction(MARKER._replace(is_commit=False))
             partition.end_transaction(MARKER)
 
 
-def _led(services: BrokerServices, places: Iterable[SelectorValues]) -> Iterator[Partition]:
+def _led(
+    services: BrokerServices, selector_values: Iterable[SelectorValues]
+) -> Iterator[Partition]:
     """Yield the partitions that this broker leads, except those of internal topics."""
-    for place in places:
-        if "partition" in place and not (place["topic"] or "__").startswith("__"):
-            partition = services.replicas.partition(place["topic"], place["partition"])
+    for values in selector_values:
+        if "partition" in values and not (values["topic"] or "__").startswith("__"):
+            partition = services.replicas.partition(values["topic"], values["partition"])
             if partition is not None and partition.leader is not None:
                 yield partition
 

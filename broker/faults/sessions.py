@@ -76,7 +76,7 @@ class Sessions:
             notified, command = self._unnotified.pop(session.group)
             notified.set_result(None)
             if command.fetched:
-                return _a_moment_later(handle, services, context, request)
+                return _handle_after_delay(handle, services, context, request)
         return handle(services, context, request)
 
     async def carry_out(self, command: EndSessions | Rebalance) -> int:
@@ -92,7 +92,7 @@ class Sessions:
         topics = command.fetched or set(self._services.image.topics.by_name) - set(command.written)
         for partition in self._services.groups.partitions.loaded():
             for group_id, entry in list(partition.groups.items()):
-                if not _is_meant(entry, command, topics):
+                if not _is_selected(entry, command, topics):
                     continue
                 members += len(entry.group.members)
                 with suppress(KlammError):  # The write failed, so the group gets a new coordinator.
@@ -147,7 +147,7 @@ class Sessions:
             partition.carry_out(entry, entry.group.leave(member_id, None, now), now)
 
 
-def _is_meant(entry: GroupEntry, command: Rebalance, topics: Iterable[str]) -> bool:
+def _is_selected(entry: GroupEntry, command: Rebalance, topics: Iterable[str]) -> bool:
     group = entry.group
     if isinstance(group, ShareGroup) or not group.members:
         return False
@@ -174,7 +174,7 @@ def _take_partitions(partition: GroupPartition, entry: GroupEntry, *, expels: bo
         partition.carry_out(entry, entry.group.revoke_all(now), now)
 
 
-async def _a_moment_later(
+async def _handle_after_delay(
     handle: Handler, services: BrokerServices, context: RequestContext, request: Any
 ) -> AnyResponse:
     await asyncio.sleep(MOMENT_S)

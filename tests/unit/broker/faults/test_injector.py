@@ -69,7 +69,9 @@ async def running(tmp_path: Path, **keys: str) -> AsyncIterator[FaultyBroker]:
                 await one.controllers.create_topics(pb.CreateTopicsRequest(topics=[topic]))
             before = dict(one.apis)
             faults = Faults(one.apis, one.services)
-            await faults.follow(str(service.socket), "broker-1", AsyncMock(), one.shares.unfinished)
+            await faults.connect(
+                str(service.socket), "broker-1", AsyncMock(), one.shares.unfinished
+            )
             yield FaultyBroker(one, service)
             await service.clear()
             assert all(api is before[key] for key, api in one.apis.items()), "they cost nothing"
