@@ -390,7 +390,7 @@ class _Fetch:
         size_bytes = sum(len(result.records) for result in results.values())
         quotas = self._services.quotas
         now_ms = self._services.clock.monotonic_ms()
-        self.throttle_ms = quotas.use(CONSUMER_BYTE_RATE, self._payer, size_bytes, now_ms)
+        self.throttle_ms = quotas.record(CONSUMER_BYTE_RATE, self._payer, size_bytes, now_ms)
         return results
 
     def _partitions(

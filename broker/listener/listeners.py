@@ -228,7 +228,7 @@ class Listeners:
         if self._is_brokers(connection):
             return 0, False  # max.connection.creation.rate does not apply to brokers.
         rate_max = self._config.dynamic.max_connection_creation_rate
-        return self._quotas.turn_ms(now_ms, rate_max), False
+        return self._quotas.wait_ms(now_ms, rate_max), False
 
     def _is_brokers(self, connection: Connection) -> bool:
         """Whether the connection came through the listener that only brokers use."""

@@ -64,7 +64,7 @@ class Throttle:
         wait_ms = 0
         if api is ApiKey.PRODUCE:
             now_ms = self._clock.monotonic_ms()
-            wait_ms = self._quotas.use(PRODUCER_BYTE_RATE, client, size_bytes, now_ms)
+            wait_ms = self._quotas.record(PRODUCER_BYTE_RATE, client, size_bytes, now_ms)
         return Charge(client, api, wait_ms)
 
     def count_completed(self, charge: Charge, response: AnyResponse) -> tuple[AnyResponse, int]:
@@ -79,7 +79,7 @@ class Throttle:
         }
         if response is not None:
             percent = 100 * charge.busy_s
-            waits[REQUEST_PERCENTAGE] = self._quotas.use(
+            waits[REQUEST_PERCENTAGE] = self._quotas.record(
                 REQUEST_PERCENTAGE, client, percent, now_ms
             )
         key = max(waits, key=waits.__getitem__)

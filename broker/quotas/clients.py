@@ -25,7 +25,7 @@ CLIENTS_MAX = 10_000
 
 class ClientQuotas:
     def __init__(self, windows: Windows | None = None) -> None:
-        self.in_force = False
+        self.has_quotas = False
         """Whether any client quota is set. If not, callers skip all other methods."""
         self._windows = windows or Windows()
         self._quotas: Map[QuotaEntity, Map[str, float]] = Map()
@@ -38,7 +38,7 @@ class ClientQuotas:
         if delta.quotas_changed:
             self._quotas = image.quotas
             self._limits.clear()
-            self.in_force = any(
+            self.has_quotas = any(
                 not CLIENT_QUOTAS.isdisjoint(quota) for quota in image.quotas.values()
             )
 
@@ -53,7 +53,7 @@ class ClientQuotas:
             self._limits[client] = found
         return found
 
-    def use(self, key: str, client: Client, amount: float, now_ms: int) -> int:
+    def record(self, key: str, client: Client, amount: float, now_ms: int) -> int:
         """Add to a client's usage of a quota. Returns how long the client now has to wait, in
         ms."""
         limit = self.limits(client).get(key)

@@ -46,7 +46,7 @@ class ConnectionQuotas:
             rate.record(1, now_ms)
         return wait_ms
 
-    def turn_ms(self, now_ms: int, rate_max: float) -> int:
+    def wait_ms(self, now_ms: int, rate_max: float) -> int:
         """Count a new connection to the broker. Returns how many ms it has to wait.
 
         Args:

@@ -13,7 +13,7 @@ from typing import Generic, NamedTuple, TypeVar
 from klamm.metadata.quotas import throttle_ms
 
 RATES_MAX = 10_000
-"""Number of clients whose rates are kept."""
+"""Number of clients key rates are kept."""
 
 
 class Windows(NamedTuple):
@@ -68,26 +68,26 @@ class Rate:
         return limit * max(elapsed_ms, self._windows.size_ms) / 1_000 - self.total
 
 
-Whose = TypeVar("Whose")
+Key = TypeVar("Key")
 
 
-class Rates(Generic[Whose]):
+class Rates(Generic[Key]):
     """The rates of many clients. If there are too many, those with the lowest usage are dropped."""
 
     def __init__(self, windows: Windows) -> None:
         self._windows = windows
-        self._by_whose: dict[Whose, Rate] = {}
+        self._by_key: dict[Key, Rate] = {}
 
-    def of(self, whose: Whose, now_ms: int) -> Rate:
-        rate = self._by_whose.get(whose)
+    def of(self, key: Key, now_ms: int) -> Rate:
+        rate = self._by_key.get(key)
         if rate is None:
-            if len(self._by_whose) >= RATES_MAX:
+            if len(self._by_key) >= RATES_MAX:
                 self._evict(now_ms)
-            rate = self._by_whose[whose] = Rate(self._windows)
+            rate = self._by_key[key] = Rate(self._windows)
         return rate
 
     def _evict(self, now_ms: int) -> None:
-        for rate in self._by_whose.values():
+        for rate in self._by_key.values():
             rate.forget(now_ms)
-        by_use = sorted(self._by_whose.items(), key=lambda owner_and_rate: -owner_and_rate[1].total)
-        self._by_whose = {whose: rate for whose, rate in by_use[: RATES_MAX // 2] if rate.total}
+        by_use = sorted(self._by_key.items(), key=lambda owner_and_rate: -owner_and_rate[1].total)
+        self._by_key = {key: rate for key, rate in by_use[: RATES_MAX // 2] if rate.total}

@@ -117,7 +117,7 @@ async def use_on_a_broker(image: MetadataImage, directory: Path) -> None:
     share_configs(image.config(ResourceType.GROUP, GROUP), one.config).first_timestamp(now_ms=0)
     connection_quotas.refused_ms("127.0.0.1", now_ms=0)
     for quota in sorted(quotas.CLIENT_QUOTAS):
-        wait_ms = client_quotas.use(quota, quotas.Client("alice", "app"), 100e6, now_ms=0)
+        wait_ms = client_quotas.record(quota, quotas.Client("alice", "app"), 100e6, now_ms=0)
         response = ProduceResponse(throttle_time_ms=wait_ms)
         codec.encode_response(ApiKey.PRODUCE, ApiKey.PRODUCE.max_version, response)
 

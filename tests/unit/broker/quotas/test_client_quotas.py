@@ -40,11 +40,11 @@ def quotas(*found: tuple[QuotaEntity, str, float | None]) -> ClientQuotas:
 
 
 def test_without_quotas_nothing_is_limited() -> None:
-    assert not ClientQuotas().in_force
-    assert not quotas((entity(ip=""), "connection_creation_rate", 1.0)).in_force
-    assert quotas((entity(user="ada"), PRODUCE, 1.0)).in_force
+    assert not ClientQuotas().has_quotas
+    assert not quotas((entity(ip=""), "connection_creation_rate", 1.0)).has_quotas
+    assert quotas((entity(user="ada"), PRODUCE, 1.0)).has_quotas
     removed = (entity(user="ada"), PRODUCE, None)
-    assert not quotas((entity(user="ada"), PRODUCE, 1.0), removed).in_force
+    assert not quotas((entity(user="ada"), PRODUCE, 1.0), removed).has_quotas
 
 
 @pytest.mark.parametrize("seed", range(5))
@@ -65,38 +65,38 @@ def test_a_client_that_waits_as_told_keeps_its_quota(seed: int) -> None:
 def test_the_throttle_time_for_bytes_over_the_quota() -> None:
     """The numbers are those of Apache Kafka 4.4."""
     mine = quotas((entity(client_id="app"), PRODUCE, 10_000.0))
-    waits = [mine.use(PRODUCE, APP, amount, now_ms=5) for amount in (60_000, 40_000, 10_000)]
+    waits = [mine.record(PRODUCE, APP, amount, now_ms=5) for amount in (60_000, 40_000, 10_000)]
     assert waits == [0, 0, 1_000]
-    assert mine.use(PRODUCE, OTHER, 1, now_ms=5) > 0, (
+    assert mine.record(PRODUCE, OTHER, 1, now_ms=5) > 0, (
         "clients that share a quota must share its throttle time"
     )
-    assert mine.use(PRODUCE, Client("ada", "else"), 10**9, now_ms=5) == 0
-    assert mine.use(PRODUCE, APP, 1, now_ms=20_000) == 0
+    assert mine.record(PRODUCE, Client("ada", "else"), 10**9, now_ms=5) == 0
+    assert mine.record(PRODUCE, APP, 1, now_ms=20_000) == 0
 
 
 def test_the_throttle_time_is_limited() -> None:
     mine = quotas((entity(user=""), REQUEST, 1.0))
-    assert mine.use(REQUEST, APP, 100_000, now_ms=0) == 1_000
+    assert mine.record(REQUEST, APP, 100_000, now_ms=0) == 1_000
 
 
 def test_how_many_bytes_are_allowed_without_a_throttle_time() -> None:
     mine = quotas((entity(user="ada"), FETCH, 1_000.0))
     assert mine.remaining(FETCH, OTHER, now_ms=0) == math.inf
     assert mine.remaining(FETCH, APP, now_ms=0) == 10_000
-    assert mine.use(FETCH, APP, 9_000, now_ms=0) == 0
+    assert mine.record(FETCH, APP, 9_000, now_ms=0) == 0
     assert mine.remaining(FETCH, APP, now_ms=0) == 1_000
-    assert mine.use(FETCH, APP, 3_000, now_ms=0) == 2_000
+    assert mine.record(FETCH, APP, 3_000, now_ms=0) == 2_000
     assert mine.remaining(FETCH, APP, now_ms=0) == 1, "at least one batch must be allowed"
     assert mine.remaining(FETCH, APP, now_ms=11_000) == 10_000
 
 
 def test_a_changed_quota_applies_at_once() -> None:
     mine = quotas((entity(user="ada"), PRODUCE, 1_000_000.0))
-    assert mine.use(PRODUCE, APP, 100_000, now_ms=0) == 0
+    assert mine.record(PRODUCE, APP, 100_000, now_ms=0) == 0
     following(mine, (entity(user="ada"), PRODUCE, 1_000.0))
-    assert mine.use(PRODUCE, APP, 0, now_ms=0) == 90_000
+    assert mine.record(PRODUCE, APP, 0, now_ms=0) == 90_000
     following(mine, (entity(user="ada"), PRODUCE, 1_000.0), (entity(user="ada"), PRODUCE, None))
-    assert mine.use(PRODUCE, APP, 10**9, now_ms=0) == 0
+    assert mine.record(PRODUCE, APP, 10**9, now_ms=0) == 0
 
 
 def test_if_there_are_too_many_clients_the_busiest_are_remembered() -> None:
@@ -122,7 +122,7 @@ def test_the_connection_rate_of_an_address() -> None:
 
 def test_the_total_connection_rate() -> None:
     mine = ConnectionQuotas()
-    assert [mine.turn_ms(0, rate_max=2) for _ in range(23)] == [0] * 20 + [500, 1_000, 1_500]
+    assert [mine.wait_ms(0, rate_max=2) for _ in range(23)] == [0] * 20 + [500, 1_000, 1_500]
 
 
 @pytest.mark.parametrize(
