@@ -42,7 +42,7 @@ _log = logger(__name__)
 LOAD_BYTES = 1024 * 1024
 """Bytes that are read at a time, and decoded in a thread."""
 
-LOAD_AGAIN_S = 1.0
+LOAD_RETRY_S = 1.0
 """Seconds before loading is tried again after an error."""
 
 Change = TypeVar("Change")
@@ -243,7 +243,7 @@ class CoordinatedPartition(ABC, Generic[Change]):
                 _log.error(
                     "failed to load coordinator state", partition=self.partition.name, error=error
                 )
-                await asyncio.sleep(LOAD_AGAIN_S)
+                await asyncio.sleep(LOAD_RETRY_S)
                 continue
             count = await self.on_loaded()
             self.loaded = True

@@ -48,7 +48,7 @@ TIMER_MS_MAX = 3_600_000
 """The longest timer that is set for a group. If its next deadline is further away, some other event
 will set a timer in time."""
 
-WRITE_AGAIN_MS = 1_000
+WRITE_RETRY_MS = 1_000
 """How long to wait before retrying a failed write that removes members."""
 
 AFTER_ERROR_MS = 5_000
@@ -247,7 +247,7 @@ class GroupPartition(CoordinatedPartition[Change]):
             now = self.now(entry.group.group_id)
             self.carry_out(entry, entry.group.on_timer(now), now)
         except ApiError:
-            self._wake_at(entry, self._clock.monotonic_ms() + WRITE_AGAIN_MS)
+            self._wake_at(entry, self._clock.monotonic_ms() + WRITE_RETRY_MS)
         except Exception as error:
             self._isolate_group(error, "expire group members", entry)
 

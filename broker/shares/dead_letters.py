@@ -43,7 +43,7 @@ _log = logger(__name__)
 ATTEMPTS_MAX = 8
 """These attempts take 25 s, which gives a broker time to restart. Kafka tries for 15 s."""
 
-TRY_AGAIN_S = 0.2
+RETRY_S = 0.2
 """Seconds before the second attempt; each later pause is twice as long."""
 
 TIMEOUT_MS = 30_000
@@ -110,7 +110,7 @@ class DeadLetters:
                     )
                     return
                 retries.failed(error)
-            await asyncio.sleep(TRY_AGAIN_S * 2 ** (attempts - 1))
+            await asyncio.sleep(RETRY_S * 2 ** (attempts - 1))
 
     async def _write_some(
         self, group_id: str, partition: Partition, runs: Sequence[Run], first: int

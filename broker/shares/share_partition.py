@@ -41,10 +41,10 @@ from klamm.telemetry.logs import RetryLog, logger
 
 _log = logger(__name__)
 
-TRY_AGAIN_S = 0.1
+RETRY_S = 0.1
 """Seconds before the coordinator is asked again."""
 
-READ_AGAIN_S = 1.0
+READ_RETRY_S = 1.0
 """Seconds before the start offset is looked up again in a log that could not be read."""
 
 _UNREADABLE = ErrorCode.CORRUPT_MESSAGE, ErrorCode.KAFKA_STORAGE_ERROR
@@ -230,7 +230,7 @@ class SharePartition:
                 retries.succeeded()
                 return offset
             is_lasting = self._lookup_error.code in _UNREADABLE
-            await asyncio.sleep(READ_AGAIN_S if is_lasting else TRY_AGAIN_S)
+            await asyncio.sleep(READ_RETRY_S if is_lasting else RETRY_S)
 
     async def _read(self) -> StoredDeliveries | None:
         """Read the stored state from the coordinator. If the coordinator rejects this leader, end
@@ -246,7 +246,7 @@ class SharePartition:
             else:
                 retries.succeeded()
                 return stored
-            await asyncio.sleep(TRY_AGAIN_S)
+            await asyncio.sleep(RETRY_S)
 
     def _retry_log(self, work: str) -> RetryLog:
         return RetryLog(_log, work, group=self.group_id, partition=self.partition.name)
@@ -412,7 +412,7 @@ class SharePartition:
                 if self._is_refused(error):
                     return
                 retries.failed(error)
-                await asyncio.sleep(TRY_AGAIN_S)
+                await asyncio.sleep(RETRY_S)
                 if not await self._reads_the_same(stored):
                     return
                 continue

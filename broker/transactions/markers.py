@@ -29,8 +29,8 @@ _log = logger(__name__)
 VERSION = 2
 """The version of WriteTxnMarkers that has the transaction version."""
 
-AGAIN_S = 0.02
-AGAIN_S_MAX = 1.0
+RETRY_S = 0.02
+RETRY_S_MAX = 1.0
 """Seconds before the second attempt, and the maximum. The pause doubles each time."""
 
 MARKERS_MAX = 1_000
@@ -66,7 +66,7 @@ class MarkerSender:
     async def send(self, marker: Marker, partitions: Iterable[TopicPartition]) -> None:
         """Send the marker until every partition has it or was deleted. There is no deadline."""
         left = set(partitions)
-        again_s = AGAIN_S
+        retry_s = RETRY_S
         retries = RetryLog(_log, "write a transaction marker", producer_id=marker.producer_id)
         while left:
             by_leader = self._by_leader(left)
@@ -84,8 +84,8 @@ class MarkerSender:
             if left:
                 name, code = errors.popitem()
                 retries.failed(code.name, partition=name)
-                await asyncio.sleep(again_s)
-                again_s = min(2 * again_s, AGAIN_S_MAX)
+                await asyncio.sleep(retry_s)
+                retry_s = min(2 * retry_s, RETRY_S_MAX)
         retries.succeeded()
 
     def _by_leader(self, partitions: set[TopicPartition]) -> dict[NodeId, list[TopicPartition]]:

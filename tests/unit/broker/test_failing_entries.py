@@ -199,7 +199,7 @@ async def test_transactions_expire_although_one_cannot(
 async def test_loaded_transactions_are_completed_although_one_fails_for_a_while(
     one: OneBroker, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(transaction_partition, "WRITE_AGAIN_S", 0.001)
+    monkeypatch.setattr(transaction_partition, "WRITE_RETRY_S", 0.001)
     add_old_transactions(one, Status.PREPARE_COMMIT)
     with monkeypatch.context() as while_broken:
         plant(while_broken, state, "complete_transaction", is_odd_transaction)

@@ -57,7 +57,7 @@ async def test_a_damaged_offset_is_skipped_only_if_no_other_replica_is_complete(
     one: OneBroker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Not as if a later version had written it."""
-    monkeypatch.setattr(coordinated_partition, "LOAD_AGAIN_S", 0.001)
+    monkeypatch.setattr(coordinated_partition, "LOAD_RETRY_S", 0.001)
     assert await commit(one) is ErrorCode.NONE
     assert await commit(one) is ErrorCode.NONE
     await next_coordinator(one)  # Has verified the log.
@@ -87,7 +87,7 @@ async def test_a_load_whose_read_does_not_advance_begins_again_after_a_pause(
     one: OneBroker, monkeypatch: pytest.MonkeyPatch, outcome: ApiError | bytes
 ) -> None:
     """It neither takes the unread records for absent, nor keeps the event loop to itself."""
-    monkeypatch.setattr(coordinated_partition, "LOAD_AGAIN_S", 0.001)
+    monkeypatch.setattr(coordinated_partition, "LOAD_RETRY_S", 0.001)
     assert await commit(one) is ErrorCode.NONE
     partition = one.groups.partitions.of("g").partition
     read = partition.prefetcher.read
