@@ -3,8 +3,9 @@
     leaders call submit ──▶ waiting {partition: proposal} ──▶ one request ──▶ a result for each
                                  later proposals wait here for the next request
 
-Requests are retried indefinitely, because the leader cannot make another ISR change until it has an
-answer. The partition epoch ensures that a retried proposal takes effect only once. Source: KIP-497.
+Requests are retried indefinitely, because the leader cannot make another ISR change until it has a
+response. The partition epoch ensures that a retried proposal takes effect only once. Source:
+KIP-497.
 """
 
 import asyncio

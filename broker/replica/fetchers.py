@@ -110,10 +110,10 @@ class Fetchers:
             if leader not in self._fetchers:
                 missing.setdefault(leader, []).append(partition)
         for leader, partitions in missing.items():
-            made = self._create_fetcher(leader, image)
-            if made is not None:
+            created = self._create_fetcher(leader, image)
+            if created is not None:
                 for partition in partitions:
-                    made.follow(partition)
+                    created.follow(partition)
 
     def _create_fetcher(self, leader: NodeId, image: MetadataImage) -> Fetcher | None:
         endpoint = self._endpoint(leader, image)

@@ -42,7 +42,8 @@ class IsrChange:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class IsrResponse:
-    """The controller's answer to a proposal. The other fields are valid only if `error` is NONE."""
+    """The controller's response to a proposal. The other fields are valid only if `error` is
+    NONE."""
 
     error: ErrorCode
     leader_epoch: Epoch = Epoch(-1)  # noqa: RUF009 - an int

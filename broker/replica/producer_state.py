@@ -247,7 +247,7 @@ def appended(
     began_at = known.began_at
     if batch.is_transactional and began_at == NO_OFFSET:
         began_at = base_offset
-    made = Producer(
+    updated = Producer(
         epoch=batch.epoch,
         batches=(*batches[1 - REMEMBERED_BATCHES_MAX :], entry),
         seen_ms=now_ms,
@@ -256,7 +256,7 @@ def appended(
         coordinator_epoch=known.coordinator_epoch,
         timestamp_ms=batch.timestamp_ms,
     )
-    return producers.set(batch.producer_id, made)
+    return producers.set(batch.producer_id, updated)
 
 
 def ended(producers: Producers, marker: Marker, offset: Offset, now_ms: int) -> Producers:
@@ -264,7 +264,7 @@ def ended(producers: Producers, marker: Marker, offset: Offset, now_ms: int) -> 
     known = producers.get(marker.producer_id)
     if known is None:
         known = Producer(epoch=marker.epoch, batches=(), seen_ms=now_ms)
-    made = replace(
+    updated = replace(
         known,
         epoch=marker.epoch,
         batches=known.batches if known.epoch == marker.epoch else (),
@@ -273,7 +273,7 @@ def ended(producers: Producers, marker: Marker, offset: Offset, now_ms: int) -> 
         ended_at=offset,
         coordinator_epoch=marker.coordinator_epoch,
     )
-    return producers.set(marker.producer_id, made)
+    return producers.set(marker.producer_id, updated)
 
 
 def last_seen_before(producers: Producers, start: Offset, end: Offset) -> Producers:

@@ -174,22 +174,22 @@ class ProducerStateManager:
         """
         if not self.has_state:  # Otherwise a log without producers would be read from its start.
             return ProducerStateManager()
-        made, start = self.before(offset, log)
-        for _ in made.replay_in_pieces(log, start, now_ms, REPLAY_READ_BYTES, up_to=offset):
+        manager, start = self.before(offset, log)
+        for _ in manager.replay_in_pieces(log, start, now_ms, REPLAY_READ_BYTES, up_to=offset):
             pass
-        return made
+        return manager
 
     def before(self, offset: Offset, log: Log) -> "tuple[ProducerStateManager, Offset]":
         """The last state that was saved before `offset`, and the offset from which the log must be
         replayed."""
-        made = ProducerStateManager()
-        made.table = self.table
-        made._saved_tables = self._saved_tables.copy()
-        made.aborted = self.aborted.copy()
-        start = made._restore_saved_table(offset, log)
+        manager = ProducerStateManager()
+        manager.table = self.table
+        manager._saved_tables = self._saved_tables.copy()
+        manager.aborted = self.aborted.copy()
+        start = manager._restore_saved_table(offset, log)
         if self.first_skipped is not None and self.first_skipped < start:
-            made.first_skipped = self.first_skipped
-        return made, start
+            manager.first_skipped = self.first_skipped
+        return manager, start
 
     def is_near(self, offset: Offset, log: Log) -> bool:
         """Whether only a few records have to be replayed after a truncation to `offset`."""

@@ -1,4 +1,4 @@
-"""Periodic tasks of the active controller.
+"""Background tasks of the active controller. Logs and metrics call them periodic tasks.
 
     when                                                      decision
     the failure detector says that a broker is lost           FenceBroker; FenceSilentBroker if only

@@ -83,10 +83,10 @@ def create(
                 CreatePartitionsResult(name=request.name, error=error.code, message=error.message)
             )
             continue
-        there = len(topic.partitions)
+        existing_count = len(topic.partitions)
         new = (
             _after_restores(new_partition(active, number, assignment), topic)
-            for number, assignment in enumerate(replicas, there)
+            for number, assignment in enumerate(replicas, existing_count)
         )
         records.append(PartitionRecord(topic_id=topic.topic_id, partitions=tuple(new)))
         results.append(CreatePartitionsResult(name=request.name))
@@ -114,7 +114,7 @@ def _replicas(
     size: RequestSize,
     draw: Draw,
 ) -> list[tuple[NodeId, ...]]:
-    there = len(topic.partitions)
+    existing_count = len(topic.partitions)
     more = request.num_partitions - len(topic.partitions)
     if topic.name in COORDINATORS_TOPICS:
         raise ApiError(
@@ -124,7 +124,7 @@ def _replicas(
     if more <= 0:
         raise ApiError(
             ErrorCode.INVALID_PARTITIONS,
-            f"The topic {topic.name} currently has {there} partition(s); "
+            f"The topic {topic.name} currently has {existing_count} partition(s); "
             f"{request.num_partitions} would not be an increase.",
         )
     factor = len(Assignment.from_partition(topic.partitions[0]).target)
@@ -137,6 +137,6 @@ def _replicas(
             f"{more} partitions are being added, but {len(request.assignments)} assignments were "
             "given",
         )
-    for number, brokers in enumerate(request.assignments, there):
+    for number, brokers in enumerate(request.assignments, existing_count):
         check_assigned(view, number, brokers, factor)
     return list(request.assignments)

@@ -144,9 +144,9 @@ def _check_supported(view: View, request: FeatureUpdate, support: ControllerSupp
         _check_node(f"broker {broker_id}", broker.features, name, level)
 
 
-def _check_node(who: str, features: Supported, name: str, level: int) -> None:
+def _check_node(node: str, features: Supported, name: str, level: int) -> None:
     if why := lacking(features, name, level):
-        raise _invalid(f"{name} {level}: {who} {why}")
+        raise _invalid(f"{name} {level}: {node} {why}")
 
 
 def _invalid(why: str) -> ApiError:

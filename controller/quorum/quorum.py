@@ -430,7 +430,7 @@ class Quorum:
     async def call_roll(self, change: VoterChange, timeout_ms: int) -> int:
         """Hold a roll call to find out which members of the proposed voter set are alive.
 
-        Waits until more answers would make no difference, the epoch ends, or the timeout has
+        Waits until more responses would make no difference, the epoch ends, or the timeout has
         passed. It never waits for a voter that `change` removes.
 
         Returns:

@@ -148,13 +148,13 @@ def _on_resignation(
     # A resignation arrives twice: in EndQuorumEpoch and in a fetch response.
     if (last.epoch, last.loss) == (resigned.epoch, resigned.loss):
         return resigned, ()
-    news = RaftEvent(
+    raft_event = RaftEvent(
         kind=EventKind.LOST_LEADER,
         epoch=resigned.epoch,
         peer_id=resigned.node_id,
         loss=resigned.loss,
     )
-    return resigned, (news,)
+    return resigned, (raft_event,)
 
 
 def _loss(before: RaftState, event: Event, after: RaftState) -> LossReason:

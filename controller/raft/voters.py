@@ -17,7 +17,7 @@ leader to commit. Naming disks gradually is safe in both of the cases that can a
   candidate, and a disk that voted for the candidate first would not have followed that leader. The
   argument requires that no replacement disk helps to commit the first record. So a recovering disk
   counts only after that record is committed without it (`RaftState.was_named`), and an empty disk
-  skips recovery only if no other voter knew an older disk for the same node (`vote._answer`).
+  skips recovery only if no other voter knew an older disk for the same node (`vote._response`).
 """
 
 from dataclasses import dataclass, replace

@@ -290,55 +290,57 @@ class CallAuthorizer:
         if self._is_of_another_cluster(context) and not method.startswith(_OF_ANY_CLUSTER):
             raise UnreachableError("the controller at this address belongs to a different cluster")
         principal, valid_s = await self._principal(context)
-        who = Requester(principal, _host(context.peer()))
+        requester = Requester(principal, _host(context.peer()))
         if self._authorizer is None:
-            self._accept(method, request, who, context.peer())
+            self._accept(method, request, requester, context.peer())
             return Permit(valid_s)
         permit = Permit(valid_s)
-        if self._authorizer.is_super_user(who):
+        if self._authorizer.is_super_user(requester):
             if hasattr(request, "principal"):
-                request.principal = request.principal or who.principal
+                request.principal = request.principal or requester.principal
         elif METHODS[method.removeprefix(_PACKAGE)]:
-            permit = (await self._authorize(method, request, who))._replace(valid_s=valid_s)
+            permit = (await self._authorize(method, request, requester))._replace(valid_s=valid_s)
         if method == _FETCH and not request.observer and self._voters is not None:
-            on_end = self._voters.add_stream(NodeId(request.caller.node_id), who)
+            on_end = self._voters.add_stream(NodeId(request.caller.node_id), requester)
             permit = permit._replace(on_end=on_end)
         return permit
 
-    def _accept(self, method: str, request: Any, who: Requester, peer: str) -> None:
+    def _accept(self, method: str, request: Any, requester: Requester, peer: str) -> None:
         """Accept a call on a cluster without an authorizer."""
         if hasattr(request, "principal") and not (request.principal and peer in self._brokers):
-            request.principal = who.principal
+            request.principal = requester.principal
         if method in _BROKER_METHODS:
             self._remember_broker(peer)
 
-    async def _authorize(self, method: str, request: Any, who: Requester) -> Permit:
+    async def _authorize(self, method: str, request: Any, requester: Requester) -> Permit:
         """Check a call against the ACLs, and return a permit with which to repeat the check.
 
         Raises the same errors as `check`.
         """
         authorizer = await self._known_acls(method)
         if self._current is None:
-            return self._permit(authorizer, method, request, who)
+            return self._permit(authorizer, method, request, requester)
         if not must_catch_up_first(method, request):
             with suppress(ApiError):  # The right may have been granted since.
-                return self._permit(authorizer, method, request, who)
+                return self._permit(authorizer, method, request, requester)
         await self._current.catch_up(method, request)
         if callable(METHODS[method.removeprefix(_PACKAGE)]):
             await self._renewals.wait()
-        return self._permit(authorizer, method, request, who)
+        return self._permit(authorizer, method, request, requester)
 
-    def _permit(self, authorizer: Authorizer, method: str, request: Any, who: Requester) -> Permit:
+    def _permit(
+        self, authorizer: Authorizer, method: str, request: Any, requester: Requester
+    ) -> Permit:
         """Check a call against the ACLs as they are now. The request is unchanged if that fails.
 
         Raises:
             ApiError, BadRequestError: See `check`.
         """
-        needed = _needed(authorizer, method, request, who)
+        needed = _needed(authorizer, method, request, requester)
         actions = _actions(needed, request, self._image())
-        allowed_by = self._check_all(authorizer, who, actions)
+        allowed_by = self._check_all(authorizer, requester, actions)
         if hasattr(request, "principal"):
-            _attribute(authorizer, request, who)
+            _attribute(authorizer, request, requester)
 
         async def renew() -> None:
             nonlocal allowed_by
@@ -348,7 +350,7 @@ class CallAuthorizer:
             if latest.acls is not allowed_by and callable(needed):
                 await self._renewals.wait()
             if latest.acls is not allowed_by:
-                allowed_by = self._check_all(latest, who, actions)
+                allowed_by = self._check_all(latest, requester, actions)
 
         def check_rights(image: MetadataImage) -> None:
             # A newer image may resolve a topic id that was unknown, and so needed no right.
@@ -356,7 +358,7 @@ class CallAuthorizer:
                 of_image = authorizer
                 if self._current is not None and image.acls is not authorizer.acls:
                     of_image = self._current.of_pending(image)
-                self._check_all(of_image, who, _actions(needed, request, image))
+                self._check_all(of_image, requester, _actions(needed, request, image))
 
         return Permit(renew=renew, check_rights=check_rights)
 
@@ -373,15 +375,17 @@ class CallAuthorizer:
             await self._startup.wait_caught_up()
         return self._authorizer
 
-    def _check_all(self, authorizer: Authorizer, who: Requester, actions: Iterable[Action]) -> Acls:
+    def _check_all(
+        self, authorizer: Authorizer, requester: Requester, actions: Iterable[Action]
+    ) -> Acls:
         """Check that every action is allowed, and return the ACLs that were used.
 
         Raises:
             ApiError: An action is not allowed.
         """
         for action in actions:
-            if not _allows(authorizer, who, action):
-                self._refuse(who, action)
+            if not _allows(authorizer, requester, action):
+                self._refuse(requester, action)
         return authorizer.acls
 
     def _is_of_another_cluster(self, context: "Context") -> bool:
@@ -394,19 +398,21 @@ class CallAuthorizer:
         if len(self._brokers) > BROKER_CONNECTIONS_MAX:
             del self._brokers[next(iter(self._brokers))]
 
-    def _refuse(self, who: Requester, action: Action) -> None:
-        is_new = action == CLUSTER_ACTION and who.principal not in self._logged
+    def _refuse(self, requester: Requester, action: Action) -> None:
+        is_new = action == CLUSTER_ACTION and requester.principal not in self._logged
         if is_new and len(self._logged) < LOGGED_PRINCIPALS_MAX:
-            self._logged.add(who.principal)
+            self._logged.add(requester.principal)
             _log.warning(
                 "rejected a request that only nodes may send; if the caller is a node, add it to "
                 "super.users",
-                principal=who.principal,
-                host=who.host,
+                principal=requester.principal,
+                host=requester.host,
             )
         code = _ERRORS.get(action.resource_type, ErrorCode.CLUSTER_AUTHORIZATION_FAILED)
         raise ApiError(
-            code, f"{who.principal} is not authorized to {action}: no ACL allows it from {who.host}"
+            code,
+            f"{requester.principal} is not authorized to {action}: "
+            f"no ACL allows it from {requester.host}",
         )
 
     async def _principal(self, context: "Context") -> tuple[str, float | None]:
@@ -434,10 +440,10 @@ def principal_of(rules: PrincipalRules, certificate: bytes) -> str:
 
 
 def _needed(
-    authorizer: Authorizer, method: str, request: Any, who: Requester
+    authorizer: Authorizer, method: str, request: Any, requester: Requester
 ) -> tuple[Action, ...] | ActionsOf:
     """Return what a call requires. A node needs no further right to forward a user's request."""
-    if getattr(request, "principal", "") and _allows(authorizer, who, CLUSTER_ACTION):
+    if getattr(request, "principal", "") and _allows(authorizer, requester, CLUSTER_ACTION):
         return (CLUSTER_ACTION,)
     return METHODS[method.removeprefix(_PACKAGE)]
 
@@ -448,28 +454,28 @@ def _actions(
     return tuple(needed(request, image)) if callable(needed) else needed
 
 
-def _attribute(authorizer: Authorizer, request: Any, who: Requester) -> None:
+def _attribute(authorizer: Authorizer, request: Any, requester: Requester) -> None:
     """Make the caller the author of a change, unless it is a node that names another user."""
-    is_node = _allows(authorizer, who, CLUSTER_ACTION)
+    is_node = _allows(authorizer, requester, CLUSTER_ACTION)
     if not (is_node and request.principal):
-        request.principal = who.principal
+        request.principal = requester.principal
     if not is_node and hasattr(request, "charge"):
         request.charge.strict = True  # There is no broker to throttle this caller.
 
 
-def _allows(authorizer: Authorizer, who: Requester, action: Action) -> bool:
+def _allows(authorizer: Authorizer, requester: Requester, action: Action) -> bool:
     if action.is_prefix:
-        allowed = authorizer.allows_all(who, *action[:3])
+        allowed = authorizer.allows_all(requester, *action[:3])
     else:
-        allowed = authorizer.allows(who, *action[:3])
+        allowed = authorizer.allows(requester, *action[:3])
     if allowed:
         return True
     match action.operation:
         case AclOperation.CREATE:  # One ACL on the cluster is enough for all topics.
-            return authorizer.allows(who, action.operation, AclResourceType.CLUSTER)
+            return authorizer.allows(requester, action.operation, AclResourceType.CLUSTER)
         case AclOperation.DESCRIBE | AclOperation.DESCRIBE_CONFIGS:
             # Nodes may describe anything, since they can read the whole metadata log anyway.
-            return authorizer.allows(who, *CLUSTER_ACTION[:3])
+            return authorizer.allows(requester, *CLUSTER_ACTION[:3])
     return False
 
 

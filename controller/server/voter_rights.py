@@ -31,10 +31,10 @@ class VoterRights:
         self._own_principal = own_principal
         self._streams: dict[object, tuple[NodeId, Requester]] = {}
 
-    def add_stream(self, node_id: NodeId, who: Requester) -> Callable[[], object]:
+    def add_stream(self, node_id: NodeId, requester: Requester) -> Callable[[], object]:
         """Record the principal behind a fetch stream. Call the returned function when it closes."""
         stream = object()
-        self._streams[stream] = node_id, who
+        self._streams[stream] = node_id, requester
         return lambda: self._streams.pop(stream)
 
     def check(self, before: Acls, after: Acls) -> None:
@@ -50,7 +50,9 @@ class VoterRights:
         kept = self._allowed(users, after)
         lost = sorted(self._allowed(users, before) - kept)
         if lost and len(kept) <= len(users) // 2:
-            principals = sorted({who.principal for voter in lost for who in users[voter]})
+            principals = sorted(
+                {requester.principal for voter in lost for requester in users[voter]}
+            )
             raise ApiError(
                 ErrorCode.POLICY_VIOLATION,
                 f"controllers {', '.join(map(str, lost))} would lose CLUSTER_ACTION on the "
@@ -62,13 +64,13 @@ class VoterRights:
         """Return each voter's principals and hosts. The set is empty for a disconnected voter."""
         voters = self._quorum.voters
         users = {node_id: set[Requester]() for node_id in voters.ids}
-        for node_id, who in self._streams.values():
+        for node_id, requester in self._streams.values():
             if node_id in users:
-                users[node_id].add(who)
+                users[node_id].add(requester)
         if (me := voters.find(self._quorum.node_id)) is not None:
             # We do not know which source address our peers see. Try their hosts as well as our own,
             # since we may share a machine.
-            hosts = {who.host for _, who in self._streams.values()}
+            hosts = {requester.host for _, requester in self._streams.values()}
             hosts.add("" if me.endpoint is None else normal_address(me.endpoint.host))
             principal = self._own_principal()
             users[me.node_id] = {Requester(principal, host) for host in hosts}
@@ -81,5 +83,7 @@ class VoterRights:
         return {
             voter
             for voter, of_voter in users.items()
-            if any(allows(who, AclOperation.CLUSTER_ACTION, cluster) for who in of_voter)
+            if any(
+                allows(requester, AclOperation.CLUSTER_ACTION, cluster) for requester in of_voter
+            )
         }

@@ -128,8 +128,8 @@ class EpochChain:
 
     def agrees_with(self, end: OffsetAndEpoch) -> bool:
         """Whether a log that ends at `end` is a prefix of this one."""
-        mine = self.end_of(end.epoch)
-        return mine.epoch == end.epoch and end.offset <= mine.offset
+        own_end = self.end_of(end.epoch)
+        return own_end.epoch == end.epoch and end.offset <= own_end.offset
 
     def truncate(self, to: Offset) -> "EpochChain":
         """The chain without the records from `to` on."""

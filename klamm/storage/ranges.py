@@ -14,14 +14,14 @@ class Ranges:
         if len(ranges) == 1 and ranges[0][1] == start:  # As with most appends.
             ranges[0] = (ranges[0][0], end)
             return
-        apart = []
+        disjoint = []
         for low, high in ranges:
             if high < start or low > end:
-                apart.append((low, high))
+                disjoint.append((low, high))
             else:
                 start = min(start, low)
                 end = max(end, high)
-        self._ranges = [*apart[-(RANGES_MAX - 1) :], (start, end)]
+        self._ranges = [*disjoint[-(RANGES_MAX - 1) :], (start, end)]
 
     def covers(self, start: int, end: int) -> bool:
         for low, high in self._ranges:  # noqa: SIM110 (`any` is slower, and each read calls this)

@@ -496,10 +496,10 @@ def recompress(batch: memoryview, codec: Compression, level: int | None, limit: 
     attributes = header.attributes & ~COMPRESSION_BITS | codec
     fields = _UNDER_CHECKSUM.pack(attributes, *header[6:])
     head = header[0], _LENGTH_MIN + len(body), header.leader_epoch, MAGIC
-    made = bytearray(struct.pack(">qiibI", *head, crc32c(body, crc32c(fields))))
-    made += fields
-    made += body
-    return made
+    encoded = bytearray(struct.pack(">qiibI", *head, crc32c(body, crc32c(fields))))
+    encoded += fields
+    encoded += body
+    return encoded
 
 
 def read_records(

@@ -218,7 +218,7 @@ def _order(snapshot_id: OffsetAndEpoch) -> tuple[int, int]:
 
 def _verifying(file: File, path: Path) -> Iterator[int]:
     offset: int = 0
-    looked = 0
+    checked = 0
     kind: int | None = None
     try:
         for header, batch in _batches(file):
@@ -234,8 +234,8 @@ def _verifying(file: File, path: Path) -> Iterator[int]:
             if (kind == ControlType.SNAPSHOT_HEADER) != (offset == 0):
                 raise CorruptBatchError("a snapshot must begin with a header")
             offset = header.next_offset
-            looked += header.size_bytes
-            yield looked
+            checked += header.size_bytes
+            yield checked
     except CorruptBatchError as error:
         raise CorruptSnapshotError(f"{path} is not a valid snapshot: {error}") from error
     if kind != ControlType.SNAPSHOT_FOOTER:

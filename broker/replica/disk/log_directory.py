@@ -447,14 +447,14 @@ class LogDirectory:
                 file.append(_metadata(name, topic_id))
             finally:
                 file.close()
-            made = self._open(name, topic_id, config)
+            created = self._open(name, topic_id, config)
         except (OSError, StorageError):
             self._revoke(name)
             with suppress(OSError):
                 self._remove_tree(path)
             raise
         self._unsynced.append(path)
-        return made
+        return created
 
     def _is_leftover(self, name: TopicPartition) -> bool:
         """Whether a directory contains only the debris of a crash during its creation or removal:
@@ -506,12 +506,12 @@ class LogDirectory:
         """
         stored.log.abandon()
         self._revoke(name)
-        doomed = self._directory / f"{_short_name(name)}.{stored.topic_id.hex}{DELETE_SUFFIX}"
-        if self._files.exists(doomed):
-            self._remove_tree(doomed)
-        self._files.rename(self._path(name), doomed)
+        deleted_path = self._directory / f"{_short_name(name)}.{stored.topic_id.hex}{DELETE_SUFFIX}"
+        if self._files.exists(deleted_path):
+            self._remove_tree(deleted_path)
+        self._files.rename(self._path(name), deleted_path)
         self.checkpoint_files.forget_recovery_point(name)
-        return doomed
+        return deleted_path
 
     def keep_as_stray(self, name: TopicPartition, reason: str, log_start_offset: Offset) -> None:
         """Rename a partition's directory so that it no longer counts, and is never removed. Its log

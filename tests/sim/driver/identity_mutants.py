@@ -88,9 +88,9 @@ def _the_last_one_takes_its_place() -> list[Patch]:
         self: VoterChanges,
         voter: Voter,
         since: ReplicaKey | None = None,
-        but: Collection[ReplicaKey] = (),
+        excluded: Collection[ReplicaKey] = (),
     ) -> Voter:
-        return honest(self, voter, None, tuple(but)[:1])
+        return honest(self, voter, None, tuple(excluded)[:1])
 
     def not_replaceable(self: VoterChanges, addition: AddVoter) -> Refused | None:
         voter = addition.voter
