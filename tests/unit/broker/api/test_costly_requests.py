@@ -176,7 +176,7 @@ async def produce_to_all(broker: OneBroker, records: memoryview) -> tuple[list[A
     ],
     ids=["too large", "without a key", "valid"],
 )
-async def test_the_opened_batches_of_a_request_do_not_add_up(
+async def test_the_decoded_batches_of_a_request_do_not_add_up(
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
     config: tuple[str, str],

@@ -249,7 +249,7 @@ async def test_other_requests_are_served_during_a_search(
         served.wait(DEADLINE_S)
         yield from ()
 
-    monkeypatch.setattr(list_offsets, "youngest", search)
+    monkeypatch.setattr(list_offsets, "max_timestamp_record", search)
     sent(replicas, batch(b"x"))
     asked = ListOffsetsPartition(partition_index=0, current_leader_epoch=-1, timestamp=-3)
     topics = [ListOffsetsTopic(name=TOPIC, partitions=[asked])]

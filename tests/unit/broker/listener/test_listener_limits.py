@@ -254,7 +254,7 @@ async def test_ipv4_clients_have_ipv4_addresses() -> None:
     found = []
 
     def handle(_: Any, context: Any, request: Any) -> Any:
-        found.append(context.who.host)
+        found.append(context.requester.host)
         return answer("")
 
     async with listening({COORDINATOR: handle}, listeners="PLAINTEXT://:0") as listeners:

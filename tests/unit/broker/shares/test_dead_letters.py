@@ -58,7 +58,7 @@ async def test_the_log_is_read_on_the_event_loop() -> None:
     replicas.image.topics.named.return_value.partitions = [Mock()]
     replicas.topic_config.return_value.max_message_bytes = 10_000
     response = Mock(responses=[Mock(partition_responses=[Mock(error_code=0)])])
-    peers = Mock(ask=AsyncMock(return_value=response))
+    peers = Mock(send=AsyncMock(return_value=response))
 
     class Letters(DeadLetters):
         async def _topic(self, name: str) -> str:
