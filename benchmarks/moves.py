@@ -109,7 +109,7 @@ class Run:
         copy = reassignments.Move(frozenset(SOURCES), frozenset({DESTINATION}))
         moves = dict.fromkeys(LARGE, copy)
         rate = self._link_bytes_per_s // 4
-        await self._ask(lambda admin: reassignments.limit_moves(admin, moves, rate))
+        await self._ask(lambda admin: reassignments.throttle_moves(admin, moves, rate))
         await self._measure_moves(THROTTLED_MOVE)
         await self._replace_disk()
         await self._measure(NEW_DISK, lambda: self._wait_for(BROKERS))

@@ -21,7 +21,7 @@ from pathlib import Path
 from urllib.parse import quote, unquote
 from uuid import UUID
 
-from klamm.common.data_format import FORMAT, FORMAT_KEY, START_ANEW, UNNUMBERED, FormatError
+from klamm.common.data_format import FORMAT, FORMAT_KEY, RECREATE_ADVICE, UNNUMBERED, FormatError
 from klamm.common.errors import StartError
 from klamm.common.ids import DirectoryId, NodeId, format_uuid, parse_uuid, random_uuid
 from klamm.config import combined_mode, node
@@ -191,12 +191,12 @@ def is_new(files: Files, path: Path) -> bool:
     return not files.exists(path) or not {*files.list(path)} - _IGNORED
 
 
-def check_format(files: Files, path: Path, start_anew: str = START_ANEW) -> None:
+def check_format(files: Files, path: Path, recreate_advice: str = RECREATE_ADVICE) -> None:
     """Reject a directory whose data is in another format, without writing anything. Other faults,
     such as a damaged meta.properties, are reported when the directory is opened.
 
     Args:
-        start_anew: See `FormatError`.
+        recreate_advice: See `FormatError`.
 
     Raises:
         FormatError: Another version of Klamm wrote the data.
@@ -210,10 +210,10 @@ def check_format(files: Files, path: Path, start_anew: str = START_ANEW) -> None
         names = files.list(path)
     except (OSError, CorruptCheckpointError, StartError):
         return
-    _refuse_other_format(path, data, found, names, start_anew)
+    _refuse_other_format(path, data, found, names, recreate_advice)
 
 
-def check_roles(settings: Settings, start_anew: str = START_ANEW) -> None:
+def check_roles(settings: Settings, recreate_advice: str = RECREATE_ADVICE) -> None:
     """Run `check_format` on all of a node's directories, so that one role does not start with an
     empty directory next to the other role's old data."""
     paths = [Path(directory) for directory in node.data_directories(settings).values()]
@@ -221,11 +221,11 @@ def check_roles(settings: Settings, start_anew: str = START_ANEW) -> None:
         paths.append(Path(node.log_dirs(settings)[0]))  # The node may have had one role.
     for path in paths:
         if not combined_mode.is_marked(path):
-            check_format(SystemFiles(), path, start_anew)
+            check_format(SystemFiles(), path, recreate_advice)
 
 
 def _refuse_other_format(
-    path: Path, meta_data: bytes, found: int, names: Sequence[str], start_anew: str
+    path: Path, meta_data: bytes, found: int, names: Sequence[str], recreate_advice: str
 ) -> None:
     data_names = sorted(set(names) - _NOT_DATA)
     if found == FORMAT or (found < FORMAT and not data_names):
@@ -234,13 +234,13 @@ def _refuse_other_format(
         raise StartError(
             f"The data directory {path} was formatted by Apache Kafka, and has {data_names[0]}. "
             "Klamm cannot import Kafka's data, and has not changed it. To start over, "
-            f"{start_anew}. If the directories need formatting, use Klamm's `kafka-storage`."
+            f"{recreate_advice}. If the directories need formatting, use Klamm's `kafka-storage`."
         )
-    raise FormatError(f"The data directory {path}", found, start_anew)
+    raise FormatError(f"The data directory {path}", found, recreate_advice)
 
 
 @contextmanager
-def held(path: Path) -> Iterator[bool]:
+def hold_lock(path: Path) -> Iterator[bool]:
     """Lock the directory for the block, without creating or changing any file.
 
     Yields False, without locking, if there is no lock file because no process has used the
@@ -321,7 +321,7 @@ def _load(
         raise _damaged(meta_path, str(error)) from error
     if data is not None:
         found = _format_number(meta_path, data)
-        _refuse_other_format(path, data, found, names, START_ANEW)
+        _refuse_other_format(path, data, found, names, RECREATE_ADVICE)
         meta = parse_meta(meta_path, data)
         _check_owner(path, meta, cluster_id, node_id)
         # The file was written by Kafka's tool, by an earlier version, or by hand.

@@ -60,7 +60,7 @@ class NodeConfig(Protocol):
 
 
 Config = TypeVar("Config", bound=NodeConfig)
-OWNERS_ONLY = 0o077
+OWNER_ONLY_UMASK = 0o077
 """The umask: records and password hashes must be private to the user."""
 
 Load = Callable[[Arguments, Mapping[str, str]], Config]
@@ -74,7 +74,7 @@ def main(role: str, argv: Sequence[str], load: Load[Config], serve: Serve[Config
         return _refuse(role, "requires assertions: run it without python -O.")
     if not faulthandler.is_enabled():
         faulthandler.enable(STDERR)  # Shows a traceback if the interpreter crashes.
-    os.umask(OWNERS_ONLY)
+    os.umask(OWNER_ONLY_UMASK)
     arguments = parse_arguments(argv)
     if arguments.end_with_stdin:
         _resume_on_stdin()
@@ -127,7 +127,7 @@ async def while_running(
             awaited_task.cancel()
 
 
-async def end(tasks: Collection[asyncio.Task[object]]) -> None:
+async def cancel_and_wait(tasks: Collection[asyncio.Task[object]]) -> None:
     """Cancel tasks, and wait until they have ended."""
     for task in tasks:
         task.cancel()

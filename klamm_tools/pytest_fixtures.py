@@ -41,7 +41,7 @@ PORT_MAX = 65_535
 SIZES = ("controllers", "brokers")
 
 
-class Held(NamedTuple):
+class HeldCluster(NamedTuple):
     """A cluster held by `kafka_module` or `kafka_session`."""
 
     cluster: "Cluster"
@@ -51,7 +51,7 @@ class Held(NamedTuple):
 
 SHARED = pytest.StashKey["Cluster"]()
 """The session stash key for a running cluster that is free for reuse."""
-HELD = pytest.StashKey[dict[str, Held]]()
+HELD = pytest.StashKey[dict[str, HeldCluster]]()
 """The config stash key for the clusters held by module and session fixtures, by fixture name."""
 SETUPS: "pytest.StashKey[list[list[Remote[FixtureSetup]]]]" = pytest.StashKey()
 """The config stash key for the stack of wider-scoped fixtures that are being set up.
@@ -101,7 +101,7 @@ def pytest_configure(config: pytest.Config) -> None:
 def kafka_session(request: pytest.FixtureRequest) -> Iterator["Cluster"]:
     """A Kafka cluster whose topics and groups remain until the last test has run."""
     with _borrowed(request.session, {}) as cluster:
-        yield from _hold(request, Held(cluster, {}))
+        yield from _hold(request, HeldCluster(cluster, {}))
 
 
 @pytest.fixture(scope="module")
@@ -116,7 +116,7 @@ def kafka_module(request: pytest.FixtureRequest) -> Iterator["Cluster"]:
             yield from _hold(request, held)
             return
     with _borrowed(request.session, options) as cluster:
-        yield from _hold(request, Held(cluster, options))
+        yield from _hold(request, HeldCluster(cluster, options))
 
 
 @pytest.fixture
@@ -187,7 +187,7 @@ def pytest_fixture_setup(request: pytest.FixtureRequest) -> Generator[None, Any,
             setup.run(FixtureSetup.keep_faults, id(request))
 
 
-def _begin_setup(held: Held) -> "Iterator[Remote[FixtureSetup]]":
+def _begin_setup(held: HeldCluster) -> "Iterator[Remote[FixtureSetup]]":
     """Yield a new `FixtureSetup` for a held cluster, or nothing if its host process has exited."""
     from klamm_tools.local_cluster.fixture_scopes import begin_setup
     from klamm_tools.local_cluster.host.remote import HostEndedError
@@ -293,7 +293,7 @@ def _marker_options(node: pytest.Item | pytest.Collector) -> dict[str, Any]:
     return {}
 
 
-def _held_for(config: pytest.Config, fixtures: Collection[str]) -> Held | None:
+def _held_for(config: pytest.Config, fixtures: Collection[str]) -> HeldCluster | None:
     """Return the cluster held by the widest module or session fixture in `fixtures`, if any."""
     held = config.stash[HELD]
     return next((held[name] for name in WIDE if name in fixtures and name in held), None)
@@ -306,7 +306,7 @@ def _note(item: pytest.Item, cluster: "Cluster") -> None:
     item.stash[SCOPE] = cluster.remote.keep(begin_function_scope)
 
 
-def _hold(request: pytest.FixtureRequest, held: Held) -> Iterator["Cluster"]:
+def _hold(request: pytest.FixtureRequest, held: HeldCluster) -> Iterator["Cluster"]:
     """Hold a cluster for the lifetime of `kafka_module` or `kafka_session`."""
     name = str(request.fixturename)
     request.config.stash[HELD][name] = held

@@ -38,7 +38,7 @@ from klamm.config.load import META_PROPERTIES, gather, parse_arguments
 from klamm.config.node import data_directories, log_dirs
 from klamm.config.settings import Problems, resolve
 from klamm.config.sources import ConfigEntry
-from klamm.node import OWNERS_ONLY, STOP_REQUEST, handle_signals, while_running
+from klamm.node import OWNER_ONLY_UMASK, STOP_REQUEST, handle_signals, while_running
 
 BOTH = ("controller", "broker")
 """The roles in startup order. They stop in reverse, so the broker can shut down cleanly."""
@@ -68,7 +68,7 @@ def main() -> int:
             os.execv(sys.executable, run_node.command(*roles, *argv))  # noqa: S606
         by_role = commands(entries, argv)
         config = BrokerConfig.from_sources(entries)
-        os.umask(OWNERS_ONLY)
+        os.umask(OWNER_ONLY_UMASK)
         with suppress(OSError):  # Only scripts need the file, and a full disk must not stop us.
             combined_mode.mark(config.settings, config.cluster_id, config.node_id)
     except StartError as error:
@@ -223,7 +223,9 @@ async def run(
         await until_one_ends()
         for role, process in zip(by_role, processes, strict=False):
             if process.returncode is not None and not stop.is_set():
-                _say(f"the {role} {_describe_exit(process.returncode)}, so the node is stopping")
+                _print_message(
+                    f"the {role} {_describe_exit(process.returncode)}, so the node is stopping"
+                )
     finally:
         codes = await _stop_all(processes)
     # Death by SIGTERM counts as clean: the process had not yet installed its handler or opened its
@@ -239,7 +241,7 @@ def _describe_exit(code: int) -> str:
     return f"exited with status {code}"
 
 
-def _say(message: str) -> None:
+def _print_message(message: str) -> None:
     with suppress(OSError):  # The terminal may be gone, as after SIGHUP.
         print(f"klamm: {message}", file=sys.stderr, flush=True)  # noqa: T201 - for the operator
 

@@ -34,14 +34,14 @@ from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import TopicId
 from klamm.faults.fault import (
     APPLICATION_KILLED,
+    LOG_OUTCOMES,
     OBSERVER,
-    OF_LOGS,
     PRODUCTION_LOG,
     REQUEST_LOST,
     RESPONSE_LOST,
     Fault,
 )
-from klamm.faults.matching import SELECTORS, Affects, SelectorValues, divided
+from klamm.faults.matching import SELECTORS, Affects, SelectorValues, split_request
 from klamm.faults.messages import SetFaults
 from klamm.faults.recorded import AffectedPartition, RecordedRequest
 from klamm.protocol.api import ApiKey
@@ -177,8 +177,8 @@ class _FaultyApi:
     def __init__(self, api: Api, faults: Mapping[int, Fault], link: FaultLink) -> None:
         self._api = api
         self._should_inject = link.should_inject
-        self._of_requests = {n: fault for n, fault in faults.items() if not fault.is_of_response}
-        self._of_responses = {n: fault for n, fault in faults.items() if fault.is_of_response}
+        self._of_requests = {n: fault for n, fault in faults.items() if not fault.affects_response}
+        self._of_responses = {n: fault for n, fault in faults.items() if fault.affects_response}
 
     @property
     def declaration(self) -> Api:
@@ -222,7 +222,7 @@ class _FaultyApi:
                 continue
             if fault.then in (REQUEST_LOST, APPLICATION_KILLED):
                 raise self._lost(fault)
-            if fault.then in OF_LOGS:
+            if fault.then in LOG_OUTCOMES:
                 selector_values = _selector_values(services, context, self._api.role, affected)
                 marked += await logs.change(
                     services, context, affected, selector_values, fault.then
@@ -286,7 +286,7 @@ class _FaultyApi:
             return response
         for number, (fault, partitions) in faults.items():
             topics: tuple[str, ...] = ()
-            if fault.is_of_consumers and isinstance(response, FetchResponse):
+            if fault.affects_consumers and isinstance(response, FetchResponse):
                 selector_values = fetched_selector_values(services, response)
                 topics = tuple(
                     {values["topic"] for values in selector_values if _selects(fault, values)}
@@ -311,7 +311,8 @@ class _FaultyApi:
     def _divided(
         self, services: BrokerServices, context: RequestContext, request: Any, fault: Fault
     ) -> tuple[Any, Any]:
-        """The part of a request that a fault affects, and the rest; see `matching.divided`."""
+        """The part of a request that a fault affects, and the rest; see
+        `matching.split_request`."""
         if fault.client_id not in (None, context.client_id):
             return None, request
 
@@ -395,7 +396,7 @@ def _is_of_application(context: RequestContext) -> bool:
 def _divided(
     services: BrokerServices, context: RequestContext, request: Any, affects: Affects
 ) -> tuple[Any, Any]:
-    """Like `matching.divided`, but `affects` gets topic names even if the request uses topic
+    """Like `matching.split_request`, but `affects` gets topic names even if the request uses topic
     ids."""
 
     def named(values: SelectorValues) -> bool:
@@ -405,7 +406,7 @@ def _divided(
             values = {**values, "topic": topic_image and topic_image.name}
         return affects(values)
 
-    return divided(results_of(context.api_key, context.api_version), request, named)
+    return split_request(results_of(context.api_key, context.api_version), request, named)
 
 
 async def _wait_for_response(response: AnyResponse | Awaitable[AnyResponse]) -> AnyResponse:

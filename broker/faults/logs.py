@@ -64,8 +64,8 @@ async def change(
     selector_values: Iterable[SelectorValues],
     then: str,
 ) -> list[SelectorValues]:
-    """Apply one of `fault.OF_LOGS` before a request is handled. The records of a Produce may be
-    replaced in `request`.
+    """Apply one of `fault.LOG_OUTCOMES` before a request is handled. The records of a Produce may
+    be replaced in `request`.
 
     Returns:
         The partitions for `append_markers`, after the request was handled.

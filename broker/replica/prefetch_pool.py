@@ -193,4 +193,4 @@ class PrefetchPool:
 
     async def close(self) -> None:
         """Cancel the loads in the background."""
-        await node.end(list(self._background.values()))
+        await node.cancel_and_wait(list(self._background.values()))

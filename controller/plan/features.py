@@ -19,7 +19,7 @@ from klamm.metadata.features import (
     ALWAYS_ON,
     METADATA_VERSION,
     Supported,
-    lacking,
+    why_unsupported,
 )
 from klamm.metadata.records import FeatureLevelRecord
 
@@ -91,7 +91,7 @@ def refuse_unsupported(view: View, broker_id: NodeId, features: Supported) -> No
         ApiError: UNSUPPORTED_VERSION.
     """
     for name, level in sorted(view.image.features.items()):
-        if why := lacking(features, name, level):
+        if why := why_unsupported(features, name, level):
             raise ApiError(
                 ErrorCode.UNSUPPORTED_VERSION,
                 f"{name} {level} is finalized, but broker {broker_id} {why}; run a version that "
@@ -130,7 +130,7 @@ def _check_supported(view: View, request: FeatureUpdate, support: ControllerSupp
     name, level, _ = request
     if level == 0 and name != METADATA_VERSION:
         return  # Removing a feature needs no support.
-    if why := lacking(support.own, name, level):
+    if why := why_unsupported(support.own, name, level):
         raise _invalid(f"{name} {level}: this controller {why}")
     for voter, features in sorted(support.voters.items()):
         if features is None:
@@ -145,7 +145,7 @@ def _check_supported(view: View, request: FeatureUpdate, support: ControllerSupp
 
 
 def _check_node(node: str, features: Supported, name: str, level: int) -> None:
-    if why := lacking(features, name, level):
+    if why := why_unsupported(features, name, level):
         raise _invalid(f"{name} {level}: {node} {why}")
 
 

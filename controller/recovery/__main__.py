@@ -16,7 +16,7 @@ from controller.recovery.restore import Restored, restore
 from klamm.common.clock import SystemClock
 from klamm.common.errors import KlammError, StartError
 from klamm.common.ids import format_uuid
-from klamm.directory import DataDirectory, held
+from klamm.directory import DataDirectory, hold_lock
 from klamm.storage.files import SystemFiles
 
 RECORDS_SHOWN_MAX = 10
@@ -54,7 +54,7 @@ def _recover(options: argparse.Namespace, locks: ExitStack) -> None:
     paths = list(map(locate, options.dir))
     if len({path.resolve() for path in paths}) < len(paths):
         raise StartError("A directory is listed twice.")
-    locked = {path: locks.enter_context(held(path)) for path in paths}
+    locked = {path: locks.enter_context(hold_lock(path)) for path in paths}
     compared = compare([inspect(files, path) for path in paths], options.voter)
     found = describe(files, compared)
     if options.output == "table":

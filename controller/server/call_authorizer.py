@@ -35,7 +35,7 @@ from klamm.metadata.access import CLUSTER, AclOperation, AclResourceType
 from klamm.metadata.image import MetadataImage
 from klamm.rpc.channel import BROKER_AGENT, broker_agent
 from klamm.rpc.status import BadRequestError
-from klamm.security.acls import ANYTHING, Acls, Authorizer, Requester
+from klamm.security.acls import WILDCARD, Acls, Authorizer, Requester
 from klamm.security.principals import ANONYMOUS, PrincipalRules
 from klamm.security.tokens import TokenError, TokenVerifier, bearer
 from klamm.telemetry.logs import logger
@@ -73,7 +73,7 @@ class Action(NamedTuple):
         of_cluster = self.resource_type is AclResourceType.CLUSTER
         kind = self.resource_type.name.lower()
         named = "cluster" if of_cluster else f"{kind} {self.shown_name or self.name}"
-        return f"{self.operation.name} the {named}{ANYTHING if self.is_prefix else ''}"
+        return f"{self.operation.name} the {named}{WILDCARD if self.is_prefix else ''}"
 
 
 ActionsOf = Callable[[Any, MetadataImage], Iterable[Action]]

@@ -4,7 +4,7 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from controller.server.responses import RESPONSE_BYTES_MAX
-from klamm.config.dynamic_keys import shown
+from klamm.config.dynamic_keys import redacted
 from klamm.metadata.codec import to_proto
 from klamm.metadata.image import MetadataImage
 from klamm.metadata.records import (
@@ -51,7 +51,7 @@ def configs(image: MetadataImage) -> RecordsByKey:
     """List all non-topic configs, hiding the same sensitive values as DescribeConfigs."""
     return {
         _key(kind.name, name, key): ConfigRecord(
-            kind, name, key, shown(key, value) if kind is ResourceType.BROKER else value
+            kind, name, key, redacted(key, value) if kind is ResourceType.BROKER else value
         )
         for (kind, name), own in image.configs.items()
         if kind is not ResourceType.TOPIC

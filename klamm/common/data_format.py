@@ -21,19 +21,21 @@ FORMAT_KEY = "klamm.format"
 UNNUMBERED = 0
 """The format of data that has no format number."""
 
-START_ANEW = "delete the data directories of all nodes in the cluster, or choose new directories"
+RECREATE_ADVICE = (
+    "delete the data directories of all nodes in the cluster, or choose new directories"
+)
 """The advice for a node that is started by hand."""
 
 
 class FormatError(StartError):
     """A directory or file is in a format other than FORMAT. It was left unchanged."""
 
-    def __init__(self, subject: str, found: int, start_anew: str) -> None:
+    def __init__(self, subject: str, found: int, recreate_advice: str) -> None:
         """
         Args:
             subject: What holds the data, phrased as the start of a sentence.
             found: The data's format.
-            start_anew: How to start without the older data, phrased as the end of a sentence.
+            recreate_advice: How to start without the older data, phrased as the end of a sentence.
         """
         self.found = found
         formats = f"it has data format {found}, and this version reads only format {FORMAT}"
@@ -47,7 +49,7 @@ class FormatError(StartError):
                 f"{subject} was written by an earlier version of Klamm: {formats}. It was not "
                 "changed, and cannot be converted. To keep its data, run the version that wrote "
                 "it, and copy the topics to a new cluster with a Kafka client. To start over, "
-                f"{start_anew}."
+                f"{recreate_advice}."
             )
 
 

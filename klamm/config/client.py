@@ -15,7 +15,7 @@ _BY_PASSWORD = MECHANISMS[:3]
 _STORE = "ssl.truststore.location, with ssl.truststore.type=PEM"
 _OWN = "ssl.keystore.location, with ssl.keystore.type=PEM and key and certificate in one file"
 _LOGIN = "sasl.jaas.config"
-_OF_LIBRDKAFKA = {
+_LIBRDKAFKA_KEYS = {
     "ssl.ca.location": _STORE,
     "ssl.certificate.location": _OWN,
     "ssl.key.location": _OWN,
@@ -54,7 +54,7 @@ def security_of(name: str, entries: Iterable[ConfigEntry]) -> LinkSecurity:
         StartError: A value is invalid, or cannot be used.
     """
     by_key = {source.key: source for source in entries}
-    for key, kafkas in _OF_LIBRDKAFKA.items():
+    for key, kafkas in _LIBRDKAFKA_KEYS.items():
         if key in by_key:
             raise StartError(
                 f"{name} is a librdkafka configuration. This command needs a configuration for "

@@ -9,7 +9,7 @@ import warnings
 from collections.abc import Mapping
 
 from klamm.common.errors import ApiError, ErrorCode
-from klamm.config.keys import Definer, KeyTable, Scope, list_members, table
+from klamm.config.keys import KeyFactory, KeyTable, Scope, list_members, table
 
 INTERVAL_MS = (100, 3_600_000)
 """The shortest and the longest interval."""
@@ -29,7 +29,7 @@ _MATCHED = {
     "client_source_port",
 }
 
-_metrics = Definer(Scope.CLIENT_METRICS, effect=False)
+_metrics = KeyFactory(Scope.CLIENT_METRICS, effect=False)
 
 CLIENT_METRICS_KEYS: KeyTable = table(
     _metrics.integer("interval.ms", 300_000, "The interval at which clients send metrics."),

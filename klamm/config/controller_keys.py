@@ -1,9 +1,9 @@
 """The config keys that only controllers read. The quorum timeouts correspond to Kafka's."""
 
-from klamm.config.keys import Definer, KeyTable, Scope, table
+from klamm.config.keys import KeyFactory, KeyTable, Scope, table
 
-_controller = Definer(Scope.CONTROLLER)
-_inert = Definer(Scope.CONTROLLER, effect=False)
+_controller = KeyFactory(Scope.CONTROLLER)
+_inert = KeyFactory(Scope.CONTROLLER, effect=False)
 
 CONTROLLER_KEYS: KeyTable = table(
     _controller.integer(

@@ -27,7 +27,7 @@ from klamm.config.keys import (
 from klamm.config.settings import (
     ALL_KEYS,
     HIDDEN,
-    OF_LISTENER,
+    LISTENER_PREFIX,
     OLD_NAMES,
     Settings,
     reason_to_refuse,
@@ -95,7 +95,7 @@ def is_sensitive(key: ConfigKey | None) -> bool:
     return key is None or key.kind is Kind.PASSWORD
 
 
-def shown(name: str, text: str) -> str:
+def redacted(name: str, text: str) -> str:
     """The value of a broker key, or a placeholder if it is sensitive."""
     return HIDDEN if is_sensitive(key_of(name)) else text
 
@@ -108,7 +108,7 @@ def has_effect(name: str) -> bool:
 
 def is_dynamic(name: str) -> bool:
     """Whether the broker key can be changed while brokers run. Unknown ones can, too."""
-    is_known = name in ALL_KEYS or name in OLD_NAMES or name.startswith(OF_LISTENER)
+    is_known = name in ALL_KEYS or name in OLD_NAMES or name.startswith(LISTENER_PREFIX)
     return name in DYNAMIC_KEYS or not is_known
 
 
@@ -242,7 +242,7 @@ class DynamicConfig:
             them.
         """
         ignored = []
-        for name in _OF_BROKERS:
+        for name in _BROKER_KEYS:
             parse: Callable[[str], Value | Mapping[str, int]]
             parse = _PARSERS.get(name, ALL_KEYS[name].parse)
             value = parse(self.settings[name].text or "")
@@ -256,5 +256,5 @@ class DynamicConfig:
         return ignored
 
 
-_OF_BROKERS = tuple(name for name in ALL_KEYS if field_name(name) in DynamicConfig.__slots__)
+_BROKER_KEYS = tuple(name for name in ALL_KEYS if field_name(name) in DynamicConfig.__slots__)
 """The keys of `DynamicConfig`."""

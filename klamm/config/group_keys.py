@@ -9,10 +9,10 @@ support.
 from collections.abc import Callable, Mapping
 
 from klamm.config.durations import duration_ms
-from klamm.config.keys import ConfigKey, Definer, KeyTable, Scope, table
+from klamm.config.keys import ConfigKey, KeyFactory, KeyTable, Scope, table
 
-_group = Definer(Scope.GROUP)
-_inert = Definer(Scope.GROUP, effect=False)
+_group = KeyFactory(Scope.GROUP)
+_inert = KeyFactory(Scope.GROUP, effect=False)
 
 SESSION_TIMEOUT = "consumer.session.timeout.ms"
 HEARTBEAT_INTERVAL = "consumer.heartbeat.interval.ms"

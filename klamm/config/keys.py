@@ -212,7 +212,7 @@ KeyTable = dict[str, ConfigKey]
 
 
 @dataclass(frozen=True, slots=True)
-class Definer:
+class KeyFactory:
     """Creates the keys of a scope: `_topic.flag("preallocate", False, "…")`."""
 
     scope: Scope

@@ -1,8 +1,8 @@
 """Keys that controllers and brokers share."""
 
-from klamm.config.keys import Definer, KeyTable, Scope, table
+from klamm.config.keys import KeyFactory, KeyTable, Scope, table
 
-_node = Definer(Scope.NODE)
+_node = KeyFactory(Scope.NODE)
 
 NODE_KEYS: KeyTable = table(
     _node.members(

@@ -5,7 +5,7 @@ listener.name.external.ssl.keystore.location             the listener EXTERNAL
 listener.name.external.plain.sasl.jaas.config            a SASL mechanism of that listener
 """
 
-from klamm.config.keys import Definer, KeyTable, Scope, table
+from klamm.config.keys import KeyFactory, KeyTable, Scope, table
 
 MECHANISMS = ("PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512", "OAUTHBEARER")
 """The mechanisms with which clients can authenticate to brokers."""
@@ -18,8 +18,8 @@ CLIENT_AUTH = ("none", "requested", "required")
 STORE_TYPES = ("PEM", "PKCS12", "JKS")
 TLS_VERSIONS = ("TLSv1.2", "TLSv1.3")
 
-_node = Definer(Scope.NODE)
-_broker = Definer(Scope.BROKER)
+_node = KeyFactory(Scope.NODE)
+_broker = KeyFactory(Scope.BROKER)
 
 _TYPE = "Klamm detects PEM, PKCS#12 and JKS automatically."
 

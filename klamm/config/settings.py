@@ -57,7 +57,7 @@ KAFKA_SASL_MECHANISM, are less similar."""
 HIDDEN = "[hidden]"
 """Replaces passwords."""
 
-OF_LISTENER = "listener.name."
+LISTENER_PREFIX = "listener.name."
 
 OLD_NAMES = {"broker.id": "node.id"}
 """Kafka accepts both names."""
@@ -183,7 +183,7 @@ def resolve(entries: Iterable[ConfigEntry], problems: Problems) -> Settings:
             last[name] = source
         elif (key := _key_of_listener(name)) is not None:
             own = _parse(key, source, problems)
-            by_listener[name.removeprefix(OF_LISTENER).lower()] = own
+            by_listener[name.removeprefix(LISTENER_PREFIX).lower()] = own
         elif (why := _refusal(source)) is not None:
             problems.add(f"{source.key}={_shown(source)} ({source.origin}): {why}")
         else:
@@ -200,9 +200,9 @@ def resolve(entries: Iterable[ConfigEntry], problems: Problems) -> Settings:
 def _key_of_listener(name: str) -> ConfigKey | None:
     """The key that `listener.name.NAME[.MECHANISM].KEY` sets for a listener, with that whole
     name."""
-    if not name.startswith(OF_LISTENER):
+    if not name.startswith(LISTENER_PREFIX):
         return None
-    _, dot, rest = name.removeprefix(OF_LISTENER).partition(".")
+    _, dot, rest = name.removeprefix(LISTENER_PREFIX).partition(".")
     while dot:
         mechanism, _, key = rest.partition(".")
         key = key if mechanism.upper() in MECHANISMS else rest

@@ -4,9 +4,9 @@ Source: Kafka's ShareGroupConfig and GroupCoordinatorConfig; KIP-932, and KIP-11
 a group could not process.
 """
 
-from klamm.config.keys import Definer, KeyTable, Scope, table
+from klamm.config.keys import KeyFactory, KeyTable, Scope, table
 
-_broker = Definer(Scope.BROKER)
+_broker = KeyFactory(Scope.BROKER)
 
 SHARE_KEYS: KeyTable = table(
     _broker.integer(

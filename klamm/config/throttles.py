@@ -9,9 +9,9 @@ from contextlib import suppress
 from enum import Enum
 from typing import NamedTuple, Self
 
-from klamm.config.keys import Definer, KeyTable, Scope, list_members, table
+from klamm.config.keys import KeyFactory, KeyTable, Scope, list_members, table
 
-_throttle = Definer(Scope.BROKER)
+_throttle = KeyFactory(Scope.BROKER)
 
 THROTTLES: KeyTable = table(
     _throttle.long(
@@ -28,7 +28,7 @@ THROTTLES: KeyTable = table(
         "out-of-sync replicas that are listed in follower.replication.throttled.replicas. 0 "
         "counts as 1.",
     ),
-    Definer(Scope.BROKER, effect=False).long(
+    KeyFactory(Scope.BROKER, effect=False).long(
         "replica.alter.log.dirs.io.max.bytes.per.second", None, "A broker has one log directory."
     ),
 )

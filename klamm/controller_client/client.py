@@ -100,7 +100,7 @@ FIRST_PAUSE_MS = (1, 3)
 It is short, because a leader also rejects calls briefly while it transfers its leadership.
 """
 
-RETRIES_AT_ONCE = 3
+IMMEDIATE_RETRIES = 3
 """How many retries after a leader change are sent without a delay.
 
 They need no delay, because leader discovery already blocks until there is a leader.
@@ -464,7 +464,7 @@ class ControllerClient:
         """Report that a heartbeat stream failed, so that the client can look for a new leader."""
         leader = self.controllers.leader
         if leader is not None and leader.address == stream.address:
-            self._note(leader, error)
+            self._on_error(leader, error)
 
     async def alter_partition(
         self, request: control.AlterPartitionRequest, timeout_ms: int = TIMEOUT_MS
@@ -1005,13 +1005,15 @@ class ControllerClient:
         self, call: Callable[[Node, float], Awaitable[Response]], deadline_ms: int
     ) -> Response:
         """Find the leader, and call it once."""
-        leader = await self.controllers.find(self._left(deadline_ms))
+        leader = await self.controllers.find(self._remaining_ms(deadline_ms))
         node = self._connections.node(leader.address)
         try:
-            return await self._while_leading(leader, call(node, self._left(deadline_ms) / 1_000))
+            return await self._while_leading(
+                leader, call(node, self._remaining_ms(deadline_ms) / 1_000)
+            )
         except grpc.aio.AioRpcError as error:
             failure = self._discovery.on_failure(node, from_call(error))
-            self._note(leader, failure)
+            self._on_error(leader, failure)
             raise failure from None
 
     async def _while_leading(self, leader: Leader, call: Awaitable[Response]) -> Response:
@@ -1072,7 +1074,7 @@ class ControllerClient:
                     task.cancel()
 
         async def query(node: Node) -> Response:
-            timeout = min(self._left(deadline_ms), wait_ms + READ_ATTEMPT_MS_MAX) / 1_000
+            timeout = min(self._remaining_ms(deadline_ms), wait_ms + READ_ATTEMPT_MS_MAX) / 1_000
             try:
                 return await self._checked(node, call(node, timeout))
             except KlammError as error:
@@ -1156,14 +1158,14 @@ class ControllerClient:
             reraise=True,
         )
 
-    def _note(self, leader: Leader, error: KlammError) -> None:
+    def _on_error(self, leader: Leader, error: KlammError) -> None:
         match error:
             case NotControllerError():
                 self.controllers.on_leader_refused(leader, error)
             case UnreachableError() | ConnectionLostError():
                 self.controllers.leader_lost(leader)
 
-    def _left(self, deadline_ms: int) -> int:
+    def _remaining_ms(self, deadline_ms: int) -> int:
         return max(1, deadline_ms - self._clock.monotonic_ms())
 
 
@@ -1183,7 +1185,7 @@ def _check_type(request: object, expected: type[Message]) -> None:
 def _pause_s(attempts: RetryCallState) -> float:
     error = None if attempts.outcome is None else attempts.outcome.exception()
     moved = isinstance(error, NotControllerError | UnreachableError | ConnectionLostError)
-    if moved and attempts.attempt_number <= RETRIES_AT_ONCE:
+    if moved and attempts.attempt_number <= IMMEDIATE_RETRIES:
         return 0
     if isinstance(error, OverloadedError) and attempts.attempt_number == 1:
         return _first_pause_s(attempts)

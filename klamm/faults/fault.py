@@ -26,8 +26,8 @@ REBALANCE = "rebalance"
 MEMBER_EXPELLED = "member expelled"
 APPLICATION_KILLED = "application killed"
 APPLICATION_STOPPED = "application stopped"
-OF_GROUPS = (REBALANCE, MEMBER_EXPELLED)
-OF_APPLICATIONS = (APPLICATION_KILLED, APPLICATION_STOPPED)
+GROUP_OUTCOMES = (REBALANCE, MEMBER_EXPELLED)
+APPLICATION_OUTCOMES = (APPLICATION_KILLED, APPLICATION_STOPPED)
 """These four outcomes happen to consumers, before or after the request, rather than to the request
 itself."""
 
@@ -37,12 +37,12 @@ NO_KEY = "no key"
 NULL_HEADER = "null header"
 UNDECODABLE = "undecodable value"
 ODD_RECORDS = (TOMBSTONE, NO_KEY, NULL_HEADER, UNDECODABLE)
-OF_LOGS = (PRODUCTION_LOG, *ODD_RECORDS)
+LOG_OUTCOMES = (PRODUCTION_LOG, *ODD_RECORDS)
 """These outcomes change a log's contents (see `broker.faults.logs`)."""
 
 OUTCOMES = (
     *(REQUEST_LOST, RESPONSE_LOST, REQUEST_HELD, RESPONSE_HELD, REQUEST_LATE, RESPONSE_LATE),
-    *(BROKER_KILLED, *OF_GROUPS, *OF_APPLICATIONS, *OF_LOGS),
+    *(BROKER_KILLED, *GROUP_OUTCOMES, *APPLICATION_OUTCOMES, *LOG_OUTCOMES),
 )
 """The outcomes that a fault can have, besides an error code."""
 
@@ -107,7 +107,8 @@ class Fault:
     then: str
     """One of OUTCOMES, or the name of a Kafka error."""
     when: str | None = None
-    """For OF_GROUPS and OF_APPLICATIONS: "before" the request is handled, or "after" (default)."""
+    """For GROUP_OUTCOMES and APPLICATION_OUTCOMES: "before" the request is handled, or "after"
+    (default)."""
     delay_ms: int | None = None
     """The delay in milliseconds, for "request late" and "response late"."""
     after: int = 0
@@ -144,8 +145,8 @@ class Fault:
         """Check `then`, and the fields that depend on it."""
         check_known("then", self.then, (*OUTCOMES, *_ERRORS))
         if self.when is not None:
-            if not self.is_of_consumers:
-                having = ", ".join(map(repr, (*OF_GROUPS, *OF_APPLICATIONS)))
+            if not self.affects_consumers:
+                having = ", ".join(map(repr, (*GROUP_OUTCOMES, *APPLICATION_OUTCOMES)))
                 raise InvalidFaultError("when", f"applies only to {having}")
             check_known("when", self.when, (BEFORE, AFTER))
         if self.then in ODD_RECORDS and self.api != "Produce":
@@ -196,15 +197,15 @@ class Fault:
         return self.then in (REQUEST_HELD, RESPONSE_HELD)
 
     @property
-    def is_of_consumers(self) -> bool:
+    def affects_consumers(self) -> bool:
         """Whether the request merely triggers something that happens to a group or an
         application."""
-        return self.then in (*OF_GROUPS, *OF_APPLICATIONS)
+        return self.then in (*GROUP_OUTCOMES, *APPLICATION_OUTCOMES)
 
     @property
-    def is_of_response(self) -> bool:
+    def affects_response(self) -> bool:
         """Whether the fault happens after the request was carried out."""
-        if self.is_of_consumers:
+        if self.affects_consumers:
             return self.when != BEFORE
         return self.then in (RESPONSE_LOST, RESPONSE_HELD, RESPONSE_LATE, BROKER_KILLED)
 
@@ -223,7 +224,7 @@ class Fault:
             f"{key.replace('_', ' ')} {value}" for key, value in values.items() if value is not None
         ]
         delay = "" if self.delay_ms is None else f" by {self.delay_ms} ms"
-        moment = f" {self.when or AFTER} it" if self.is_of_consumers else ""
+        moment = f" {self.when or AFTER} it" if self.affects_consumers else ""
         return f"{', '.join([self.api or 'any request', *named])}: {self.then}{delay}{moment}"
 
 

@@ -64,13 +64,13 @@ def selectors(api: ApiKey) -> frozenset[str]:
     return frozenset(name for name in found if name)
 
 
-def divided(results: Results | None, request: Any, affects: Affects) -> tuple[Any, Any]:
+def split_request(results: Results | None, request: Any, affects: Affects) -> tuple[Any, Any]:
     """Divide a request into the part that `affects` selects, and the rest. None stands for an empty
     part. `results` describes the arrays of the request's API."""
-    return _divided(results, request, _selector_values(request, ""), affects)
+    return _split(results, request, _selector_values(request, ""), affects)
 
 
-def _divided(
+def _split(
     results: Results | None, message: Any, values: SelectorValues, affects: Affects
 ) -> tuple[Any, Any]:
     elements = getattr(message, results.elements) if results else None
@@ -80,7 +80,7 @@ def _divided(
     rest = []
     for element in elements:
         inner = {**values, **_selector_values(element, results.elements)}
-        part, other = _divided(results.inner, element, inner, affects)
+        part, other = _split(results.inner, element, inner, affects)
         affected += [] if part is None else [part]
         rest += [] if other is None else [other]
     if not affected or not rest:

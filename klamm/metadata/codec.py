@@ -20,8 +20,8 @@ from klamm.metadata.features import (
     METADATA_VERSION,
     Supported,
     SupportedFeature,
-    lacking,
     supported,
+    why_unsupported,
 )
 from klamm.metadata.records import (
     NO_RECOVERY,
@@ -60,8 +60,8 @@ PRINCIPAL_HEADER = "principal"
 REQUEST_HEADER = "request"
 REQUEST_ID_HEADER = "request-id"
 
-CONTROLS_OF_THE_LOG = frozenset({ControlType.LEADER_CHANGE, ControlType.VOTERS})
-CONTROLS_OF_A_SNAPSHOT = frozenset(
+LOG_CONTROL_TYPES = frozenset({ControlType.LEADER_CHANGE, ControlType.VOTERS})
+SNAPSHOT_CONTROL_TYPES = frozenset(
     {ControlType.SNAPSHOT_HEADER, ControlType.VOTERS, ControlType.SNAPSHOT_FOOTER}
 )
 
@@ -136,7 +136,7 @@ def replay_record(delta: MetadataDelta, record: Record) -> None:
 
 
 def _check_feature(delta: MetadataDelta, record: FeatureLevelRecord, offset: Offset) -> None:
-    why = lacking(supported(), record.name, record.level)
+    why = why_unsupported(supported(), record.name, record.level)
     if why is not None:
         raise UnknownRecordError(
             f"the metadata log finalizes {record.name} {record.level} at offset {offset}, but "

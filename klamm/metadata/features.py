@@ -70,7 +70,7 @@ def advertised() -> Supported:
     return tuple(sorted((*supported(), *always_on)))
 
 
-def lacking(features: Iterable[SupportedFeature], name: str, level: int) -> str | None:
+def why_unsupported(features: Iterable[SupportedFeature], name: str, level: int) -> str | None:
     """Why a node with these features does not support a level, phrased as the end of a sentence, or
     None if it does."""
     for feature in features:

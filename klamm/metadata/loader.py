@@ -16,7 +16,7 @@ from typing import Protocol
 from klamm.common.errors import KlammError, StartError
 from klamm.common.ids import Epoch, Offset, OffsetAndEpoch
 from klamm.common.turns import Turns
-from klamm.metadata.codec import CONTROLS_OF_THE_LOG, check_controls, replay_record
+from klamm.metadata.codec import LOG_CONTROL_TYPES, check_controls, replay_record
 from klamm.metadata.delta import MetadataDelta
 from klamm.metadata.image import EMPTY, MetadataImage
 from klamm.metadata.snapshot import difference
@@ -82,7 +82,7 @@ class MetadataLoader:
             if not verify_checksum(batch, header=header):
                 raise CorruptBatchError(f"the batch at offset {end.offset} has an invalid checksum")
             if header.is_control:
-                check_controls(batch, CONTROLS_OF_THE_LOG)
+                check_controls(batch, LOG_CONTROL_TYPES)
             else:
                 for record in read_records(batch, limit=len(batch)):
                     replay_record(delta, record)

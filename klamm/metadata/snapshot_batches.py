@@ -16,7 +16,7 @@ from klamm.common.data_format import FORMAT, ClusterFormatError, FormatError
 from klamm.common.errors import UnknownRecordError
 from klamm.common.ids import Epoch, Offset, OffsetAndEpoch
 from klamm.metadata.codec import (
-    CONTROLS_OF_A_SNAPSHOT,
+    SNAPSHOT_CONTROL_TYPES,
     check_controls,
     replay_record,
     to_proto,
@@ -147,7 +147,7 @@ class SnapshotReader:
         records = read_records(batch, limit=len(batch))
         if not records:
             raise CorruptBatchError("a control batch has no records")
-        check_controls(batch, CONTROLS_OF_A_SNAPSHOT)
+        check_controls(batch, SNAPSHOT_CONTROL_TYPES)
         first = records[0]
         kind = control_type(records[0].key)
         if (kind == ControlType.SNAPSHOT_HEADER) != (self._at == 0):
@@ -195,8 +195,8 @@ def check_file_format(path: Path, first_batch: bytes) -> None:
     try:
         read_header(first_batch)
     except ClusterFormatError as error:
-        start_anew = "create an empty cluster"
-        raise FormatError(f"The file {path}", error.found, start_anew) from error
+        recreate_advice = "create an empty cluster"
+        raise FormatError(f"The file {path}", error.found, recreate_advice) from error
     except (CorruptSnapshotError, CorruptBatchError, UnknownRecordError):
         return
 

@@ -77,7 +77,7 @@ class Transport:
         return None if self._certificates is None else self._certificates.material
 
     @property
-    def shown_certificates(self) -> bytes:
+    def client_certificates(self) -> bytes:
         """What this node's calls are authenticated with, as PEM; empty if they are anonymous."""
         material = self._material
         if material is None or self._config is None or self._config.client_auth != "required":

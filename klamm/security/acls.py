@@ -31,8 +31,8 @@ from klamm.metadata.access import (
     Permission,
 )
 
-ANYTHING = "*"
-EVERYBODY = "User:*"
+WILDCARD = "*"
+WILDCARD_PRINCIPAL = "User:*"
 
 CACHED_MAX = 10_000
 """Results that are cached, because clients need the same permissions for every request."""
@@ -79,7 +79,7 @@ class _Scope(IntEnum):
     ANY = auto()
 
 
-_Question = tuple[Requester, AclOperation, AclResourceType, _Scope, str]
+_CacheKey = tuple[Requester, AclOperation, AclResourceType, _Scope, str]
 
 
 class _Pattern:
@@ -105,7 +105,7 @@ class _Pattern:
     def verdict(self, who: Requester, operation: AclOperation) -> _Verdict:
         verdict = _Verdict.NO_MATCH
         for entry in self.entries:
-            if _is_about(entry, operation) and _fits(entry, who):
+            if _applies_to(entry, operation) and _matches_requester(entry, who):
                 if entry.permission is Permission.DENY:
                     return _Verdict.DENY
                 verdict = _Verdict.ALLOW
@@ -137,8 +137,8 @@ class _Index:
 
     def over(self, prefix: str) -> Iterator[_Pattern]:
         """Yield the patterns that match every name beginning with `prefix`."""
-        if ANYTHING in self.literal:
-            yield self.literal[ANYTHING]
+        if WILDCARD in self.literal:
+            yield self.literal[WILDCARD]
         for length in self.lengths:
             if length <= len(prefix) and (pattern := self.prefixed.get(prefix[:length])):
                 yield pattern
@@ -149,7 +149,7 @@ class _Index:
         Each comes with all the patterns that match whatever it matches, including itself.
         """
         for name, pattern in self.literal.items():
-            if name.startswith(prefix) and name != ANYTHING:
+            if name.startswith(prefix) and name != WILDCARD:
                 yield pattern, self.of(name)
         for name, pattern in self.prefixed.items():
             if name.startswith(prefix):
@@ -165,7 +165,7 @@ class Authorizer:
         self._latest = acls
         self._acls: Acls = Map()
         self._by_type: dict[AclResourceType, _Index] = defaultdict(_Index)
-        self._cache: dict[_Question, bool] = {}
+        self._cache: dict[_CacheKey, bool] = {}
 
     @property
     def acls(self) -> Acls:
@@ -215,15 +215,15 @@ class Authorizer:
         with `prefix`."""
         return self._cached((who, operation, resource_type, _Scope.ALL_WITH_PREFIX, prefix))
 
-    def _cached(self, question: _Question) -> bool:
+    def _cached(self, key: _CacheKey) -> bool:
         self._update_index()
-        allowed = self._cache.get(question)
+        allowed = self._cache.get(key)
         if allowed is None:
-            allowed = self._evaluate(*question)
+            allowed = self._evaluate(*key)
             if len(self._cache) >= CACHED_MAX:
                 self._cache.clear()
-            if len(question[-1]) <= CACHED_NAME_CHARACTERS_MAX:
-                self._cache[question] = allowed
+            if len(key[-1]) <= CACHED_NAME_CHARACTERS_MAX:
+                self._cache[key] = allowed
         return allowed
 
     def _evaluate(
@@ -291,9 +291,9 @@ def _combined(who: Requester, operation: AclOperation, patterns: Iterable[_Patte
     return max(verdicts, default=_Verdict.NO_ACLS)
 
 
-def _fits(entry: AccessControlEntry, who: Requester) -> bool:
-    return entry.principal in (who.principal, EVERYBODY) and (
-        entry.host == ANYTHING or _includes(entry.host, who.host)
+def _matches_requester(entry: AccessControlEntry, who: Requester) -> bool:
+    return entry.principal in (who.principal, WILDCARD_PRINCIPAL) and (
+        entry.host == WILDCARD or _includes(entry.host, who.host)
     )
 
 
@@ -310,7 +310,7 @@ def _includes(acl_host: str, address: str) -> bool:
         return False  # The client has no IP address.
 
 
-def _is_about(entry: AccessControlEntry, operation: AclOperation) -> bool:
+def _applies_to(entry: AccessControlEntry, operation: AclOperation) -> bool:
     """Whether an ACL applies to this operation.
 
     An ALLOW includes the operations that it implies, but a DENY applies only to the one that it

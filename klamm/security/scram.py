@@ -69,7 +69,7 @@ class ServerSession:
         self._transcript = ""
         self._channel = _CHANNEL
         """The header of the client's first message, as its second one repeats it."""
-        self._kept: ScramCredential | None = None
+        self._credential: ScramCredential | None = None
 
     def user(self, message: bytes) -> str:
         """The user name in the client's first message."""
@@ -82,31 +82,31 @@ class ServerSession:
         self._nonce = nonce + self._nonce
         return user
 
-    def challenge(self, message: bytes, kept: ScramCredential) -> bytes:
+    def challenge(self, message: bytes, stored: ScramCredential) -> bytes:
         """The response to the client's first message, with the stored credential of that user."""
         authorized, first, _, _ = _matched(_CLIENT_FIRST, message)
         if authorized is not None:
             self._channel = b64encode(f"n,a={authorized},".encode()).decode()
-        self._kept = kept
-        server_first = f"r={self._nonce},s={b64encode(kept.salt).decode()},i={kept.iterations}"
+        self._credential = stored
+        server_first = f"r={self._nonce},s={b64encode(stored.salt).decode()},i={stored.iterations}"
         self._transcript = f"{first},{server_first}"
         return server_first.encode()
 
     def verify(self, message: bytes) -> bytes:
         """Check the proof in the client's second message. Returns the response to it."""
-        assert self._kept is not None, "after the challenge"
+        assert self._credential is not None, "after the challenge"
         without_proof, channel, nonce, proof = _matched(_CLIENT_FINAL, message)
         # Kafka does not compare the header, so a client may always send the usual one.
         is_same_channel = channel in (self._channel, _CHANNEL)
         if not is_same_channel or not hmac.compare_digest(nonce.encode(), self._nonce.encode()):
             raise ScramError("the nonce or the channel binding has changed")
         signed = f"{self._transcript},{without_proof}".encode()
-        signature = _hmac(self._mechanism, self._kept.stored_key, signed)
+        signature = _hmac(self._mechanism, self._credential.stored_key, signed)
         client_key = _xor(_bytes(proof), signature)
         stored = hashlib.new(_HASHES[self._mechanism], client_key).digest()
-        if not hmac.compare_digest(stored, self._kept.stored_key):
+        if not hmac.compare_digest(stored, self._credential.stored_key):
             raise ScramError("the password is wrong")
-        own = _hmac(self._mechanism, self._kept.server_key, signed)
+        own = _hmac(self._mechanism, self._credential.server_key, signed)
         return b"v=" + b64encode(own)
 
 

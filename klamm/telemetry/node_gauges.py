@@ -8,7 +8,7 @@ from klamm.storage.files import SystemFiles
 from klamm.telemetry import build, metrics
 
 
-def show(directory: Path, *, is_ready: bool, expiries_s: Mapping[str, float]) -> None:
+def update(directory: Path, *, is_ready: bool, expiries_s: Mapping[str, float]) -> None:
     """Update the gauges. Called before they are scraped.
 
     Args:

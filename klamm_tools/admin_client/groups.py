@@ -97,7 +97,7 @@ class Group(NamedTuple):
     target_epoch: int | None = None
 
 
-class Committed(NamedTuple):
+class CommittedOffset(NamedTuple):
     offset: int
     leader_epoch: int | None
 
@@ -245,7 +245,7 @@ def _classic_member(result: describe_groups.DescribedGroupMember) -> Member:
     return member._replace(topics=tuple(subscription.topics if subscription else ()))
 
 
-async def fetch_offsets(client: KafkaClient, name: str) -> dict[TopicPartition, Committed]:
+async def fetch_offsets(client: KafkaClient, name: str) -> dict[TopicPartition, CommittedOffset]:
     """The committed offsets of a group; none if there is no such group."""
     request = OffsetFetchRequest(group_id=name, groups=[OffsetFetchRequestGroup(group_id=name)])
     group = await _send(client, name, request, _offsets_of_group)
@@ -256,7 +256,7 @@ async def fetch_offsets(client: KafkaClient, name: str) -> dict[TopicPartition, 
             if partition.committed_offset >= 0:
                 epoch = partition.committed_leader_epoch
                 topic_partition = TopicPartition(topic.name, partition.partition_index)
-                found[topic_partition] = Committed(
+                found[topic_partition] = CommittedOffset(
                     partition.committed_offset, None if epoch < 0 else epoch
                 )
     return found

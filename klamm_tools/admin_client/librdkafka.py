@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 Warn = Callable[[str, str], None]
 """Called with a setting that has no effect, and with the reason."""
 
-BYTES_A_KB = 1_024
+BYTES_PER_KB = 1_024
 
 PARTITIONER = "murmur2_random"
 """Hashes keys as Java's producer does. librdkafka's default, CRC32, chooses other partitions."""
@@ -90,21 +90,21 @@ _RANGES = {
 """librdkafka's limits, where Java allows a wider range. Values are clamped: `batch.size=0` becomes
 1, and the buffer size -1 becomes 0, which also leaves the size to the operating system."""
 
-_IN_ANY_CASE = ("group.protocol", "metadata.recovery.strategy")
+_CASE_INSENSITIVE = ("group.protocol", "metadata.recovery.strategy")
 _ASSIGNORS = {
     "RangeAssignor": "range",
     "RoundRobinAssignor": "roundrobin",
     "CooperativeStickyAssignor": "cooperative-sticky",
 }
-_OF_SECURITY = ("security.protocol", "sasl.", "ssl.")
+_SECURITY_PREFIXES = ("security.protocol", "sasl.", "ssl.")
 _SERIALIZERS = ("key.serializer", "value.serializer", "key.deserializer", "value.deserializer")
-_OF_BYTES = (
+_BYTES_SERIALIZERS = (
     "StringSerializer",
     "StringDeserializer",
     "ByteArraySerializer",
     "ByteArrayDeserializer",
 )
-_OF_CALLER = (
+_CALLER_KEYS = (
     "bootstrap.servers",
     "exclude.internal.topics",
     "max.block.ms",
@@ -139,7 +139,7 @@ def producer_settings_of(properties: Mapping[str, str], warn: Warn | None = None
     every = {**_PRODUCER_DEFAULTS, **properties}
     is_idempotent = every.get("acks", "all") in ("all", "-1") and every.get("retries") != "0"
     every.setdefault("enable.idempotence", str(is_idempotent).lower())
-    every["buffer.memory"] = str(_number(every, "buffer.memory") // BYTES_A_KB)
+    every["buffer.memory"] = str(_number(every, "buffer.memory") // BYTES_PER_KB)
     every.setdefault("socket.timeout.ms", every["request.timeout.ms"])
     for codec in ("gzip", "lz4", "zstd"):
         level = every.pop(f"compression.{codec}.level", None)
@@ -230,14 +230,14 @@ def _assignors(classes: str, warn: Warn) -> str:
 def _split(entries: Iterable[ConfigEntry], warn: Warn) -> tuple[dict[str, str], dict[str, str]]:
     """Split properties into those to convert, and librdkafka's security settings."""
     all_entries = list(entries)
-    of_security = [entry for entry in all_entries if entry.key.startswith(_OF_SECURITY)]
+    of_security = [entry for entry in all_entries if entry.key.startswith(_SECURITY_PREFIXES)]
     properties = {
         entry.key: entry.text.strip()
         for entry in all_entries
-        if entry not in of_security and entry.key not in _OF_CALLER
+        if entry not in of_security and entry.key not in _CALLER_KEYS
     }
     for key in _SERIALIZERS:
-        if not properties.pop(key, _OF_BYTES[0]).endswith(_OF_BYTES):
+        if not properties.pop(key, _BYTES_SERIALIZERS[0]).endswith(_BYTES_SERIALIZERS):
             warn(key, "this command exchanges raw bytes with its client")
     return properties, security_settings(security_of("--command-config", of_security))
 
@@ -250,7 +250,7 @@ def _convert(properties: Mapping[str, str]) -> dict[str, str]:
             least, most = _RANGES[name]
             settings[name] = str(min(max(_number(properties, key), least), most))
         else:
-            settings[name] = text.lower() if name in _IN_ANY_CASE else text
+            settings[name] = text.lower() if name in _CASE_INSENSITIVE else text
     return settings
 
 

@@ -213,7 +213,7 @@ async def ongoing_copies(client: KafkaClient) -> dict[TopicPartition, Move]:
     }
 
 
-async def limit_moves(
+async def throttle_moves(
     client: KafkaClient, moves: Mapping[TopicPartition, Move], bytes_per_s: int
 ) -> None:
     """Limit the rate at which brokers copy these partitions."""
@@ -232,7 +232,7 @@ async def limit_moves(
         await _set(client, Resource(ResourceType.BROKER, str(broker)), rates)
 
 
-async def limit_log_dir_moves(
+async def throttle_log_dir_moves(
     client: KafkaClient, brokers: Iterable[int], bytes_per_s: int
 ) -> None:
     """Limit the rate at which brokers copy replicas between their log directories."""
@@ -241,8 +241,10 @@ async def limit_log_dir_moves(
         await _set(client, resource, {LOG_DIR_RATE: str(bytes_per_s)})
 
 
-async def remove_limits(client: KafkaClient, topics: Iterable[str], brokers: Iterable[int]) -> None:
-    """Remove the limits that `limit_moves` and `limit_log_dir_moves` set."""
+async def remove_throttles(
+    client: KafkaClient, topics: Iterable[str], brokers: Iterable[int]
+) -> None:
+    """Remove the limits that `throttle_moves` and `throttle_log_dir_moves` set."""
     for broker in brokers:
         resource = Resource(ResourceType.BROKER, str(broker))
         await _set(client, resource, dict.fromkeys((*BROKER_RATES, LOG_DIR_RATE)))

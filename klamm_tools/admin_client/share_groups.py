@@ -40,7 +40,7 @@ TYPE = "share"
 """The type of these groups, and their protocol type."""
 
 
-class Start(NamedTuple):
+class StartOffset(NamedTuple):
     """A share group's position in a partition. All earlier records are finished."""
 
     offset: int
@@ -92,7 +92,7 @@ def _member(member: share_group_describe.Member) -> Member:
     )
 
 
-async def offsets(client: KafkaClient, name: str) -> dict[TopicPartition, Start | None]:
+async def offsets(client: KafkaClient, name: str) -> dict[TopicPartition, StartOffset | None]:
     """The start offset in each partition of the group; None if no record was fetched there yet."""
     request = DescribeShareGroupOffsetsRequest(
         groups=[DescribeShareGroupOffsetsRequestGroup(group_id=name, topics=None)]
@@ -100,12 +100,12 @@ async def offsets(client: KafkaClient, name: str) -> dict[TopicPartition, Start 
     group = await client.send_to_coordinator(
         CoordinatorType.GROUP, name, request, lambda response: response.groups[0]
     )
-    found: dict[TopicPartition, Start | None] = {}
+    found: dict[TopicPartition, StartOffset | None] = {}
     for topic in group.topics:
         for partition in topic.partitions:
             check(partition)
             lag = None if partition.lag < 0 else partition.lag
-            start = Start(partition.start_offset, partition.leader_epoch, lag)
+            start = StartOffset(partition.start_offset, partition.leader_epoch, lag)
             topic_partition = TopicPartition(topic.topic_name, partition.partition_index)
             found[topic_partition] = None if partition.start_offset < 0 else start
     return dict(sorted(found.items()))

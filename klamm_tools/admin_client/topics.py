@@ -43,7 +43,7 @@ TIMEOUT_MS = 30_000
 CREATION_S = 3.0
 """How long to wait for a topic that the brokers may auto-create."""
 
-PARTITIONS_A_RESPONSE = 2_000
+PARTITIONS_PER_RESPONSE = 2_000
 
 
 async def names(client: KafkaClient) -> list[str]:
@@ -73,7 +73,7 @@ async def partitions_for_producer(client: KafkaClient, topic: str) -> list[int]:
 
 
 async def describe(
-    client: KafkaClient, topics: Sequence[str], partitions_a_response: int = PARTITIONS_A_RESPONSE
+    client: KafkaClient, topics: Sequence[str], partitions_a_response: int = PARTITIONS_PER_RESPONSE
 ) -> list[Topic]:
     """Topics with all of their partitions, in the order of their names.
 

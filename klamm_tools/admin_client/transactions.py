@@ -40,14 +40,14 @@ TERMINATION_TIMEOUT_MS = 60_000
 """The transaction timeout of a transactional id that `terminate` creates."""
 
 
-class Listed(NamedTuple):
+class TransactionListing(NamedTuple):
     transactional_id: str
     coordinator: int
     producer_id: int
     state: str
 
 
-class Hanging(NamedTuple):
+class HangingTransaction(NamedTuple):
     """An open transaction that no coordinator knows about."""
 
     partition: TopicPartition
@@ -60,7 +60,7 @@ async def list_transactions(
     producer_ids: Iterable[int] = (),
     duration_ms: int = -1,
     pattern: str | None = None,
-) -> list[Listed]:
+) -> list[TransactionListing]:
     """The transactional ids of all coordinators, each with its current or last transaction.
 
     Args:
@@ -85,7 +85,9 @@ async def list_transactions(
                 "exception",
             )
         found += [
-            Listed(state.transactional_id, broker_id, state.producer_id, state.transaction_state)
+            TransactionListing(
+                state.transactional_id, broker_id, state.producer_id, state.transaction_state
+            )
             for state in response.transaction_states
         ]
     return sorted(found)
@@ -201,7 +203,7 @@ async def hanging(
     partitions: Collection[TopicPartition],
     before_ms: int,
     broker: Address | None = None,
-) -> list[Hanging]:
+) -> list[HangingTransaction]:
     """Find the open transactions that have written nothing since `before_ms`, and that no
     coordinator will end.
 
@@ -212,7 +214,7 @@ async def hanging(
         broker: The replica to ask; by default, the leader.
     """
     old = [
-        Hanging(partition, producer)
+        HangingTransaction(partition, producer)
         for partition, found in (await producers(client, partitions, broker)).items()
         for producer in found
         if producer.current_txn_start_offset >= 0 and producer.last_timestamp < before_ms

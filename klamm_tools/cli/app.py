@@ -12,7 +12,7 @@ from typer.core import TyperGroup
 from klamm.common.errors import ApiError, CommitUnknownError, KlammError, UnreachableError
 from klamm_tools.cli.network import Network
 
-OWNERS_ONLY = 0o077
+OWNER_ONLY_UMASK = 0o077
 """The umask: backups and nodes' files have password hashes and settings, which must be private."""
 
 FAILED = 1
@@ -157,7 +157,7 @@ def _options(
 
 def main() -> None:
     """Run the `klamm` command. Errors are printed without a traceback."""
-    os.umask(OWNERS_ONLY)
+    os.umask(OWNER_ONLY_UMASK)
     sys.exit(run())
 
 
@@ -173,13 +173,13 @@ def run(arguments: Sequence[str] | None = None, network: Network | None = None) 
     except SystemExit as done:
         return done.code if isinstance(done.code, int) else FAILED
     except UnreachableError as error:
-        return _say(error, UNREACHABLE)
+        return _report_error(error, UNREACHABLE)
     except CommitUnknownError as error:
-        return _say(error.with_advice(), FAILED)
+        return _report_error(error.with_advice(), FAILED)
     except ApiError as error:
-        return _say(f"{error.message.rstrip('.')} ({error.code.name}).", FAILED)
+        return _report_error(f"{error.message.rstrip('.')} ({error.code.name}).", FAILED)
     except KlammError as error:
-        return _say(error, FAILED)
+        return _report_error(error, FAILED)
     except KeyboardInterrupt:
         return INTERRUPTED
     except BrokenPipeError:
@@ -187,10 +187,10 @@ def run(arguments: Sequence[str] | None = None, network: Network | None = None) 
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         return FAILED
     except OSError as error:
-        return _say(error, FAILED)
+        return _report_error(error, FAILED)
     return 0
 
 
-def _say(error: Exception | str, status: int) -> int:
+def _report_error(error: Exception | str, status: int) -> int:
     typer.echo(f"klamm: {error}", err=True)
     return status

@@ -95,7 +95,7 @@ def _find_brokers(network: Network, where: target.Target, timeout_s: float) -> "
         try:
             return target.brokers(network, where, timeout_s, may_be_empty=True)
         except UnreachableError as error:
-            if isinstance(error, HandshakeError) or not where.is_of_container:
+            if isinstance(error, HandshakeError) or not where.is_in_container:
                 raise
             typer.echo(f"Waiting for the controllers. {error}")
             # Nothing announces a controller's start, so poll. There is no deadline, because the

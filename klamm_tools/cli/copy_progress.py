@@ -57,10 +57,10 @@ class CopyProgress:
         if len(self._samples) < 2 or not left_bytes:
             return None
         copied = f"Copied {size(total_bytes - left_bytes)} of {size(total_bytes)}"
-        return copied + _outlook(self._samples[0], last)
+        return copied + _estimate_text(self._samples[0], last)
 
 
-def _outlook(first: _Sample, last: _Sample) -> str:
+def _estimate_text(first: _Sample, last: _Sample) -> str:
     span_s = last.time_s - first.time_s
     if last.fetched_bytes == first.fetched_bytes:
         return (

@@ -130,7 +130,7 @@ def sweep(
     options += ["--brokers", str(brokers)] if brokers != BROKERS else []
     options += ["--base-port", str(base_port)] if base_port else []
     from klamm_tools.sweep.accepted import read_accepted
-    from klamm_tools.sweep.judgement import Demands
+    from klamm_tools.sweep.judgement import Strictness
     from klamm_tools.sweep.report import Report
     from klamm_tools.sweep.search import Settings
 
@@ -139,7 +139,7 @@ def sweep(
     except ValueError as error:
         raise typer.BadParameter(str(error)) from error
     report = Report(" ".join(shlex.join(command).split()), known, command, options)
-    settings = Settings(timeout, is_all, only or [], Demands(exactly_once, strict))
+    settings = Settings(timeout, is_all, only or [], Strictness(exactly_once, strict))
     _run(report, (brokers, topics, base_port), applications, alone, settings, format_)
     if report.findings:
         raise typer.Exit(BREAKS)

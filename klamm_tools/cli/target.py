@@ -72,7 +72,7 @@ class Target:
     """The directory of a local cluster of `klamm up`; else None."""
     security: LinkSecurity = PLAIN_TEXT
     """How to connect."""
-    is_of_container: bool = False
+    is_in_container: bool = False
     """Whether it is the cluster of the container in which the command runs."""
 
     def identity(self) -> Identity:
@@ -157,7 +157,7 @@ def _find(directory: Path | None, controller: str | None, bootstrap_server: str 
         from klamm_tools.cli import container
 
         if controllers := container.controllers(os.environ):
-            return Target(controllers=controllers, is_of_container=True)
+            return Target(controllers=controllers, is_in_container=True)
         raise UnreachableError(
             "No local cluster was found. Start one with `klamm up`, or select a cluster with "
             "--dir, --controller or --bootstrap-server."
@@ -329,7 +329,7 @@ def brokers(
             servers, target.security, target.identity(), timeout_s=timeout_s
         )
 
-    if target.is_of_container:
+    if target.is_in_container:
         from klamm_tools.cli import container
 
         if (own := container.own_broker(target.security, timeout_s)) is not None:

@@ -89,7 +89,7 @@ class Tour:
         async def on_up() -> None:
             state.remember(self._request.directory)
             took_ms = self._clock.monotonic_ms() - began_ms
-            self._say(f"3 controllers and 3 brokers started in {took_ms:,} ms.")
+            self._print(f"3 controllers and 3 brokers started in {took_ms:,} ms.")
             await self._show(supervisor.harness)
             if self._leave:
                 supervisor.stop()
@@ -114,7 +114,7 @@ class Tour:
 
             await self._until_writable(check)
             await self._until(group.is_balanced, "the consumers to join their group")
-            self._say(
+            self._print(
                 f"Producers (acks=all, idempotent) and a group of {MEMBERS} consumers are "
                 f"running: {check.acknowledged_count:,} records acknowledged."
             )
@@ -140,7 +140,7 @@ class Tour:
         create = partial(create_topic, name=TOPIC, security=harness.security)
         servers = harness.local.bootstrap_servers
         topic = await KafkaClient.call(servers, STEP_TIMEOUT_S, harness.security, create)
-        self._say(
+        self._print(
             f"Topic {TOPIC}: {topic.partitions} partitions, {topic.replication_factor} replicas, "
             f"min.insync.replicas={topic.min_insync_replicas}; "
             f"created in {self._clock.monotonic_ms() - began_ms:,} ms."
@@ -151,7 +151,7 @@ class Tour:
         cluster = await self._cluster(controllers)
         topic = await self._topic(controllers)
         active = controller_name(cluster.header.leader_id)
-        self._say(f"{active} is active in epoch {cluster.header.epoch}. Leaders:")
+        self._print(f"{active} is active in epoch {cluster.header.epoch}. Leaders:")
         rows = [
             (
                 f"{TOPIC}-{partition.partition}",
@@ -170,7 +170,7 @@ class Tour:
             f"consumer {number} reads {TOPIC}-{', '.join(map(str, sorted(owned)))}"
             for number, owned in enumerate(group.owned, 1)
         )
-        self._say(f"Group {GROUP}: {'; '.join(shares)}.")
+        self._print(f"Group {GROUP}: {'; '.join(shares)}.")
 
     async def _kill_controller(self, harness: Harness, controllers: ControllerClient) -> str:
         """Kill the active controller, and measure the time until new metadata is committed."""
@@ -183,7 +183,7 @@ class Tour:
         await self._commit_something(controllers)
         took_ms = self._clock.monotonic_ms() - killed_ms
         after = (await self._cluster(controllers)).header
-        self._say(
+        self._print(
             f"kill -9 {victim}, the active controller: the next metadata write was committed "
             f"[bold]{took_ms} ms[/bold] later, by {controller_name(after.leader_id)} in epoch "
             f"{after.epoch}."
@@ -201,7 +201,7 @@ class Tour:
         before = check.acknowledged_count
         await self._check_change_is_refused(harness)
         await self._more_records(check)
-        self._say(
+        self._print(
             f"kill -9 {' and '.join(victims)}, the majority: a new topic was refused, but "
             f"[bold]{check.acknowledged_count - before:,} more records[/bold] were "
             "acknowledged."
@@ -209,7 +209,7 @@ class Tour:
         began_ms = self._clock.monotonic_ms()
         await asyncio.gather(*(_start(harness, victim) for victim in victims))
         await self._commit_something(controllers)
-        self._say(
+        self._print(
             f"{' and '.join(victims)} came back, and the quorum accepted changes again after "
             f"{self._clock.monotonic_ms() - began_ms:,} ms."
         )
@@ -265,7 +265,7 @@ class Tour:
         took_ms = self._clock.monotonic_ms() - killed_ms
         how = f"kill -STOP {victim}" if freeze else f"kill -9 {victim}"
         why = " Its connections stayed open, so the producer had to wait for its 1 s timeout."
-        self._say(
+        self._print(
             f"{how}, leader of {count} partitions: all {len(topic.partitions)} partitions had "
             f"acknowledged a new record [bold]{took_ms:,} ms[/bold] later.{why if freeze else ''}"
         )
@@ -277,7 +277,7 @@ class Tour:
         await asyncio.gather(*(bring_back[harness.nodes[node]](harness, node) for node in victims))
         what = "every replica to be in sync"
         await status.until(harness, lambda: status.in_sync(harness, TOPIC), what, STEP_TIMEOUT_S)
-        self._say(
+        self._print(
             f"{' and '.join(victims)} came back, and every replica was in sync after "
             f"{self._clock.monotonic_ms() - began_ms:,} ms."
         )
@@ -289,7 +289,7 @@ class Tour:
             raise CommandError("\n".join(report.summary(result)))
         for partition in result.partitions:
             await self._check_group(group, partition)
-        self._say(
+        self._print(
             f"[bold green]Verified[/bold green]: all {check.acknowledged_count:,} "
             "acknowledged records were consumed once, in order within each partition."
         )
@@ -342,7 +342,7 @@ class Tour:
                 f"timed out after {STEP_TIMEOUT_S:.0f} s waiting for {what}."
             ) from None
 
-    def _say(self, sentence: str) -> None:
+    def _print(self, sentence: str) -> None:
         """Print a sentence. Lines are wrapped only in a terminal."""
         whole = not self._console.is_terminal
         self._console.print(f"[green]▸[/green] {sentence}", soft_wrap=whole)

@@ -180,11 +180,11 @@ async def _connect_to_controllers(
     on_wait = partial(_note_wait, timeout_s)
     addresses: Sequence[str] = connection.target.controllers
     if not addresses:
-        addresses = await access.through_failover(find, timeout_s, on_wait)
+        addresses = await access.retry_through_failover(find, timeout_s, on_wait)
     controllers = network.connect(addresses)
     cleanup.push_async_callback(controllers.close)
     read = partial(quorum_probe.read, controllers, topic.name, connection.timeout_ms)
-    await access.through_failover(read, timeout_s, on_wait)
+    await access.retry_through_failover(read, timeout_s, on_wait)
     metadata = await _metadata_check(topic, addresses, cleanup)
     note_once = cache(output.note)
 
@@ -201,7 +201,7 @@ async def _connect_to_controllers(
         await metadata.check_access(connection.timeout_ms)
 
     try:
-        await access.through_failover(check_access, timeout_s, on_wait)
+        await access.retry_through_failover(check_access, timeout_s, on_wait)
     except KlammError as error:
         output.note(f"Metadata will not be checked. {error}")
         return controllers, NotChecked(str(error).rstrip("."))

@@ -71,7 +71,7 @@ class Session:
         """For each partition, the last error that was printed, so that it is not repeated."""
         self._obstacles: set[tuple[int, str]] = set()
         """The partitions and obstacles that were printed. Retries often alternate between two."""
-        self._said: set[str] = set()
+        self._printed: set[str] = set()
 
     async def run(self) -> report.Report:
         """Run the check to its end. The first Ctrl-C starts the final read; the second ends it."""
@@ -108,7 +108,7 @@ class Session:
             starting = tasks.create_task(self._announce_start(ending))
             await asyncio.wait([starting], timeout=self._start_timeout_s)
             if (silent := self._silent_partitions()) and not self._check.stop.is_set():
-                self._say(
+                self._print(
                     f"Still waiting for records in {report.partition_names(silent)}. {ending}"
                 )
             await asyncio.sleep(self._duration_s)
@@ -117,7 +117,7 @@ class Session:
     async def _announce_start(self, ending: str) -> None:
         while not self._check.stop.is_set():
             if not self._silent_partitions():
-                self._say(f"Records are flowing, so you can break things now. {ending}")
+                self._print(f"Records are flowing, so you can break things now. {ending}")
                 return
             await asyncio.sleep(TICK_S)
 
@@ -134,7 +134,7 @@ class Session:
         if self._stopped_ms is None:
             self._stopped_ms = self._check.elapsed_ms()
             self._check.stop.set()
-            self._say("Stopped sending. Rereading the topic; press Ctrl-C to give up.")
+            self._print("Stopped sending. Rereading the topic; press Ctrl-C to give up.")
 
     def _show_interruptions(self) -> None:
         ongoing = {
@@ -152,26 +152,26 @@ class Session:
         if started:  # A partition's earlier pause has to come before the news that it has stopped.
             self._show_delays(is_urgent=True)
         for sentence in report.describe_incidents([*others, *started], self._name_controller):
-            self._say(sentence)
+            self._print(sentence)
 
     def _show_delays(self, *, is_urgent: bool) -> None:
         if self._delays and (is_urgent or self._check.elapsed_ms() >= self._delays_due_ms):
             for sentence in report.describe_incidents(self._delays, self._name_controller):
-                self._say(sentence)
-            self._say_once(_WHY_DELAYED)
+                self._print(sentence)
+            self._print_once(_WHY_DELAYED)
             self._delays.clear()
 
     def _show_errors(self) -> None:
         errors = dict(self._check.take_producer_errors())
-        for names, reason in report.by_reason(_news(errors, self._producer_errors)):
-            self._say(f"Restarting the producer for {names}: {reason}.")
+        for names, reason in report.by_reason(_new_problems(errors, self._producer_errors)):
+            self._print(f"Restarting the producer for {names}: {reason}.")
         obstacles = {
             (check.partition, check.reader.obstacle)
             for check in self._check.partitions
             if check.reader.obstacle is not None
         }
         for names, reason in report.by_reason(sorted(obstacles - self._obstacles)):
-            self._say(self._waiting(names, reason))
+            self._print(self._waiting(names, reason))
         self._obstacles |= obstacles
 
     def _show_metadata_problems(self) -> None:
@@ -179,12 +179,12 @@ class Session:
         if not isinstance(metadata, MetadataCheck):
             return
         for controller_id in sorted(metadata.history.missed_at):
-            self._say_once(
+            self._print_once(
                 f"A linearizable read at {self._name_controller(controller_id)} missed committed "
                 "metadata, so the check will fail."
             )
         if metadata.obstacle is not None:
-            self._say_once(self._waiting("the quorum", metadata.obstacle))
+            self._print_once(self._waiting("the quorum", metadata.obstacle))
 
     def _waiting(self, subject: str, reason: str) -> str:
         timeout_s = self._check.options.recovery_timeout_s
@@ -209,15 +209,15 @@ class Session:
             self._write(self._stamped(progress)[: shutil.get_terminal_size().columns - 1])
         elif check.elapsed_ms() >= self._next_progress_ms:
             self._next_progress_ms = check.elapsed_ms() + LOGGED_PROGRESS_MS
-            self._say(progress)
+            self._print(progress)
 
-    def _say(self, sentence: str) -> None:
+    def _print(self, sentence: str) -> None:
         self._write(f"{self._stamped(sentence)}\n")
 
-    def _say_once(self, sentence: str) -> None:
-        if sentence not in self._said:
-            self._said.add(sentence)
-            self._say(sentence)
+    def _print_once(self, sentence: str) -> None:
+        if sentence not in self._printed:
+            self._printed.add(sentence)
+            self._print(sentence)
 
     def _stamped(self, text: str) -> str:
         minutes, seconds = divmod(self._check.elapsed_ms() // 1_000, 60)
@@ -229,7 +229,7 @@ class Session:
             typer.echo(f"{_CLEAR_LINE if self._is_terminal else ''}{text}", err=True, nl=False)
 
 
-def _news(problems: dict[int, str], printed: dict[int, str]) -> list[tuple[int, str]]:
+def _new_problems(problems: dict[int, str], printed: dict[int, str]) -> list[tuple[int, str]]:
     """Return the (partition, reason) pairs that `printed` lacks, and add them to it."""
     news = sorted(problems.items() - printed.items())
     printed.update(news)

@@ -50,7 +50,7 @@ def translate(
     Raises:
         StartError: A file is missing, or is not what its variable promises.
     """
-    _confluents_stores(config, machine)
+    _confluent_stores(config, machine)
     option = _JAAS_OPTION.search(environment.get("KAFKA_OPTS", ""))
     if path := option[1] if option else next(filter(machine.exists, BITNAMI_JAAS_FILES), ""):
         _jaas_file(config, path, machine)
@@ -59,11 +59,11 @@ def translate(
         config.set(authorizer.key, AUTHORIZERS[0], authorizer.origin)  # Its name until Kafka 2.4.
     if not is_bitnami:
         return ()
-    _bitnamis_stores(config, machine)
-    return _bitnamis_users(config)
+    _bitnami_stores(config, machine)
+    return _bitnami_users(config)
 
 
-def _confluents_stores(config: Configuration, machine: Machine) -> None:
+def _confluent_stores(config: Configuration, machine: Machine) -> None:
     """KAFKA_SSL_…_FILENAME names a store, and KAFKA_SSL_…_CREDENTIALS a file with its password."""
     for store in ("keystore", "truststore", "key"):
         for suffix, key in (("filename", "location"), ("credentials", "password")):
@@ -116,7 +116,7 @@ def _jaas_file(config: Configuration, path: str, machine: Machine) -> None:
                 _set_jaas(config, name, mechanism, module[0], path)
 
 
-def _bitnamis_stores(config: Configuration, machine: Machine) -> None:
+def _bitnami_stores(config: Configuration, machine: Machine) -> None:
     kind = config.take("tls.type")
     client_auth = config.take("tls.client.auth")
     password = config.take("certificate.password")
@@ -155,7 +155,7 @@ def _bitnamis_stores(config: Configuration, machine: Machine) -> None:
             config.set_default(f"ssl.{store}.password", password.text, password.origin)
 
 
-def _bitnamis_users(config: Configuration) -> tuple[ScramUser, ...]:
+def _bitnami_users(config: Configuration) -> tuple[ScramUser, ...]:
     """The users of KAFKA_CLIENT_USERS and KAFKA_INTER_BROKER_USER, for PLAIN and for SCRAM."""
 
     def take(key: str, default: str) -> str:

@@ -96,7 +96,7 @@ class Ensemble:
     """Whether the variables are those of Confluent's image."""
 
 
-def is_meant(environment: Mapping[str, str], machine: Machine) -> bool:
+def is_configured(environment: Mapping[str, str], machine: Machine) -> bool:
     """Whether the container has variables or files that are meant for a ZooKeeper server."""
     return any(map(_MARKS.fullmatch, environment)) or any(map(machine.exists, FILES))
 

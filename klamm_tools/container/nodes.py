@@ -22,7 +22,7 @@ from klamm.config.listeners import format_address, parse_voters
 from klamm.config.node import bootstrap_servers
 from klamm.config.settings import Problems, resolve
 from klamm.config.sources import ConfigEntry
-from klamm.node import end, while_running
+from klamm.node import cancel_and_wait, while_running
 from klamm_tools import server
 from klamm_tools.container import zookeeper_client
 from klamm_tools.container.credentials import ScramUser
@@ -105,7 +105,7 @@ async def _run_broker(node: Node, stop: asyncio.Event, environment: Mapping[str,
     code = await _run_node(node, joined(node, response, address), stop, environment)
     if watching.done():
         watching.result()
-    await end((watching,))
+    await cancel_and_wait((watching,))
     return code
 
 

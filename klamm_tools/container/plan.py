@@ -142,7 +142,7 @@ def plan(arguments: Arguments, environment: Mapping[str, str], machine: Machine)
     config, roles_in_file = _read(arguments, environment, machine)
     roles = config.get("process.roles")
     connect = config.get("zookeeper.connect")
-    is_zookeeper = ensemble.is_meant(environment, machine)
+    is_zookeeper = ensemble.is_configured(environment, machine)
     # Kafka's own file has roles. A variable or an --override is closer to what the user wants.
     if connect is not None and (roles is None or roles_in_file):
         # Both services may have the same env_file.

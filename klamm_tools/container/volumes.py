@@ -8,7 +8,7 @@ from klamm.directory import check_format, check_roles
 from klamm.storage.files import SystemFiles
 from klamm_tools.container.plan import Node, Plan, RunKlammUp, Undecided, ZooKeeper
 
-START_ANEW = (
+RECREATE_ADVICE = (
     "remove the volumes of all its nodes: with Compose, run `docker compose down -v`, with the "
     "same -f as for `up`; with Helm, delete the PersistentVolumeClaims after `helm uninstall`"
 )
@@ -26,10 +26,12 @@ def check(plan: Plan) -> None:
                 check_data_format,  # Slow to import.
             )
 
-            check_data_format(Path(plan.directory), START_ANEW)
+            check_data_format(Path(plan.directory), RECREATE_ADVICE)
         case Node():
-            check_roles(resolve(with_former_directory(plan.settings), Problems()), START_ANEW)
+            check_roles(resolve(with_former_directory(plan.settings), Problems()), RECREATE_ADVICE)
         case Undecided():
             check(plan.node)  # The controller in ZooKeeper's place has no directory yet.
         case ZooKeeper():
-            check_format(SystemFiles(), Path(plan.ensemble.directory, "controller"), START_ANEW)
+            check_format(
+                SystemFiles(), Path(plan.ensemble.directory, "controller"), RECREATE_ADVICE
+            )

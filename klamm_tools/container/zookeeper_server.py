@@ -80,7 +80,7 @@ class ZooKeeperServer:
         new = DEFAULT_CLUSTER_ID if self._others else random_cluster_id()
         self._cluster_id = stored.get("cluster.id", new)
         self._controller: OwnController | None = None
-        self._turn = asyncio.Lock()
+        self._lock = asyncio.Lock()
         self._last_id = 0
         self._connections = UnauthenticatedConnections(CONNECTIONS_MAX)
         self._responding = asyncio.Semaphore(CONNECTIONS_MAX)
@@ -181,7 +181,7 @@ class ZooKeeperServer:
         own = membership.controllers_settings(self._own_settings)
         brokers = await controller.brokers()
         keys = (FIRST_BROKER_KEYS & request.settings.keys()) - own.keys()
-        async with self._turn:
+        async with self._lock:
             if not brokers and not self._chroot.exists():
                 await controller.set_for_all_brokers({key: request.settings[key] for key in keys})
                 write_atomically(SystemFiles(), self._chroot, request.chroot.encode())

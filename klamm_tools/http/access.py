@@ -26,20 +26,20 @@ ON_ALLOWED = "klamm.on_allowed"
 READING_METHODS = ("GET", "HEAD")
 
 
-def refusal(request: Request, token: str | None, *, only_shows: bool) -> tuple[int, str] | None:
+def refusal(request: Request, token: str | None, *, is_read_only: bool) -> tuple[int, str] | None:
     """The status and the reason if the request is not allowed, otherwise None.
 
     Args:
         request: Its body is not read.
         token: The token that requests need, or None.
-        only_shows: Refuse requests that could change something.
+        is_read_only: Refuse requests that could change something.
     """
     # Not `request.url`: it has the server's own address if Starlette cannot parse the header.
     host = request.headers.get("host", "").lower()
     origin = request.headers.get("origin")
     if origin is not None and origin != f"{request.scope['scheme']}://{host}":
         return 403, f"requests from {origin} are not allowed"
-    if only_shows and request.method not in READING_METHODS:
+    if is_read_only and request.method not in READING_METHODS:
         return 403, f"this port is read-only because {TOKEN_VARIABLE} is not set"
     if token is None:
         name = re.sub(r":[0-9]+$", "", host).removeprefix("[").removesuffix("]")
@@ -55,17 +55,17 @@ def refusal(request: Request, token: str | None, *, only_shows: bool) -> tuple[i
     )
 
 
-class OnlyAllowed:
+class AccessMiddleware:
     """Answers requests that are not allowed."""
 
-    def __init__(self, app: ASGIApp, token: str | None, *, only_shows: bool) -> None:
+    def __init__(self, app: ASGIApp, token: str | None, *, is_read_only: bool) -> None:
         self._app = app
         self._token = token
-        self._only_shows = only_shows
+        self._is_read_only = is_read_only
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         if scope["type"] == "http":
-            refused = refusal(Request(scope), self._token, only_shows=self._only_shows)
+            refused = refusal(Request(scope), self._token, is_read_only=self._is_read_only)
             if refused is not None:
                 await JSONResponse({"detail": refused[1]}, refused[0])(scope, receive, send)
                 return

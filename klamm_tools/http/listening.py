@@ -22,7 +22,7 @@ class HttpListener:
     """The token that requests must send, or None."""
 
     @property
-    def only_shows(self) -> bool:
+    def is_read_only(self) -> bool:
         """Whether changes are refused, because other machines can connect without a token."""
         return self.token is None and self.socket.getsockname()[0] not in LOCAL
 

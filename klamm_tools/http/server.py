@@ -18,7 +18,7 @@ from uvicorn.protocols.http.h11_impl import H11Protocol
 from klamm.common.errors import IndefiniteError, KlammError
 from klamm.net.unauthenticated import UnauthenticatedConnections
 from klamm_tools.http import docs, rest
-from klamm_tools.http.access import ON_ALLOWED, OnlyAllowed, remember_token
+from klamm_tools.http.access import ON_ALLOWED, AccessMiddleware, remember_token
 from klamm_tools.http.history_api import history_routes
 from klamm_tools.http.listening import HttpListener
 from klamm_tools.http.paths import KeepSegments
@@ -49,7 +49,7 @@ def application(view: View, routes: APIRouter, listener: HttpListener) -> FastAP
         routes: The API.
         listener: The port, which decides who may do what; see `access`.
     """
-    is_read_only = listener.only_shows  # This needs the socket, which closes before the pages do.
+    is_read_only = listener.is_read_only  # This needs the socket, which closes before the pages do.
     app = FastAPI(
         title="Klamm",
         version=metadata.version("klamm"),
@@ -60,7 +60,7 @@ def application(view: View, routes: APIRouter, listener: HttpListener) -> FastAP
     app.include_router(routes)
     app.include_router(history_routes(view.controllers, view.directory))
     app.add_middleware(KeepSegments)
-    app.add_middleware(OnlyAllowed, token=listener.token, only_shows=is_read_only)
+    app.add_middleware(AccessMiddleware, token=listener.token, is_read_only=is_read_only)
     app.include_router(rest.routes)
     app.include_router(docs.routes)
     app.state.brokers = lambda: view.brokers

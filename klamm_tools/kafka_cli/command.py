@@ -63,7 +63,7 @@ def status(run: Callable[[Sequence[str]], int], arguments: Sequence[str]) -> int
         discard_output()
         return FAILED
     except (KlammError, OSError) as error:
-        say(text_of(error))
+        print_stderr(text_of(error))
         return FAILED
     return code
 
@@ -101,12 +101,14 @@ def request(
             timeout_s,
             security,
             work,
-            on_refusal=lambda reason: say(f"{reason} Waiting {timeout_s:g} s for a broker."),
+            on_refusal=lambda reason: print_stderr(
+                f"{reason} Waiting {timeout_s:g} s for a broker."
+            ),
         )
     except CommitUnknownError as error:
         # Do not leave this to the tool, which would say that the change failed, and might exit with
         # 0.
-        say(f"Error: {error.with_advice()}")
+        print_stderr(f"Error: {error.with_advice()}")
         sys.exit(FAILED)
 
 
@@ -169,7 +171,7 @@ def text_of(error: Exception) -> str:
 def log(level: str, text: str) -> None:
     """Write a line to standard error as Kafka's tools log it. Scripts look for `ERROR`."""
     now = datetime.now(UTC).astimezone()
-    say(f"[{now:%Y-%m-%d %H:%M:%S},{now.microsecond // 1_000:03}] {level} {text}")
+    print_stderr(f"[{now:%Y-%m-%d %H:%M:%S},{now.microsecond // 1_000:03}] {level} {text}")
 
 
 def no_effect(what: str, why: str) -> None:
@@ -223,6 +225,6 @@ def discard_output() -> None:
     os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
 
-def say(sentence: str) -> None:
+def print_stderr(sentence: str) -> None:
     """Write a line to standard error."""
     print(sentence, file=sys.stderr, flush=True)

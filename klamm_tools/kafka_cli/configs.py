@@ -56,8 +56,10 @@ def run(arguments: Sequence[str]) -> int:
     except ToolError:
         raise
     except KlammError as error:
-        command.say(f"Error while executing config command with args '{' '.join(arguments)}'")
-        command.say(_cause(error))
+        command.print_stderr(
+            f"Error while executing config command with args '{' '.join(arguments)}'"
+        )
+        command.print_stderr(_cause(error))
         return command.FAILED
     return 0
 

@@ -42,7 +42,7 @@ def run(arguments: Sequence[str]) -> int:
     text_of = consumer_loop.printed(options)
     settings = consumer_settings(entries, command.no_effect)
     if options.partition is None and settings.get("group.protocol", "classic") == "classic":
-        command.say(
+        command.print_stderr(
             "The consumer rebalance protocol (KIP-848) is production-ready! Set group.protocol="
             "consumer to try it out. See "
             "https://kafka.apache.org/documentation/#consumer_rebalance_protocol"
@@ -165,7 +165,7 @@ class _ConsumerLoop(ConsumerLoop[Consumer]):
                     if not self.options.skip_message_on_error:
                         raise
                     command.log("ERROR", "Error processing message, skipping this message:")
-                    command.say(str(error))
+                    command.print_stderr(str(error))
             out.flush()
         finally:
             for message in last.values():

@@ -112,7 +112,7 @@ class _ConsumerLoop(ConsumerLoop["confluent_kafka.ShareConsumer"]):
                 if not self.options.reject_message_on_error:
                     raise
                 command.log("ERROR", "Error processing message, rejecting this message:")
-                command.say(str(error))
+                command.print_stderr(str(error))
                 kind = confluent_kafka.AcknowledgeType.REJECT
             done.append((message, kind))
         sys.stdout.flush()

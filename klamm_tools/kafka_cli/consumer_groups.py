@@ -173,7 +173,7 @@ def _check_reset(parser: ToolParser, options: Namespace) -> None:
 
 def _warn_of_dry_run(options: Namespace) -> None:
     if not (options.dry_run or options.execute):
-        command.say(_DRY_RUN)
+        command.print_stderr(_DRY_RUN)
 
 
 def _validate_regex(text: str) -> None:
@@ -252,9 +252,9 @@ def _print_state(group: "Group") -> bool:
     if group.state == "Dead":
         print_error(f"Consumer group '{group.name}' does not exist.")
     elif group.state == "Empty":
-        command.say(f"\nConsumer group '{group.name}' has no active members.")
+        command.print_stderr(f"\nConsumer group '{group.name}' has no active members.")
     elif group.state in REBALANCING:
-        command.say(f"\nWarning: Consumer group '{group.name}' is rebalancing.")
+        command.print_stderr(f"\nWarning: Consumer group '{group.name}' is rebalancing.")
     return group.state != "Dead"
 
 

@@ -163,11 +163,11 @@ class ConsumerLoop(ABC, Generic[Client]):
                 self.show(messages)
         except BrokenPipeError:
             command.discard_output()
-            command.say("Unable to write to standard out, closing consumer.")
+            command.print_stderr("Unable to write to standard out, closing consumer.")
         finally:
             with self._signals.postponed():
                 self.client.close()
-                command.say(f"Processed a total of {self.total} messages")
+                command.print_stderr(f"Processed a total of {self.total} messages")
                 if self.options.enable_systest_events:
                     print("shutdown_complete")
 
@@ -207,7 +207,7 @@ def records_of(messages: Iterable[Message]) -> list[Message]:
 
 def _stop(reason: str) -> list[Message]:
     command.log("ERROR", "Error processing message, terminating consumer process:")
-    command.say(reason)
+    command.print_stderr(reason)
     return []
 
 

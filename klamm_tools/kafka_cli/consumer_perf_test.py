@@ -17,7 +17,7 @@ from klamm_tools.kafka_cli.command import ToolError
 from klamm_tools.kafka_cli.options import ToolParser, attribute, is_set
 from klamm_tools.kafka_cli.subscription import Subscription
 
-BYTES_A_MB = 1024 * 1024
+BYTES_PER_MB = 1024 * 1024
 BATCH_MAX = 500
 """Records of one poll, as with Java's `max.poll.records`."""
 OWN_GROUPS = 100_000
@@ -212,9 +212,9 @@ def columns(earlier: Progress, now: Progress) -> str:
         return f"{amount / time_s if time_s > 0 else 0:.4f}"
 
     return (
-        f"{now.size / BYTES_A_MB:.4f}, {rate(size / BYTES_A_MB, length_s)}, {now.records}, "
+        f"{now.size / BYTES_PER_MB:.4f}, {rate(size / BYTES_PER_MB, length_s)}, {now.records}, "
         f"{rate(records, length_s)}, {rebalance_s * 1_000:.0f}, {fetch_s * 1_000:.0f}, "
-        f"{rate(size / BYTES_A_MB, fetch_s)}, {rate(records, fetch_s)}"
+        f"{rate(size / BYTES_PER_MB, fetch_s)}, {rate(records, fetch_s)}"
     )
 
 

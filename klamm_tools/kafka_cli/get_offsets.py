@@ -42,7 +42,7 @@ def run(arguments: Sequence[str]) -> int:
         timestamp = _timestamp(options.time)
         command.request(options, lambda client: _print(client, options, is_wanted, timestamp))
     except KlammError as error:
-        command.say(f"Error occurred: {command.text_of(error)}")
+        command.print_stderr(f"Error occurred: {command.text_of(error)}")
         return command.FAILED
     return 0
 
@@ -137,7 +137,7 @@ async def _print(
     for topic, index in sorted(found, key=str):
         offset = found[TopicPartition(topic, index)]
         if isinstance(offset, ApiError):
-            command.say(
+            command.print_stderr(
                 f"Skip getting offsets for topic-partition {topic}-{index} due to error: "
                 f"{java_text(offset)}"
             )

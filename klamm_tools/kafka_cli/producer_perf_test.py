@@ -19,7 +19,7 @@ from klamm_tools.kafka_cli.line_reader import Record
 from klamm_tools.kafka_cli.options import SubcommandParser, attribute, is_set
 from klamm_tools.kafka_cli.topic_producer import POLL_S, TopicProducer
 
-BYTES_A_MB = 1024 * 1024
+BYTES_PER_MB = 1024 * 1024
 SAMPLES_MAX = 500_000
 """About this many latencies are kept for the percentiles."""
 TRANSACTION_MS = 3_000
@@ -257,7 +257,7 @@ class Stats:
     def _means(self, now_s: float) -> tuple[float, float, float]:
         length_s = max(now_s - self.began_s, 0.001)
         mean_ms = self._total_ms / max(self.count, 1)
-        return self.count / length_s, self._bytes / BYTES_A_MB / length_s, mean_ms
+        return self.count / length_s, self._bytes / BYTES_PER_MB / length_s, mean_ms
 
 
 class _Test:

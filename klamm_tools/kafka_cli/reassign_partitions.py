@@ -279,12 +279,12 @@ async def _limit(
                 moves[partition].sources if partition in moves else frozenset(current[partition])
             )
             moves[partition] = Move(sources, frozenset(replicas) - sources)
-        await reassignments.limit_moves(client, moves, options.throttle)
+        await reassignments.throttle_moves(client, moves, options.throttle)
         print(f"The inter-broker throttle limit was set to {options.throttle} B/s")
     if options.replica_alter_log_dirs_throttle is not None:
         rate = options.replica_alter_log_dirs_throttle
         brokers = {replica.broker for replica in plan.log_dirs}
-        await reassignments.limit_log_dir_moves(client, brokers, rate)
+        await reassignments.throttle_log_dir_moves(client, brokers, rate)
         print(f"The replica-alter-dir throttle limit was set to {rate} B/s")
 
 
@@ -352,7 +352,7 @@ async def _verify(client: "KafkaClient", options: Namespace) -> None:
     print("\n".join(states))
     is_moving = any(found.future is not None for found in dirs.values())
     if not ongoing and not is_moving and not options.preserve_throttles:
-        await _remove_limits(client, plan)
+        await _remove_throttles(client, plan)
 
 
 def _state(replica: "Replica", wanted: str, found: "LogDirs | None") -> str:
@@ -403,20 +403,20 @@ async def _cancel(client: "KafkaClient", options: Namespace) -> None:
     else:
         print("None of the specified partition moves are active.", end="")
     if not options.preserve_throttles:
-        await _remove_limits(client, plan)
+        await _remove_throttles(client, plan)
 
 
-async def _remove_limits(client: "KafkaClient", plan: "Plan") -> None:
-    from klamm_tools.admin_client.reassignments import remove_limits
+async def _remove_throttles(client: "KafkaClient", plan: "Plan") -> None:
+    from klamm_tools.admin_client.reassignments import remove_throttles
 
     live = await client.brokers()
     brokers = sorted({*live, *(broker for _, partition in plan.partitions for broker in partition)})
     topics = sorted({partition.topic for partition, _ in plan.partitions})
     names = ",".join(map(str, brokers))
     print(f"Clearing broker-level throttles on broker{_plural(brokers)} {names}")
-    await remove_limits(client, (), live)
+    await remove_throttles(client, (), live)
     print(f"Clearing topic-level throttles on topic{_plural(topics)} {','.join(topics)}")
-    await remove_limits(client, topics, ())
+    await remove_throttles(client, topics, ())
 
 
 async def _list(client: "KafkaClient", _options: Namespace) -> None:

@@ -55,7 +55,7 @@ def run(arguments: Sequence[str]) -> int:
         except ProcessLookupError:
             continue
         except PermissionError:
-            command.say(f"Process {pid} belongs to another user.")
+            command.print_stderr(f"Process {pid} belongs to another user.")
             continue
         has_stopped = True
     if not has_stopped:
@@ -93,7 +93,9 @@ def _is_selected(process: Path, arguments: Sequence[str], options: Namespace) ->
     try:
         settings = _settings(process, arguments)
     except (OSError, StartError) as error:
-        command.say(f"Skipping process {process.name}, whose configuration is unknown: {error}")
+        command.print_stderr(
+            f"Skipping process {process.name}, whose configuration is unknown: {error}"
+        )
         return False
     roles = set(settings.members("process.roles"))
     if options.process_role is not None and roles != set(options.process_role.split(",")):

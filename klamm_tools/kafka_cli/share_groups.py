@@ -69,7 +69,7 @@ def run(arguments: Sequence[str]) -> int:
     except UsageError as error:
         parser.fail(str(error))
     except _NotEmptyError as error:
-        command.say(str(error))
+        command.print_stderr(str(error))
         return command.FAILED
     except KlammError as error:
         # Kafka's own command also exits with status 0.
@@ -206,7 +206,7 @@ async def _describe(client: "KafkaClient", options: Namespace) -> None:
 def _note_if_empty(group: "Group") -> None:
     """Print Kafka's notice if the group has no members."""
     if not group.members:
-        command.say(f"\nShare group '{group.name}' has no active members.")
+        command.print_stderr(f"\nShare group '{group.name}' has no active members.")
 
 
 async def _print_offsets(client: "KafkaClient", name: str, *, is_verbose: bool) -> None:

@@ -29,8 +29,8 @@ from klamm_tools.kafka_cli.options import SubcommandParser, attribute
 
 RELEASE = RELEASES[METADATA_VERSION_LEVEL]
 
-_KAFKAS_RELEASE = re.compile(r"(3\.[3-9]|4\.\d+)(\.\d+|-IV\d+)?")
-_KAFKAS_FEATURES = (*ALWAYS_ON, "streams.version")
+_KAFKA_RELEASE = re.compile(r"(3\.[3-9]|4\.\d+)(\.\d+|-IV\d+)?")
+_KAFKA_FEATURES = (*ALWAYS_ON, "streams.version")
 """Features whose level can be chosen in Kafka, but not in Klamm."""
 
 _LEVELS = KNOWN | ALWAYS_ON
@@ -171,7 +171,7 @@ def _format(options: argparse.Namespace) -> int:
         settings, options.cluster_id, voters, users, skip=options.ignore_formatted
     )
     if options.initial_controllers and voters:
-        command.say(
+        command.print_stderr(
             "The directory ids in --initial-controllers are ignored: each directory gets a random "
             "id, so that a wiped disk cannot be mistaken for the old one."
         )
@@ -186,13 +186,13 @@ def _check_features(options: argparse.Namespace) -> None:
     """
     release = options.release_version
     has_always = f"a new cluster has {METADATA_VERSION} {RELEASE}"
-    if release is not None and release != RELEASE and _KAFKAS_RELEASE.fullmatch(release):
+    if release is not None and release != RELEASE and _KAFKA_RELEASE.fullmatch(release):
         command.no_effect(f"--release-version {release}", has_always)
     else:
         _check_release(release)
     for text in options.feature:
         name, _, number = text.partition("=")
-        if name in _KAFKAS_FEATURES and number.isdecimal():
+        if name in _KAFKA_FEATURES and number.isdecimal():
             state = "always on" if name in ALWAYS_ON else "not supported"
             command.no_effect(f"--feature {text}", f"this feature is {state} in Klamm")
         elif name == METADATA_VERSION and number.isdecimal() and int(number) != KNOWN[name]:

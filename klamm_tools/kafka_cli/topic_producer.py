@@ -13,7 +13,7 @@ from typing import Self
 from confluent_kafka import KafkaError, KafkaException, Message, Producer
 
 from klamm.config.sources import ConfigEntry
-from klamm_tools.admin_client.librdkafka import BATCH_BYTES, BYTES_A_KB, producer_settings
+from klamm_tools.admin_client.librdkafka import BATCH_BYTES, BYTES_PER_KB, producer_settings
 from klamm_tools.kafka_cli import clients, command
 from klamm_tools.kafka_cli.command import ToolError
 from klamm_tools.kafka_cli.line_reader import Record, is_true
@@ -106,7 +106,7 @@ class TopicProducer:
         if not block_ms.isdecimal():
             raise ToolError(f"max.block.ms must be a non-negative number, got {block_ms!r}")
         self._block_ms = int(block_ms)
-        self._memory_bytes = int(settings["queue.buffering.max.kbytes"]) * BYTES_A_KB
+        self._memory_bytes = int(settings["queue.buffering.max.kbytes"]) * BYTES_PER_KB
         self._partitioner = Partitioner(properties)
         self._signals = signals
         self._topic = topic
@@ -278,7 +278,7 @@ class TopicProducer:
                 f"Error when sending message to topic {self._topic} with key: {_size(record.key)}, "
                 f"value: {_size(record.value)} with error:",
             )
-            command.say(why)
+            command.print_stderr(why)
 
 
 def _size(part: bytes | None) -> str:

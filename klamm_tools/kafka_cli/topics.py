@@ -107,7 +107,7 @@ def _parse(arguments: Sequence[str]) -> Namespace:
             "--delete"
         )
     if options.delete_config:
-        command.say("--delete-config has no effect: use kafka-configs.")
+        command.print_stderr("--delete-config has no effect: use kafka-configs.")
     if options.bootstrap_server is None:
         raise ToolError("--bootstrap-server must be specified")
     if options.describe and options.if_exists and not (options.topic or options.topic_id):
@@ -254,7 +254,7 @@ async def _describe(client: "KafkaClient", options: Namespace) -> None:
         names = await _names_by_id(client, options)
     else:
         names = await _names(client, options)
-    limit = options.partition_size_limit_per_response or topics.PARTITIONS_A_RESPONSE
+    limit = options.partition_size_limit_per_response or topics.PARTITIONS_PER_RESPONSE
     found = await topics.describe(client, names, limit)
     of_topics = await configs.describe_topics(client, names) if names else {}
     moves = await _reassignments(client)

@@ -45,7 +45,7 @@ HANGING = (
     "Duration(min)",
 )
 
-MS_A_MINUTE = 60_000
+MS_PER_MINUTE = 60_000
 
 MAX_TIMEOUT_MINUTES = 15
 """As `transaction.max.timeout.ms` of brokers."""
@@ -245,7 +245,7 @@ async def _find_hanging(client: "KafkaClient", options: Namespace) -> None:
     found = await transactions.hanging(
         client,
         await _partitions(client, options),
-        now_ms - options.max_transaction_timeout * MS_A_MINUTE,
+        now_ms - options.max_transaction_timeout * MS_PER_MINUTE,
         broker,
     )
     rows = [
@@ -256,7 +256,7 @@ async def _find_hanging(client: "KafkaClient", options: Namespace) -> None:
             transaction.producer.coordinator_epoch,
             transaction.producer.current_txn_start_offset,
             transaction.producer.last_timestamp,
-            (now_ms - transaction.producer.last_timestamp) // MS_A_MINUTE,
+            (now_ms - transaction.producer.last_timestamp) // MS_PER_MINUTE,
         )
         for transaction in found
     ]

@@ -22,7 +22,7 @@ from klamm_tools.local_cluster.processes.cluster_file import RunningNode
 from klamm_tools.local_cluster.processes.fork_server import fork_server
 from klamm_tools.local_cluster.processes.layout import NodeKind
 from klamm_tools.local_cluster.processes.network import CLIENTS, Cut
-from klamm_tools.local_cluster.processes.node_process import STOP_TIMEOUT_S, NodeProcess, Say
+from klamm_tools.local_cluster.processes.node_process import STOP_TIMEOUT_S, NodeProcess, OnProgress
 from klamm_tools.local_cluster.supervisor import (
     SUPERVISOR_FILE,
     NoSupervisorError,
@@ -70,16 +70,16 @@ ServeHttp = Callable[[Harness], AbstractContextManager[str]]
 """Serves HTTP for a cluster during a `with` block, and yields the address."""
 
 
-def run(request: Request, say: Say, serve_http: ServeHttp | None = None) -> None:
+def run(request: Request, on_progress: OnProgress, serve_http: ServeHttp | None = None) -> None:
     """Start the cluster, and return when it has been stopped by SIGINT, SIGTERM or `klamm down`.
 
     Raises:
         StartError: The cluster cannot be started.
     """
-    asyncio.run(_run(request, say, serve_http))
+    asyncio.run(_run(request, on_progress, serve_http))
 
 
-async def _run(request: Request, say: Say, serve_http: ServeHttp | None) -> None:
+async def _run(request: Request, on_progress: OnProgress, serve_http: ServeHttp | None) -> None:
     cluster = LocalCluster.open(
         request.directory,
         controllers=request.controllers,
@@ -97,24 +97,24 @@ async def _run(request: Request, say: Say, serve_http: ServeHttp | None) -> None
         state.remember(request.directory)
         state.remember_http_address(request.directory, request.http_address)
         for line in describe(cluster):
-            say(line)
+            on_progress(line)
         if serve_http is not None:
             harness = supervisor.harness
             url = harness.after_close.enter_context(serve_http(harness))
-            say(f"  console, HTTP API  {url}")
+            on_progress(f"  console, HTTP API  {url}")
         if sys.stdout.isatty():
-            say("Press Ctrl-C to stop it.")
+            on_progress("Press Ctrl-C to stop it.")
 
     def on_ready(node: NodeProcess) -> None:
         layout = node.layout
         if request.announces_brokers and layout.kind is NodeKind.BROKER:
-            say(f"[KafkaServer id={layout.node_id}] Kafka Server started: {layout.address}")
+            on_progress(f"[KafkaServer id={layout.node_id}] Kafka Server started: {layout.address}")
 
     # `klamm down` returns when the directory is unlocked. By then, the next `klamm up` must be able
     # to use the HTTP port and the supervisor's log.
     with cluster.kept_locked():
         await supervisor.run(on_ready, on_up)
-        say("The cluster is down.")
+        on_progress("The cluster is down.")
 
 
 def describe(cluster: LocalCluster) -> Iterator[str]:
@@ -133,7 +133,9 @@ def describe(cluster: LocalCluster) -> Iterator[str]:
     yield f"  logs               {layout.directory / 'logs'}"
 
 
-def start_detached(request: Request, say: Say, serve_http: ServeHttp | None = None) -> None:
+def start_detached(
+    request: Request, on_progress: OnProgress, serve_http: ServeHttp | None = None
+) -> None:
     """Run the supervisor in a fork of this process, and wait until its cluster is up.
 
     This returns in both processes. In the new one it returns when the cluster has stopped, as `run`
@@ -151,13 +153,13 @@ def start_detached(request: Request, say: Say, serve_http: ServeHttp | None = No
         if not FORKS_ARE_SAFE:
             words = [word for word in sys.argv[1:] if word not in ("--detach", "-d")]
             os.execv(sys.executable, [sys.executable, "-P", "-m", "klamm_tools.cli", *words])  # noqa: S606
-        return run(request, say, serve_http)
+        return run(request, on_progress, serve_http)
     fork_server.leave()
     with slow_start_notice(request.directory):
         exit_code = asyncio.run(_until_up_or_exited(request.directory, supervisor))
     output = log_file.read_bytes()[begins_at:].decode(errors="replace").strip()
     if exit_code is None:
-        return say(output)
+        return on_progress(output)
     if exit_code == 0:
         raise StartError("The cluster was stopped before it finished starting.")
     if exit_code < 0:
@@ -201,21 +203,23 @@ def _is_up(path: Path, pid: int) -> bool:
         return False
 
 
-def change_node(directory: Path, command: str, node: str, say: Say = lambda _: None) -> None:
+def change_node(
+    directory: Path, command: str, node: str, on_progress: OnProgress = lambda _: None
+) -> None:
     """Kill, stop, pause, resume or start a node.
 
     Args:
         directory: The cluster's directory.
         command: The name of the `klamm` command.
         node: See `ClusterFile.node`.
-        say: Gets a line when the command has to wait for something.
+        on_progress: Gets a line when the command has to wait for something.
 
     Raises:
         CommandError: There is no such node, or the command failed.
     """
     running = cluster_file.read(directory).node(node)
     try:
-        send_command(directory, command, running.name, say)
+        send_command(directory, command, running.name, on_progress)
     except NoSupervisorError:
         if command not in _SIGNALS or not state.is_node_running(directory, running):
             raise

@@ -7,7 +7,7 @@ from functools import partial
 
 from klamm_tools.local_cluster import majority
 from klamm_tools.local_cluster.harness import TIMEOUT_S, Harness, Outage
-from klamm_tools.local_cluster.processes.node_process import Say
+from klamm_tools.local_cluster.processes.node_process import OnProgress
 
 
 async def kill(harness: Harness, node: str) -> None:
@@ -37,10 +37,11 @@ async def start_node(harness: Harness, node: str) -> None:
     await start_and_report(harness, node, lambda _: None)
 
 
-async def start_and_report(harness: Harness, node: str, say: Say) -> None:
-    """Start a node like `start_node`, and report through `say` whatever it is waiting for."""
+async def start_and_report(harness: Harness, node: str, on_progress: OnProgress) -> None:
+    """Start a node like `start_node`, and report through `on_progress` whatever it is waiting
+    for."""
     obstacle = partial(majority.obstacle, harness, node)
-    await harness.local.start_node(node, say=say, obstacle=obstacle)
+    await harness.local.start_node(node, on_progress=on_progress, obstacle=obstacle)
     harness.note(f"{node} started")
     await finish_starts(harness)
 

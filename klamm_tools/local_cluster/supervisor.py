@@ -32,7 +32,7 @@ from klamm_tools.local_cluster.harness import Harness
 from klamm_tools.local_cluster.processes.cluster import START_TIMEOUT_S, LocalCluster, OnReady
 from klamm_tools.local_cluster.processes.cluster_file import replace_file
 from klamm_tools.local_cluster.processes.layout import controller_id
-from klamm_tools.local_cluster.processes.node_process import Say
+from klamm_tools.local_cluster.processes.node_process import OnProgress
 from klamm_tools.local_cluster.processes.state import socket_path
 
 SUPERVISOR_FILE = "supervisor.json"
@@ -147,20 +147,20 @@ class Supervisor:
     async def _respond(
         self, line: bytes, write: Callable[[dict[str, object]], None]
     ) -> dict[str, object]:
-        def say(line: str) -> None:
+        def on_progress(line: str) -> None:
             if request.get("waits"):
                 write({"waits_for": line})
 
         try:
             request = json.loads(line)
-            result = await self._carry_out(request, say)
+            result = await self._execute(request, on_progress)
         except (KlammError, TimeoutError) as error:
             return {"ok": False, "error": str(error) or "the command timed out"}
         except (ValueError, KeyError, TypeError):
             return {"ok": False, "error": "not a valid request from the klamm command"}
         return {"ok": True} if result is None else {"ok": True, "result": result}
 
-    async def _carry_out(self, request: dict[str, Any], say: Say) -> object:
+    async def _execute(self, request: dict[str, Any], on_progress: OnProgress) -> object:
         """Execute a command, and return its result; None if it has none."""
         command = str(request["command"])
         node = str(request.get("node", ""))
@@ -168,7 +168,7 @@ class Supervisor:
             raise CommandError("The cluster is still starting. Try again when it is up.")
         match command:
             case "start":
-                await nodes.start_and_report(self.harness, node, say)
+                await nodes.start_and_report(self.harness, node, on_progress)
             case _ if command in nodes.ACTIONS:
                 await nodes.ACTIONS[command](self.harness, node)
             case "add":
@@ -224,12 +224,16 @@ def _id_of_new_controller(name: str) -> int:
 
 
 def send_command(
-    directory: Path, command: str, node: str = "", say: Say = lambda _: None, **arguments: object
+    directory: Path,
+    command: str,
+    node: str = "",
+    on_progress: OnProgress = lambda _: None,
+    **arguments: object,
 ) -> Any:
     """Send a command to the supervisor of the cluster in `directory`, and wait until it was
     executed. Returns the command's result, if it has one.
 
-    `say` gets a line when the command has to wait for something.
+    `on_progress` gets a line when the command has to wait for something.
 
     Raises:
         NoSupervisorError: No supervisor responds.
@@ -244,7 +248,7 @@ def send_command(
             connection.sendall(json.dumps(request).encode() + b"\n")
             responses = connection.makefile("rb")
             while "ok" not in (response := json.loads(responses.readline())):
-                say(str(response["waits_for"]))
+                on_progress(str(response["waits_for"]))
     except (OSError, ValueError, KeyError, TypeError) as error:
         raise NoSupervisorError(
             f"No cluster is running in {directory}: start it with `klamm up --dir {directory}`."

@@ -61,7 +61,7 @@ def running_cluster(
 
 
 def sweep(
-    report: Report, programs: Programs, settings: Settings, say: Callable[[str], None]
+    report: Report, programs: Programs, settings: Settings, on_progress: Callable[[str], None]
 ) -> None:
     """Find the faults that break a command; `search` describes the arguments."""
 
@@ -69,14 +69,14 @@ def sweep(
         with tempfile.TemporaryFile() as output:
             return run_once(programs, attempt, output)
 
-    search(report, run, settings, say)
+    search(report, run, settings, on_progress)
 
 
-def run_alone(programs: Programs, fault: Fault, say: Callable[[str], None]) -> bool:
+def run_alone(programs: Programs, fault: Fault, on_progress: Callable[[str], None]) -> bool:
     """Run a command once with a fault and no time limit, and report what happened to the cluster.
     Returns whether the command passed and no application failed."""
     result = run_once(programs, Attempt(Trial(fault, str(fault), fault), math.inf), None)
-    say("\n".join((*described(result, Difference()), result.timeline)))
+    on_progress("\n".join((*described(result, Difference()), result.timeline)))
     return result.error is None and not result.crashes
 
 

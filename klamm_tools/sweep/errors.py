@@ -36,9 +36,11 @@ _NAMES: Mapping[str, str] = {
     "NOT_ENOUGH_REPLICAS": "not enough (in sync )?replicas|fewer in sync replicas",
     "COORDINATOR_LOAD_IN_PROGRESS": "load in progress|coordinator is loading|still loading offsets",
     "PRODUCER_FENCED": "fenced|old epoch|producer epoch",
-    **dict.fromkeys(("REBALANCE_IN_PROGRESS", *faults.OF_GROUPS), _NOT_A_MEMBER),
+    **dict.fromkeys(("REBALANCE_IN_PROGRESS", *faults.GROUP_OUTCOMES), _NOT_A_MEMBER),
     **dict.fromkeys((faults.RESPONSE_LOST, faults.BROKER_KILLED), _DISCONNECTED),
-    **dict.fromkeys(faults.OF_APPLICATIONS, _DISCONNECTED),  # What the application's callers get.
+    **dict.fromkeys(
+        faults.APPLICATION_OUTCOMES, _DISCONNECTED
+    ),  # What the application's callers get.
 }
 """For each fault outcome, the names that clients give the resulting error, as whole lower-case
 words. The clients are Java's, librdkafka, kafka-python, aiokafka, KafkaJS, Sarama, kafka-go and

@@ -145,10 +145,10 @@ class SweptRun:
 
 
 def sweep(
-    item: pytest.Item, report: Report, settings: Settings, say: Callable[[str], None]
+    item: pytest.Item, report: Report, settings: Settings, on_progress: Callable[[str], None]
 ) -> None:
     """Find the faults that break a test; `search` describes the arguments."""
-    search(report, partial(_run, item), settings, say)
+    search(report, partial(_run, item), settings, on_progress)
 
 
 def _run(item: pytest.Item, attempt: Attempt) -> Run:

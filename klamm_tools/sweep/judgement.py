@@ -35,7 +35,7 @@ class Harm(StrEnum):
     """The test passed, but something is worth noting, such as an application restart."""
 
 
-class Demands(NamedTuple):
+class Strictness(NamedTuple):
     """What the user wants reported as findings, in addition to the usual ones."""
 
     exactly_once: bool = False
@@ -56,7 +56,7 @@ class Outcome:
     """What has happened to records and applications, in sentences."""
 
 
-def judged(trial: Trial, run: Run, usual: Sequence[Run], demands: Demands) -> Outcome | None:
+def judge(trial: Trial, run: Run, usual: Sequence[Run], demands: Strictness) -> Outcome | None:
     """Judge what a fault did in a run, or return None if there is nothing to report. `usual` are
     runs without faults."""
     then = trial.fault.then

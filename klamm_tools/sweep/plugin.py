@@ -126,18 +126,18 @@ def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, None]:
 
 def _sweep(item: pytest.Item) -> None:
     from klamm_tools.sweep.item import sweep
-    from klamm_tools.sweep.judgement import Demands
+    from klamm_tools.sweep.judgement import Strictness
     from klamm_tools.sweep.report import Report
     from klamm_tools.sweep.search import Settings
 
     config = item.config
     option = item.config.getoption
-    demands = Demands(option("klamm_sweep_exactly_once"), option("klamm_sweep_strict"))
+    demands = Strictness(option("klamm_sweep_exactly_once"), option("klamm_sweep_strict"))
     faults = option("klamm_sweep_all"), option("klamm_sweep_only")
     config.stash[REPORTS].append(report := Report(item.nodeid, _accepted(config)))
-    _say(config, f"sweeping {item.nodeid}")
+    _write_line(config, f"sweeping {item.nodeid}")
     settings = Settings(option("klamm_sweep_timeout"), *faults, demands)
-    sweep(item, report, settings, lambda line: _say(config, f"  {line}"))
+    sweep(item, report, settings, lambda line: _write_line(config, f"  {line}"))
     item.stash[SWEPT] = report
 
 
@@ -153,7 +153,7 @@ def _accepted(config: pytest.Config) -> list["Accepted"]:
     return config.stash[ACCEPTED]
 
 
-def _say(config: pytest.Config, line: str) -> None:
+def _write_line(config: pytest.Config, line: str) -> None:
     """Print a line at once. A worker of pytest-xdist has no terminal."""
     terminal = config.pluginmanager.get_plugin("terminalreporter")
     if terminal is not None and not hasattr(config, "workerinput"):
@@ -186,7 +186,7 @@ def pytest_sessionfinish(session: pytest.Session) -> Generator[None, Any, None]:
         session.exitstatus = pytest.ExitCode.NO_TESTS_COLLECTED
         fixtures = " or ".join(FIXTURES)
         why = "no test was suitable" if _summaries(config) else f"no test uses {fixtures}"
-        _say(config, f"Nothing was swept: {why}.")
+        _write_line(config, f"Nothing was swept: {why}.")
 
 
 def pytest_terminal_summary(

@@ -56,7 +56,7 @@ class Run:
         return [error for one in self.applications for error in one.errors]
 
 
-def is_of_code(request: RecordedRequest) -> bool:
+def is_from_code_under_test(request: RecordedRequest) -> bool:
     """Whether a request may come from the code under test, rather than from the fixture."""
     return request.client_id not in (TEST_PRODUCER, OBSERVER)
 
@@ -74,16 +74,20 @@ def inputs(requests: Sequence[RecordedRequest]) -> set[str]:
     fetched: set[str] = set()
     derived: dict[str, bool] = {}
     for request in requests:
-        if request.api == "Fetch" and request.is_done and is_of_code(request):
+        if request.api == "Fetch" and request.is_done and is_from_code_under_test(request):
             fetched.update(topics_of(request))
         for topic in topics_of(request) if request.api == "Produce" else ():
-            derived.setdefault(topic, is_of_code(request) and bool(fetched - {topic}))
+            derived.setdefault(topic, is_from_code_under_test(request) and bool(fetched - {topic}))
     return {topic for topic in fetched if not derived.get(topic)}
 
 
 def outputs(requests: Sequence[RecordedRequest]) -> set[str]:
     """The other topics that the code under test has written to."""
-    written = (request for request in requests if request.api == "Produce" and is_of_code(request))
+    written = (
+        request
+        for request in requests
+        if request.api == "Produce" and is_from_code_under_test(request)
+    )
     return {topic for request in written for topic in topics_of(request)} - inputs(requests)
 
 

@@ -7,8 +7,8 @@ from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, replace
 from typing import NamedTuple
 
-from klamm.faults.fault import OF_GROUPS
-from klamm_tools.sweep.judgement import Demands, Outcome, judged
+from klamm.faults.fault import GROUP_OUTCOMES
+from klamm_tools.sweep.judgement import Outcome, Strictness, judge
 from klamm_tools.sweep.report import Report
 from klamm_tools.sweep.runs import Run, commits_all, difference, inputs, uncommitted
 from klamm_tools.sweep.trials import Scope, Trial, is_chosen, planned
@@ -38,7 +38,7 @@ class Settings(NamedTuple):
     is_all: bool = False
     only: Collection[str] = ()
     """With `is_all`, it chooses the faults; see `trials.is_chosen`."""
-    demands: Demands = Demands()
+    demands: Strictness = Strictness()
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,7 +72,9 @@ class Attempt:
 RunTest = Callable[[Attempt], Run]
 
 
-def search(report: Report, run: RunTest, settings: Settings, say: Callable[[str], None]) -> None:
+def search(
+    report: Report, run: RunTest, settings: Settings, on_progress: Callable[[str], None]
+) -> None:
     """Find the faults that break a test.
 
     Args:
@@ -80,11 +82,11 @@ def search(report: Report, run: RunTest, settings: Settings, say: Callable[[str]
             interrupted.
         run: Runs the test.
         settings: What the user asked for.
-        say: Receives a progress line before each run.
+        on_progress: Receives a progress line before each run.
     """
     usual: list[Run] = []
     for number in (1, 2):
-        say(f"run {number} of 2 without faults")
+        on_progress(f"run {number} of 2 without faults")
         usual.append(last := run(Attempt(None, settings.timeout_s)))
         if last.is_skipped:
             report.unsuitable = "it is skipped"
@@ -104,13 +106,13 @@ def search(report: Report, run: RunTest, settings: Settings, say: Callable[[str]
         report.unsuitable = _why_no_trials(report, usual)
         report.unfinished = ""
         return
-    searching = _Search(report, run, usual, settings.demands, say)
+    searching = _Search(report, run, usual, settings.demands, on_progress)
     for number, trial in enumerate(report.planned, start=1):
-        say(f"{number} of {len(report.planned)}: {trial.what}")
+        on_progress(f"{number} of {len(report.planned)}: {trial.what}")
         if any(one.is_finding and one.trial.cause == trial.cause for one in report.outcomes):
-            say("  skipped: a similar fault has already shown a finding")
+            on_progress("  skipped: a similar fault has already shown a finding")
         else:
-            searching.try_out(trial)
+            searching.run_trial(trial)
         if report.without_fault is not None:
             return
         report.done = number
@@ -126,30 +128,30 @@ class _Search:
         report: Report,
         run: RunTest,
         usual: Sequence[Run],
-        demands: Demands,
-        say: Callable[[str], None],
+        demands: Strictness,
+        on_progress: Callable[[str], None],
     ) -> None:
         self._report = report
         self._run = run
         self._usual = usual
         self._demands = demands
-        self._say = say
+        self._on_progress = on_progress
         self._limit_s = RUN_S + RUN_FACTOR * max(one.took_s for one in usual)
         self._settle_s = COMMIT_S if commits_all(usual) else EFFECT_S
 
-    def try_out(self, trial: Trial) -> None:
+    def run_trial(self, trial: Trial) -> None:
         """Run the test with a fault, and add what that shows to the report."""
         report = self._report
         run, outcome = self._judged(trial, 1.0)
         if not run.hits and trial.is_first:
-            self._say("  not triggered; trying again")
+            self._on_progress("  not triggered; trying again")
             run, outcome = self._judged(trial, AGAIN_FACTOR)
         if outcome and outcome.is_finding:
-            self._say(f"  possible finding ({outcome.harm}); running again to confirm")
+            self._on_progress(f"  possible finding ({outcome.harm}); running again to confirm")
             report.unconfirmed = outcome  # Ctrl-C may come first.
             run, outcome = self._judged(trial, AGAIN_FACTOR)
         if outcome and (outcome.is_finding or (outcome.run.error and not run.hits)):
-            self._say("  running again without the fault")
+            self._on_progress("  running again without the fault")
             # A failed run may leave something behind that makes all later runs fail.
             check = self._run(Attempt(None, AGAIN_FACTOR * self._limit_s, 0.0, self._usual))
             if failure := _failure(check):
@@ -172,9 +174,9 @@ class _Search:
             report.passed.append(trial.what)
 
     def _judged(self, trial: Trial, factor: float) -> tuple[Run, Outcome | None]:
-        limit_s = self._limit_s + (REBALANCE_S if trial.fault.then in OF_GROUPS else 0)
+        limit_s = self._limit_s + (REBALANCE_S if trial.fault.then in GROUP_OUTCOMES else 0)
         run = self._run(Attempt(trial, factor * limit_s, factor * self._settle_s, self._usual))
-        return run, judged(trial, run, self._usual, self._demands)
+        return run, judge(trial, run, self._usual, self._demands)
 
 
 def _failure(run: Run) -> str:

@@ -19,15 +19,15 @@ from typing import NamedTuple
 
 from klamm.faults.fault import (
     APPLICATION_KILLED,
+    APPLICATION_OUTCOMES,
     APPLICATION_STOPPED,
     BEFORE,
     BROKER_KILLED,
+    GROUP_OUTCOMES,
     MEMBER_EXPELLED,
     NULL_HEADER,
     OBSERVER,
     ODD_RECORDS,
-    OF_APPLICATIONS,
-    OF_GROUPS,
     PRODUCTION_LOG,
     REBALANCE,
     RESPONSE_LATE,
@@ -37,7 +37,7 @@ from klamm.faults.fault import (
     Fault,
 )
 from klamm.faults.recorded import RecordedRequest
-from klamm_tools.sweep.runs import inputs, is_of_code, outputs, topics_of
+from klamm_tools.sweep.runs import inputs, is_from_code_under_test, outputs, topics_of
 
 LATE_MS = 1_000
 """By how much a late partition is late."""
@@ -212,10 +212,12 @@ class _Plan:
 
     def allows(self, kind: Kind) -> bool:
         scope = self._scope
-        if kind.then in OF_APPLICATIONS:
+        if kind.then in APPLICATION_OUTCOMES:
             return scope.has_applications
-        if kind.then in OF_GROUPS:
-            return any(one.api in _MEMBERSHIP and is_of_code(one) for one in self._requests)
+        if kind.then in GROUP_OUTCOMES:
+            return any(
+                one.api in _MEMBERSHIP and is_from_code_under_test(one) for one in self._requests
+            )
         return kind.then != BROKER_KILLED or scope.can_kill_brokers
 
     def trials(self, kind: Kind) -> Iterator[Trial]:
@@ -254,9 +256,12 @@ class _Plan:
         input."""
         if kind.then in ODD_RECORDS:
             return is_input
-        if not is_of_code(request) or (_needs_success(kind) and not request.is_done):
+        if not is_from_code_under_test(request) or (_needs_success(kind) and not request.is_done):
             return False
-        if kind.then in (*OF_GROUPS, *OF_APPLICATIONS) and kind.api in ("Fetch", "Produce"):
+        if kind.then in (*GROUP_OUTCOMES, *APPLICATION_OUTCOMES) and kind.api in (
+            "Fetch",
+            "Produce",
+        ):
             return is_input == (kind.api == "Fetch")
         # If the code writes its results elsewhere, it is the test that writes the input.
         return not (kind.api == "Produce" and is_input and self._outputs)
@@ -303,7 +308,7 @@ class _Plan:
 
 def _needs_success(kind: Kind) -> bool:
     """Whether the fault happens only to requests that were carried out without an error."""
-    if kind.then in (*OF_GROUPS, *OF_APPLICATIONS):
+    if kind.then in (*GROUP_OUTCOMES, *APPLICATION_OUTCOMES):
         return kind.when != BEFORE
     return kind.then in (RESPONSE_LOST, BROKER_KILLED)
 

@@ -35,7 +35,7 @@ _FAILOVER_CODES = frozenset(
 )
 
 
-async def through_failover(
+async def retry_through_failover(
     attempt: Callable[[], Awaitable[Result]],
     timeout_s: float,
     on_wait: Callable[[KlammError], None],

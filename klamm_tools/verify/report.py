@@ -202,7 +202,9 @@ def _replica_problems(results: Sequence[PartitionResult]) -> Iterator[str]:
         partition = result.partition
         broker = f"broker-{replica.broker_id}"
         if replica.fault is not None:
-            faults.append((partition, f"{broker} {_FAULTS[replica.fault]}{_sequel(replica)}"))
+            faults.append(
+                (partition, f"{broker} {_FAULTS[replica.fault]}{_fault_outcome(replica)}")
+            )
         if replica.state is ReplicaState.UNREAD and isinstance(result.outcome, NotJudged):
             not_read.append((partition, broker))  # The partition's own line gives the reason.
         elif replica.state in _WHY_NOT_READ:
@@ -213,7 +215,7 @@ def _replica_problems(results: Sequence[PartitionResult]) -> Iterator[str]:
         yield f"Did not read {names} on {broker}."
 
 
-def _sequel(replica: Replica) -> str:
+def _fault_outcome(replica: Replica) -> str:
     """What became of a replica after its fault."""
     if replica.violates:
         return ", and stayed in the ISR"

@@ -107,14 +107,14 @@ def _changed_partitions(
 
 def _setting(record: records.MetadataRecord) -> Iterator[Update]:
     """Yield the update for a config, quota, ACL or password, leaving out any secret."""
-    from klamm.config.dynamic_keys import shown
+    from klamm.config.dynamic_keys import redacted
 
     match record:
         case records.ConfigRecord(ResourceType.TOPIC, name, key, value):
             yield Topic(name), key, value
         case records.ConfigRecord(ResourceType.BROKER, name, key, value):
             subject = Broker(int(name)) if name else Cluster.BROKER_DEFAULTS
-            yield subject, key, None if value is None else shown(key, value)
+            yield subject, key, None if value is None else redacted(key, value)
         case records.ConfigRecord(resource_type, name, key, value):
             yield ConfigResource(resource_type, name), key, value
         case records.ClientQuotaRecord(entity, key, quota):

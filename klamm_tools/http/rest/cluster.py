@@ -32,7 +32,7 @@ TIMEOUT_S = 10.0
 """The timeout of a request to the brokers."""
 
 PREFIX = "/v3/clusters"
-OF_CLUSTER = f"{PREFIX}/{{cluster_id}}"
+CLUSTER_PATH = f"{PREFIX}/{{cluster_id}}"
 """The beginning of all other paths."""
 
 THIS = "-"
@@ -173,7 +173,7 @@ async def _connect(request: Request, cluster_id: str = THIS) -> AsyncIterator[Cl
         client.close()
 
 
-Here = Annotated[Cluster, Depends(_connect)]
+ClusterFromPath = Annotated[Cluster, Depends(_connect)]
 """The parameter of a route that gets the cluster of the request."""
 
 
@@ -182,33 +182,33 @@ async def _connect_without_id(request: Request) -> AsyncIterator[Cluster]:
         yield cluster
 
 
-This = Annotated[Cluster, Depends(_connect_without_id)]
+DefaultCluster = Annotated[Cluster, Depends(_connect_without_id)]
 """The same for a path without the cluster's id."""
 
 routes = APIRouter(prefix=PREFIX, route_class=RestRoute)
 
 
 @routes.get("")
-async def list_clusters(cluster: This) -> Json:
+async def list_clusters(cluster: DefaultCluster) -> Json:
     """List the clusters. The list contains only this cluster."""
     parent = replace(cluster, root=cluster.root.rpartition("/")[0])
     return parent.collection("KafkaCluster", (), [_cluster(cluster)])
 
 
 @routes.get("/{cluster_id}")
-async def describe_cluster(cluster: Here) -> Json:
+async def describe_cluster(cluster: ClusterFromPath) -> Json:
     """Describe the cluster."""
     return _cluster(cluster)
 
 
 @routes.get("/{cluster_id}/brokers")
-async def list_brokers(cluster: Here) -> Json:
+async def list_brokers(cluster: ClusterFromPath) -> Json:
     """List the brokers with their addresses."""
     return cluster.collection("KafkaBroker", ("brokers",), _brokers(cluster))
 
 
 @routes.get("/{cluster_id}/brokers/{broker_id}")
-async def describe_broker(cluster: Here, broker_id: int) -> Json:
+async def describe_broker(cluster: ClusterFromPath, broker_id: int) -> Json:
     """Describe a broker."""
     return one_of(_brokers(cluster), broker_id=broker_id)
 

@@ -14,7 +14,14 @@ from klamm_tools.admin_client.configs import (
     Resource,
     ResourceType,
 )
-from klamm_tools.http.rest.cluster import OF_CLUSTER, Body, Cluster, Here, Json, RestRoute
+from klamm_tools.http.rest.cluster import (
+    CLUSTER_PATH,
+    Body,
+    Cluster,
+    ClusterFromPath,
+    Json,
+    RestRoute,
+)
 
 
 class NewValue(Body):
@@ -47,7 +54,7 @@ def _topic(topic: str) -> Owner:
     return Owner(resource, ("topics", topic, "configs"), "KafkaTopicConfig", {"topic_name": topic})
 
 
-def _broker(cluster: Here, broker_id: int) -> Owner:
+def _broker(cluster: ClusterFromPath, broker_id: int) -> Owner:
     # The request goes to the broker itself, and would wait for one that is not there.
     if all(broker.broker_id != broker_id for broker in cluster.described.brokers):
         raise HTTPException(404, f"broker {broker_id} is not active")
@@ -63,19 +70,21 @@ def _all_brokers() -> Owner:
 
 def _routes_for(path: str, owner_of: Callable[..., Owner]) -> APIRouter:
     """Routes for the configs at this path. Its parameters are those of `owner_of`."""
-    api = APIRouter(prefix=f"{OF_CLUSTER}/{path}", route_class=RestRoute)
+    api = APIRouter(prefix=f"{CLUSTER_PATH}/{path}", route_class=RestRoute)
 
     async def describe(cluster: Cluster, owner: Owner) -> list[Json]:
         found = await configs.describe(cluster.client, owner.resource, with_synonyms=True)
         return [_config_json(cluster, owner, config) for config in found]
 
     @api.get("")
-    async def list_configs(cluster: Here, owner: Owner = Depends(owner_of)) -> Json:
+    async def list_configs(cluster: ClusterFromPath, owner: Owner = Depends(owner_of)) -> Json:
         """List all configs, with their values and sources."""
         return cluster.collection(owner.kind, owner.path, await describe(cluster, owner))
 
     @api.get("/{config}")
-    async def describe_config(cluster: Here, config: str, owner: Owner = Depends(owner_of)) -> Json:
+    async def describe_config(
+        cluster: ClusterFromPath, config: str, owner: Owner = Depends(owner_of)
+    ) -> Json:
         """Describe one config, with its value and source."""
         for resource in await describe(cluster, owner):
             if resource["name"] == config:
@@ -84,20 +93,22 @@ def _routes_for(path: str, owner_of: Callable[..., Owner]) -> APIRouter:
 
     @api.put("/{config}", status_code=204)
     async def set_config(
-        cluster: Here, config: str, new: NewValue, owner: Owner = Depends(owner_of)
+        cluster: ClusterFromPath, config: str, new: NewValue, owner: Owner = Depends(owner_of)
     ) -> None:
         """Set one config."""
         change = Change(config, Operation.SET, new.value)
         await configs.alter(cluster.client, owner.resource, [change])
 
     @api.delete("/{config}", status_code=204)
-    async def reset_config(cluster: Here, config: str, owner: Owner = Depends(owner_of)) -> None:
+    async def reset_config(
+        cluster: ClusterFromPath, config: str, owner: Owner = Depends(owner_of)
+    ) -> None:
         """Reset one config to its default."""
         await configs.alter(cluster.client, owner.resource, [Change(config, Operation.DELETE)])
 
     @api.post(":alter", status_code=204)
     async def alter_configs(
-        cluster: Here, alterations: Alterations, owner: Owner = Depends(owner_of)
+        cluster: ClusterFromPath, alterations: Alterations, owner: Owner = Depends(owner_of)
     ) -> None:
         """Set or reset several configs in one request."""
         changes = [

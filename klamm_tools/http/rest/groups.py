@@ -10,11 +10,19 @@ from klamm.common.ids import TopicPartition
 from klamm_tools.admin_client import groups
 from klamm_tools.admin_client.groups import Position
 from klamm_tools.http.paths import GroupId
-from klamm_tools.http.rest.cluster import OF_CLUSTER, Body, Cluster, Here, Json, RestRoute, one_of
+from klamm_tools.http.rest.cluster import (
+    CLUSTER_PATH,
+    Body,
+    Cluster,
+    ClusterFromPath,
+    Json,
+    RestRoute,
+    one_of,
+)
 
 GROUPS = "consumer-groups"
 
-routes = APIRouter(prefix=f"{OF_CLUSTER}/{GROUPS}", route_class=RestRoute)
+routes = APIRouter(prefix=f"{CLUSTER_PATH}/{GROUPS}", route_class=RestRoute)
 
 
 class NewPosition(Body):
@@ -22,7 +30,7 @@ class NewPosition(Body):
 
 
 @routes.get("")
-async def list_groups(cluster: Here) -> Json:
+async def list_groups(cluster: ClusterFromPath) -> Json:
     """List the consumer groups with their states."""
     resources = [
         _group_json(cluster, group.group_id, group.group_state, group.group_type)
@@ -32,7 +40,7 @@ async def list_groups(cluster: Here) -> Json:
 
 
 @routes.get("/{group}")
-async def describe_group(cluster: Here, group: GroupId) -> Json:
+async def describe_group(cluster: ClusterFromPath, group: GroupId) -> Json:
     """Describe a consumer group."""
     found = await groups.describe(cluster.client, group)
     kind = "Classic" if found.epoch is None else "Consumer"
@@ -44,13 +52,13 @@ async def describe_group(cluster: Here, group: GroupId) -> Json:
 
 
 @routes.delete("/{group}", status_code=204)
-async def delete_group(cluster: Here, group: GroupId) -> None:
+async def delete_group(cluster: ClusterFromPath, group: GroupId) -> None:
     """Delete a group with its offsets. It must have no members."""
     await groups.delete(cluster.client, group)
 
 
 @routes.get("/{group}/consumers")
-async def list_consumers(cluster: Here, group: GroupId) -> Json:
+async def list_consumers(cluster: ClusterFromPath, group: GroupId) -> Json:
     """List the members of a consumer group."""
     found = await groups.describe(cluster.client, group)
     resources = (
@@ -72,13 +80,13 @@ async def list_consumers(cluster: Here, group: GroupId) -> Json:
 
 
 @routes.get("/{group}/consumers/{consumer}")
-async def describe_consumer(cluster: Here, group: GroupId, consumer: GroupId) -> Json:
+async def describe_consumer(cluster: ClusterFromPath, group: GroupId, consumer: GroupId) -> Json:
     """Describe a member of a consumer group."""
     return one_of((await list_consumers(cluster, group))["data"], consumer_id=consumer)
 
 
 @routes.get("/{group}/lag-summary")
-async def summarize_lag(cluster: Here, group: GroupId) -> Json:
+async def summarize_lag(cluster: ClusterFromPath, group: GroupId) -> Json:
     """The group's total lag, and the partition with the highest lag."""
     _, positions = await groups.progress(cluster.client, group, waits=False)
     most = max(positions, key=lambda position: position.unread, default=None)
@@ -98,7 +106,7 @@ async def summarize_lag(cluster: Here, group: GroupId) -> Json:
 
 
 @routes.get("/{group}/lags")
-async def list_lags(cluster: Here, group: GroupId) -> Json:
+async def list_lags(cluster: ClusterFromPath, group: GroupId) -> Json:
     """The group's committed offset and lag in each partition."""
     _, positions = await groups.progress(cluster.client, group, waits=False)
     resources = (_lag(cluster, group, position) for position in positions)
@@ -106,7 +114,9 @@ async def list_lags(cluster: Here, group: GroupId) -> Json:
 
 
 @routes.get("/{group}/lags/{topic}/partitions/{partition}")
-async def describe_lag(cluster: Here, group: GroupId, topic: str, partition: int) -> Json:
+async def describe_lag(
+    cluster: ClusterFromPath, group: GroupId, topic: str, partition: int
+) -> Json:
     """The group's committed offset and lag in one partition."""
     resources = (await list_lags(cluster, group))["data"]
     return one_of(resources, topic_name=topic, partition_id=partition)
@@ -114,7 +124,7 @@ async def describe_lag(cluster: Here, group: GroupId, topic: str, partition: int
 
 @routes.put("/{group}/lags/{topic}/partitions/{partition}", status_code=204)
 async def set_position(
-    cluster: Here, group: GroupId, topic: str, partition: int, position: NewPosition
+    cluster: ClusterFromPath, group: GroupId, topic: str, partition: int, position: NewPosition
 ) -> None:
     """Set a group's committed offset in a partition. The group must have no members; it need not
     exist."""

@@ -24,11 +24,11 @@ from klamm_tools.admin_client.producer_consumer import POLL_S, Producer, client_
 from klamm_tools.admin_client.records import Positions, StoredRecord
 from klamm_tools.admin_client.same_cluster import Brokers
 from klamm_tools.http.rest.cluster import (
-    OF_CLUSTER,
+    CLUSTER_PATH,
     TIMEOUT_S,
     Body,
     Cluster,
-    Here,
+    ClusterFromPath,
     Json,
     RestRoute,
     brokers_of,
@@ -79,12 +79,12 @@ class NewRecord(Body):
 Result = tuple[NewRecord, Message] | Exception
 """What became of a record."""
 
-routes = APIRouter(prefix=f"{OF_CLUSTER}/topics/{{topic}}/records", route_class=RestRoute)
+routes = APIRouter(prefix=f"{CLUSTER_PATH}/topics/{{topic}}/records", route_class=RestRoute)
 
 
 @routes.get("")
 async def read_records(
-    cluster: Here,
+    cluster: ClusterFromPath,
     topic: str,
     start: Annotated[str, Query(alias="from")] = "earliest",
     partition: Annotated[int | None, Query(ge=0)] = None,
@@ -138,7 +138,7 @@ async def _positions(cluster: Cluster, topic: str, start: str) -> Positions:
 
 
 @routes.post("")
-async def produce_records(cluster: Here, topic: str, request: Request) -> Response:
+async def produce_records(cluster: ClusterFromPath, topic: str, request: Request) -> Response:
     """Produce one record, or several as a sequence of JSON objects. The response has one JSON
     object for each record, with an `error_code` that is 200 if the record is stored."""
     await topics.describe(cluster.client, [topic])  # librdkafka would look for it for a while.

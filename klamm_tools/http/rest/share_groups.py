@@ -11,11 +11,19 @@ from klamm_tools.admin_client import groups, offsets, share_groups
 from klamm_tools.admin_client.groups import Group
 from klamm_tools.admin_client.offsets import Timestamp
 from klamm_tools.http.paths import GroupId
-from klamm_tools.http.rest.cluster import OF_CLUSTER, Body, Cluster, Here, Json, RestRoute, one_of
+from klamm_tools.http.rest.cluster import (
+    CLUSTER_PATH,
+    Body,
+    Cluster,
+    ClusterFromPath,
+    Json,
+    RestRoute,
+    one_of,
+)
 
 GROUPS = "share-groups"
 
-routes = APIRouter(prefix=f"{OF_CLUSTER}/{GROUPS}", route_class=RestRoute)
+routes = APIRouter(prefix=f"{CLUSTER_PATH}/{GROUPS}", route_class=RestRoute)
 
 
 class NewStart(Body):
@@ -23,7 +31,7 @@ class NewStart(Body):
 
 
 @routes.get("")
-async def list_share_groups(cluster: Here) -> Json:
+async def list_share_groups(cluster: ClusterFromPath) -> Json:
     """List the share groups with their states."""
     resources = []
     for listed in await share_groups.list_groups(cluster.client):
@@ -38,20 +46,20 @@ async def list_share_groups(cluster: Here) -> Json:
 
 
 @routes.get("/{group}")
-async def describe_share_group(cluster: Here, group: GroupId) -> Json:
+async def describe_share_group(cluster: ClusterFromPath, group: GroupId) -> Json:
     """Describe a share group."""
     return _group_json(cluster, await share_groups.describe(cluster.client, group))
 
 
 @routes.delete("/{group}", status_code=204)
-async def delete_share_group(cluster: Here, group: GroupId) -> None:
+async def delete_share_group(cluster: ClusterFromPath, group: GroupId) -> None:
     """Delete a group with its offsets. It must have no members."""
     await share_groups.describe(cluster.client, group)
     await groups.delete(cluster.client, group)
 
 
 @routes.get("/{group}/consumers")
-async def list_share_group_consumers(cluster: Here, group: GroupId) -> Json:
+async def list_share_group_consumers(cluster: ClusterFromPath, group: GroupId) -> Json:
     """List the members of a share group."""
     found = await share_groups.describe(cluster.client, group)
     resources = (
@@ -72,13 +80,15 @@ async def list_share_group_consumers(cluster: Here, group: GroupId) -> Json:
 
 
 @routes.get("/{group}/consumers/{consumer}")
-async def describe_share_group_consumer(cluster: Here, group: GroupId, consumer: GroupId) -> Json:
+async def describe_share_group_consumer(
+    cluster: ClusterFromPath, group: GroupId, consumer: GroupId
+) -> Json:
     """Describe a member of a share group."""
     return one_of((await list_share_group_consumers(cluster, group))["data"], consumer_id=consumer)
 
 
 @routes.get("/{group}/lags")
-async def list_share_group_lags(cluster: Here, group: GroupId) -> Json:
+async def list_share_group_lags(cluster: ClusterFromPath, group: GroupId) -> Json:
     """The share group's progress in each partition. All records before `start_offset` are finished,
     and `lag` is the number of later records that are not finished yet."""
     starts = await share_groups.offsets(cluster.client, group)
@@ -101,7 +111,7 @@ async def list_share_group_lags(cluster: Here, group: GroupId) -> Json:
 
 @routes.get("/{group}/lags/{topic}/partitions/{partition}")
 async def describe_share_group_lag(
-    cluster: Here, group: GroupId, topic: str, partition: int
+    cluster: ClusterFromPath, group: GroupId, topic: str, partition: int
 ) -> Json:
     """The share group's progress in one partition."""
     resources = (await list_share_group_lags(cluster, group))["data"]
@@ -110,7 +120,7 @@ async def describe_share_group_lag(
 
 @routes.put("/{group}/lags/{topic}/partitions/{partition}", status_code=204)
 async def set_start(
-    cluster: Here, group: GroupId, topic: str, partition: int, start: NewStart
+    cluster: ClusterFromPath, group: GroupId, topic: str, partition: int, start: NewStart
 ) -> None:
     """Set a share group's start offset in a partition. The group must have no members; it need not
     exist."""

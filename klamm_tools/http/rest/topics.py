@@ -4,7 +4,15 @@ from fastapi import APIRouter
 
 from klamm_tools.admin_client import topics
 from klamm_tools.admin_client.topics import BROKERS_DEFAULT, Partition, Topic
-from klamm_tools.http.rest.cluster import OF_CLUSTER, Body, Cluster, Here, Json, RestRoute, one_of
+from klamm_tools.http.rest.cluster import (
+    CLUSTER_PATH,
+    Body,
+    Cluster,
+    ClusterFromPath,
+    Json,
+    RestRoute,
+    one_of,
+)
 
 
 class ConfigValue(Body):
@@ -25,11 +33,11 @@ class MorePartitions(Body):
     partitions_count: int
 
 
-routes = APIRouter(prefix=f"{OF_CLUSTER}/topics", route_class=RestRoute)
+routes = APIRouter(prefix=f"{CLUSTER_PATH}/topics", route_class=RestRoute)
 
 
 @routes.get("")
-async def list_topics(cluster: Here) -> Json:
+async def list_topics(cluster: ClusterFromPath) -> Json:
     """List the topics."""
     described = await topics.describe(cluster.client, await topics.names(cluster.client))
     resources = (_topic(cluster, topic) for topic in described)
@@ -37,7 +45,7 @@ async def list_topics(cluster: Here) -> Json:
 
 
 @routes.post("", status_code=201)
-async def create_topic(cluster: Here, topic: NewTopic) -> Json:
+async def create_topic(cluster: ClusterFromPath, topic: NewTopic) -> Json:
     """Create a topic."""
     assignment = [brokers for _, brokers in sorted((topic.replicas_assignments or {}).items())]
     created = await topics.create(
@@ -55,26 +63,26 @@ async def create_topic(cluster: Here, topic: NewTopic) -> Json:
 
 
 @routes.get("/{topic}")
-async def describe_topic(cluster: Here, topic: str) -> Json:
+async def describe_topic(cluster: ClusterFromPath, topic: str) -> Json:
     """Describe a topic."""
     return _topic(cluster, await _find(cluster, topic))
 
 
 @routes.patch("/{topic}")
-async def add_partitions(cluster: Here, topic: str, more: MorePartitions) -> Json:
+async def add_partitions(cluster: ClusterFromPath, topic: str, more: MorePartitions) -> Json:
     """Increase the topic's number of partitions to `partitions_count`."""
     await topics.add_partitions(cluster.client, {topic: more.partitions_count})
     return _topic(cluster, await _find(cluster, topic))
 
 
 @routes.delete("/{topic}", status_code=204)
-async def delete_topic(cluster: Here, topic: str) -> None:
+async def delete_topic(cluster: ClusterFromPath, topic: str) -> None:
     """Delete a topic with all its records."""
     await topics.delete(cluster.client, [topic])
 
 
 @routes.get("/{topic}/partitions")
-async def list_partitions(cluster: Here, topic: str) -> Json:
+async def list_partitions(cluster: ClusterFromPath, topic: str) -> Json:
     """List the partitions of a topic."""
     found = await _find(cluster, topic)
     resources = (_partition(cluster, topic, partition) for partition in found.partitions)
@@ -82,7 +90,7 @@ async def list_partitions(cluster: Here, topic: str) -> Json:
 
 
 @routes.get("/{topic}/partitions/{partition}")
-async def describe_partition(cluster: Here, topic: str, partition: int) -> Json:
+async def describe_partition(cluster: ClusterFromPath, topic: str, partition: int) -> Json:
     """Describe a partition."""
     return one_of((await list_partitions(cluster, topic))["data"], partition_id=partition)
 

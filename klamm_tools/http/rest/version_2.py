@@ -19,9 +19,9 @@ from klamm_tools.http.rest import records
 from klamm_tools.http.rest.cluster import (
     Body,
     Cluster,
+    DefaultCluster,
     Json,
     RestRoute,
-    This,
     brokers_of,
     problems,
     status_of,
@@ -56,13 +56,13 @@ routes = APIRouter(prefix="/topics", route_class=RestRoute)
 
 
 @routes.get("")
-async def list_topic_names(cluster: This) -> JSONResponse:
+async def list_topic_names(cluster: DefaultCluster) -> JSONResponse:
     """Version 2: list the names of the topics."""
     return JSONResponse(await topics.names(cluster.client), media_type=CONTENT_TYPE)
 
 
 @routes.post("/{topic}")
-async def produce_to_topic(cluster: This, topic: str, request: Request) -> JSONResponse:
+async def produce_to_topic(cluster: DefaultCluster, topic: str, request: Request) -> JSONResponse:
     """Version 2: produce `{"records": [{"key": …, "value": …, "partition": 0}]}`. The content type
     is `application/vnd.kafka.json.v2+json`, or `application/vnd.kafka.binary.v2+json` for base64.
     The response has an entry in `offsets` for each record, whose `error_code` is null if the record
@@ -72,7 +72,7 @@ async def produce_to_topic(cluster: This, topic: str, request: Request) -> JSONR
 
 @routes.post("/{topic}/partitions/{partition}")
 async def produce_to_partition(
-    cluster: This, topic: str, partition: int, request: Request
+    cluster: DefaultCluster, topic: str, partition: int, request: Request
 ) -> JSONResponse:
     """Version 2: produce records to one partition."""
     return await _produce(cluster, topic, partition, request)

@@ -44,7 +44,7 @@ class _Host:
                 start_new_session=True,  # Ctrl-C must reach only the test's process.
             )
         self._control.settimeout(OPERATION_TIMEOUT_S)
-        self.clusters: Remote[Clusters] = Remote(Link(self._control, self._last_words), ROOT)
+        self.clusters: Remote[Clusters] = Remote(Link(self._control, self._last_output), ROOT)
         atexit.register(self._end)
 
     @property
@@ -60,7 +60,7 @@ class _Host:
             return False
         return True
 
-    def _last_words(self) -> str:
+    def _last_output(self) -> str:
         if self._output.closed:
             return "This process is exiting."
         file = self._output.fileno()

@@ -51,7 +51,7 @@ class Link:
             control: The control socket, which the caller closes.
             last_words: Returns what the host has printed, for the error raised after it exits."""
         self._control = control
-        self._last_words = last_words
+        self._last_output = last_words
         self._pid = os.getpid()
         self._released = deque[int]()
 
@@ -120,7 +120,7 @@ class Link:
 
     def _ended(self) -> HostEndedError:
         return HostEndedError(
-            f"The process that runs the cluster has ended. {self._last_words()}".strip()
+            f"The process that runs the cluster has ended. {self._last_output()}".strip()
         )
 
 

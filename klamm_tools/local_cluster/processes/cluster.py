@@ -48,7 +48,7 @@ from klamm_tools.local_cluster.processes.node_process import (
     NodeCommand,
     NodeProcess,
     Obstacle,
-    Say,
+    OnProgress,
     python_module,
 )
 from klamm_tools.local_cluster.processes.state import (
@@ -262,7 +262,7 @@ class LocalCluster:
         self,
         name: str,
         timeout_s: float = NODE_START_TIMEOUT_S,
-        say: Say = lambda _: None,
+        on_progress: OnProgress = lambda _: None,
         obstacle: Obstacle = str,
     ) -> None:
         """Start a node, and wait until it is ready; see `NodeProcess.wait_ready`.
@@ -274,7 +274,7 @@ class LocalCluster:
         await self.faults.start()
         # A start that is cancelled halfway could leave a process that the cluster does not know.
         await asyncio.shield(node.start())
-        await node.wait_ready(timeout_s, say, obstacle)
+        await node.wait_ready(timeout_s, on_progress, obstacle)
 
     async def add_controller(self, node_id: int, timeout_s: float = NODE_START_TIMEOUT_S) -> None:
         """Add and start a controller. It follows the quorum without a vote.
@@ -439,24 +439,24 @@ def _first_start_error(errors: ExceptionGroup) -> Exception:
     return first
 
 
-def check_data_format(directory: Path, start_anew: str | None = None) -> None:
+def check_data_format(directory: Path, recreate_advice: str | None = None) -> None:
     """Reject a cluster in which a node has data in another format, without writing anything.
 
     Args:
-        start_anew: See `FormatError`. By default, the advice is for users of `klamm up`.
+        recreate_advice: See `FormatError`. By default, the advice is for users of `klamm up`.
 
     Raises:
         StartError: See `check_format`.
     """
-    if start_anew is None:
+    if recreate_advice is None:
         quoted = shlex.quote(str(directory))
-        start_anew = (
+        recreate_advice = (
             "choose another directory with `klamm up --dir DIR`, or delete this cluster with "
             f"`klamm down --dir {quoted} && rm -r {quoted}`"
         )
     for kind in NodeKind:
         for path in sorted(directory.glob(f"{kind.value}-*/data")):
-            check_format(SystemFiles(), path, start_anew)
+            check_format(SystemFiles(), path, recreate_advice)
 
 
 def make_directory(directory: Path) -> None:

@@ -8,7 +8,7 @@ program's files. A broker in a container would not see them either.
 import os
 from contextlib import suppress
 
-_OF_LIBRARIES = (
+_LIBRARY_VARIABLES = (
     "PROMETHEUS_",  # With PROMETHEUS_MULTIPROC_DIR, the program would report the nodes' metrics.
     "prometheus_",
     "GRPC_",  # Such as a resolver, cipher suites, or a proxy.
@@ -19,7 +19,7 @@ _OF_LIBRARIES = (
     "COV_CORE_",
     "FAKETIME",  # libfaketime.
 )
-_OF_PYTHON = (
+_PYTHON_VARIABLES = (
     "PYTHONOPTIMIZE",  # Nodes require assertions.
     "PYTHONWARNINGS",
     "PYTHONDEVMODE",
@@ -27,7 +27,7 @@ _OF_PYTHON = (
     "PYTHONTRACEMALLOC",
     "PYTHONINSPECT",  # A process would read commands from its standard input instead of exiting.
 )
-_OF_NODES = ("KAFKA_", "KLAMM_")
+_NODE_VARIABLES = ("KAFKA_", "KLAMM_")
 """Each of these tuples lists name prefixes."""
 
 _TRACING_AGENTS = (
@@ -45,7 +45,7 @@ def helper_environment() -> dict[str, str]:
     kept = {
         name: value
         for name, value in os.environ.items()
-        if not name.startswith(_OF_LIBRARIES + _OF_PYTHON)
+        if not name.startswith(_LIBRARY_VARIABLES + _PYTHON_VARIABLES)
     }
     if paths := kept.get("PYTHONPATH"):  # The processes have other working directories.
         with suppress(FileNotFoundError):
@@ -62,5 +62,5 @@ def node_environment() -> dict[str, str]:
     return {
         name: value
         for name, value in helper_environment().items()
-        if not name.startswith(_OF_NODES) and name != "CLUSTER_ID"
+        if not name.startswith(_NODE_VARIABLES) and name != "CLUSTER_ID"
     }

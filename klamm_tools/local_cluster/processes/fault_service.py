@@ -21,8 +21,8 @@ from klamm.faults.added_time import AddedTime
 from klamm.faults.fault import (
     APPLICATION_KILLED,
     BROKER_KILLED,
+    GROUP_OUTCOMES,
     MEMBER_EXPELLED,
-    OF_GROUPS,
     Fault,
     InvalidFaultError,
 )
@@ -165,11 +165,11 @@ class FaultService:
             InvalidFaultError: FAULTS_MAX faults are in force already.
             TimeoutError: A broker does not confirm the change in time.
         """
-        if len(self._in_force()) >= FAULTS_MAX:
+        if len(self._active_faults()) >= FAULTS_MAX:
             raise InvalidFaultError(
                 "faults", f"at most {FAULTS_MAX} can be active at the same time"
             )
-        self._watches_sessions |= fault.then in OF_GROUPS
+        self._watches_sessions |= fault.then in GROUP_OUTCOMES
         self._faults[next(self._fault_numbers)] = injected = InjectedFault(fault, outlives_clear)
         await self._apply()
         return injected
@@ -306,7 +306,7 @@ class FaultService:
         """
         await self._apply()  # As in `stop_recording`.
 
-    def _in_force(self) -> dict[int, Fault]:
+    def _active_faults(self) -> dict[int, Fault]:
         """The faults that are not used up, by their numbers. Only these are sent to brokers."""
         return {
             number: injected.fault
@@ -388,7 +388,9 @@ class FaultService:
 
     def _state(self, number: int, broker: str) -> messages.SetFaults:
         faults = {
-            key: fault for key, fault in self._in_force().items() if fault.node in (None, broker)
+            key: fault
+            for key, fault in self._active_faults().items()
+            if fault.node in (None, broker)
         }
         cut = tuple(sorted(self._cut.get(broker, ())))
         reports = self._is_recording, self._notices_reads, self._watches_sessions
@@ -450,7 +452,7 @@ class FaultService:
             go_on()
         elif injected.fault.then == BROKER_KILLED:
             self._in_background(self._kill(broker.name))
-        elif injected.fault.is_of_consumers:
+        elif injected.fault.affects_consumers:
             self._in_background(self._affect_consumers(injected.fault, matched, go_on))
         elif injected.fault.delay_ms is not None:
             asyncio.get_running_loop().call_later(injected.fault.delay_ms / 1_000, go_on)
@@ -472,7 +474,7 @@ class FaultService:
         flight when the fault reaches the client.
         """
         number = signal.SIGKILL if fault.then == APPLICATION_KILLED else signal.SIGTERM
-        if fault.then in OF_GROUPS:
+        if fault.then in GROUP_OUTCOMES:
             # A commit does not wait for a heartbeat, which could not overtake it.
             written = tuple(affected.topic for affected in matched.affected if not affected.group)
             with suppress(TimeoutError):

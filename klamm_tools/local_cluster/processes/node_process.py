@@ -31,11 +31,11 @@ NOTICE_S = 0.25
 LOG_TAIL_BYTES = 4_096
 FIRST_POLL_S = 0.01
 POLL_S_MAX = 0.025
-SAY_S = 2.0
+PROGRESS_INTERVAL_S = 2.0
 """How long before an unready node is first reported, and the interval between reports."""
 
 
-Say = Callable[[str], None]
+OnProgress = Callable[[str], None]
 """Prints a line about what a command is waiting for."""
 
 Obstacle = Callable[[], str]
@@ -156,7 +156,7 @@ class NodeProcess:
     async def wait_ready(
         self,
         timeout_s: float,
-        say: Say = lambda _: None,
+        on_progress: OnProgress = lambda _: None,
         obstacle: Obstacle = str,
         started_at: float | None = None,
     ) -> None:
@@ -174,7 +174,7 @@ class NodeProcess:
         reasons: tuple[NotReady, ...] = (NotReady("it did not respond"),)
         loop = asyncio.get_running_loop()
         pause_s = FIRST_POLL_S
-        say_at = loop.time() + SAY_S
+        next_progress_s = loop.time() + PROGRESS_INTERVAL_S
         reported = reasons
         cluster = self._cluster
         tls = credentials.tls_without_identity(cluster.directory) if cluster.secure else None
@@ -189,20 +189,20 @@ class NodeProcess:
                     reasons = await not_ready("127.0.0.1", self.layout.http_port, tls)
                     self.is_left_waiting = reasons not in ((), NO_RESPONSE) and bool(obstacle())
                     if self.is_left_waiting:
-                        say(obstacle())
+                        on_progress(obstacle())
                         return
                     awaited = [reason.waits_for for reason in reasons]
                     if awaited == [Awaited.ADMINISTRATOR]:
-                        say(f"{self.name} is running, but {_joined(reasons)}.")
+                        on_progress(f"{self.name} is running, but {_joined(reasons)}.")
                         return
                     if awaited == [Awaited.REPLICATION]:
                         return  # A test may have paused or cut off the leaders on purpose.
                     if Awaited.LOGS in awaited and reasons != before:
                         limit.reschedule(loop.time() + timeout_s)
-                    if reasons != reported and reasons and loop.time() >= say_at:
-                        say_at = loop.time() + SAY_S
+                    if reasons != reported and reasons and loop.time() >= next_progress_s:
+                        next_progress_s = loop.time() + PROGRESS_INTERVAL_S
                         reported = reasons
-                        say(f"{self.name} is running but not ready: {_joined(reasons)}")
+                        on_progress(f"{self.name} is running but not ready: {_joined(reasons)}")
                     if reasons:
                         await asyncio.sleep(pause_s)
                         pause_s = min(pause_s * 1.5, POLL_S_MAX)

@@ -185,7 +185,7 @@ def _parsed(request: bytes, password: str) -> tuple[str, str]:
     return caller.decode(), address
 
 
-def _say(what: object) -> None:
+def _print_line(what: object) -> None:
     with suppress(BrokenPipeError):  # The parent has ended, and so has the input.
         os.write(sys.stdout.fileno(), f"{what}\n".encode())
 
@@ -195,12 +195,12 @@ async def _main() -> None:
     network = _Network()
     loop = asyncio.get_running_loop()
     server = await asyncio.start_server(network.serve, "127.0.0.1", 0)
-    _say(f"{server.sockets[0].getsockname()[1]} {network.password}")
+    _print_line(f"{server.sockets[0].getsockname()[1]} {network.password}")
     updates = asyncio.StreamReader()
     await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(updates), sys.stdin)
     while line := await updates.readline():
         network.update(json.loads(line))
-        _say("done")
+        _print_line("done")
 
 
 if __name__ == "__main__":

@@ -176,7 +176,7 @@ def test_groups_with_members_and_open_transactions_are_removed(
             producer.produce("orders", "a cherry", partition=partition)
         producer.flush()
 
-    def listed() -> list[transactions.Listed]:
+    def listed() -> list[transactions.TransactionListing]:
         return KafkaClient.run(
             kafka.bootstrap_servers, PROCESSES_S, PLAIN_TEXT, transactions.list_transactions
         )

@@ -321,7 +321,7 @@ class SimBroker:
             self.exit_reason = str(error)
             self._stop.set()
         self._dispatcher = None
-        await node.end(tasks)
+        await node.cancel_and_wait(tasks)
         await replicas.stop()
         self.end()
         if self.exit_reason and self.is_supervised:

@@ -10,7 +10,7 @@ import pytest
 from klamm.common.data_format import FORMAT
 from klamm.common.errors import StartError
 from klamm.common.ids import NodeId, format_uuid
-from klamm.directory import LOCK, META_PROPERTIES, DataDirectory, held
+from klamm.directory import LOCK, META_PROPERTIES, DataDirectory, hold_lock
 from klamm.storage.checksummed_text import encode_lines
 
 CLUSTER = "5L6g3nShT-eMCtK--X86sw"
@@ -174,18 +174,18 @@ def test_each_changed_byte_of_meta_properties_is_noticed(tmp_path: Path) -> None
 def test_a_held_directory_cannot_be_opened_and_does_not_change(tmp_path: Path) -> None:
     open_directory(tmp_path).close()
     before = sorted((path.name, path.stat().st_mtime_ns) for path in tmp_path.iterdir())
-    with held(tmp_path) as locked:
+    with hold_lock(tmp_path) as locked:
         assert locked
         assert "in use by another process" in refusal(tmp_path)
     assert sorted((path.name, path.stat().st_mtime_ns) for path in tmp_path.iterdir()) == before
     used = open_directory(tmp_path)
-    with pytest.raises(StartError, match="in use by another process"), held(tmp_path):
+    with pytest.raises(StartError, match="in use by another process"), hold_lock(tmp_path):
         pass
     used.close()
 
 
 def test_holding_an_unused_directory_creates_no_lock_file(tmp_path: Path) -> None:
-    with held(tmp_path) as locked:
+    with hold_lock(tmp_path) as locked:
         assert not locked
     assert list(tmp_path.iterdir()) == []
 

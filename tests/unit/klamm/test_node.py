@@ -120,7 +120,7 @@ async def test_a_task_that_fails_ends_the_wait() -> None:
     tasks = [asyncio.create_task(run()), asyncio.create_task(fail())]
     with pytest.raises(StartError):
         await node.while_running(tasks, asyncio.Event().wait())
-    await node.end(tasks)
+    await node.cancel_and_wait(tasks)
     assert all(task.done() for task in tasks)
 
 
@@ -129,7 +129,7 @@ async def test_a_requested_stop_is_no_error() -> None:
     tasks = [asyncio.create_task(asyncio.sleep(3_600))]
     stop.set()
     await node.while_running(tasks, stop.wait())
-    await node.end(tasks)
+    await node.cancel_and_wait(tasks)
 
 
 def test_a_node_refuses_to_run_without_assertions() -> None:

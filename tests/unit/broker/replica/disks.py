@@ -38,7 +38,7 @@ async def save_checkpoints(replicas: Replicas) -> None:
     """Run until the broker may be unfenced."""
     running = asyncio.create_task(replicas.manager.run())
     await wait_until(lambda: replicas.times_ready > 0)
-    await node.end([running])
+    await node.cancel_and_wait([running])
 
 
 async def serving() -> tuple[SimFiles, Replicas]:

@@ -420,7 +420,7 @@ async def test_a_directory_that_cannot_be_removed_is_removed_by_the_next_start()
     broker.files.fail("remove", path=f"{4:020d}.log")
     removing = asyncio.create_task(broker.replicas.manager._partitions.remove_deleted())
     await wait_until(lambda: not broker.files._faults)
-    await node.end([removing])
+    await node.cancel_and_wait([removing])
     await broker.restart()
     assert broker.committed() == []
     assert {path.parent.name for path in broker.files.snapshot()} == {DATA.name, "orders-0"}

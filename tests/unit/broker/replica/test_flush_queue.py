@@ -28,7 +28,7 @@ async def test_who_asks_during_a_flush_gets_another_one() -> None:
     queue.add(data, Mock(), lambda: flushes_at_end.append(data.flush.call_count))
     may_end.set()
     await wait_until(lambda: flushes_at_end)
-    await node.end([running])
+    await node.cancel_and_wait([running])
     assert flushes_at_end == [2]
 
 
@@ -41,7 +41,7 @@ async def test_all_who_wait_for_a_failed_flush_are_told_after_one_attempt() -> N
         queue.add(data, on_failure, on_ended)
     running = asyncio.create_task(queue.run())
     await wait_until(lambda: on_ended.call_count == 2)
-    await node.end([running])
+    await node.cancel_and_wait([running])
     assert (data.flush.call_count, on_failure.call_count) == (1, 2)
 
 
@@ -59,7 +59,7 @@ async def test_many_logs_share_a_trip_and_only_the_one_that_fails_is_told_so() -
     with patch.object(loop, "run_in_executor", wraps=loop.run_in_executor) as trips:
         running = asyncio.create_task(queue.run())
         await wait_until(lambda: len(ended) >= len(logs))
-        await node.end([running])
+        await node.cancel_and_wait([running])
     assert sorted(ended) == list(range(len(logs)))
     assert {data.flush.call_count for data in logs} == {1}
     assert failures == [(1, error)]
@@ -79,5 +79,5 @@ async def test_on_a_slow_disk_no_log_waits_for_a_whole_trip_and_none_is_left_out
         queue.add(data, Mock(), partial(events.append, f"tell {name}"))
     running = asyncio.create_task(queue.run())
     await wait_until(lambda: len(events) == 4)
-    await node.end([running])
+    await node.cancel_and_wait([running])
     assert events == ["flush a", "tell a", "flush b", "tell b"]

@@ -14,11 +14,11 @@ from klamm import node
 from klamm.common import turns
 from klamm.metadata.image import PartitionImage, TopicsImage
 from klamm.metadata.loader import MetadataLoader
-from klamm.telemetry.logs import LINES_OF_A_CHANGE_MAX
+from klamm.telemetry.logs import LINES_PER_CHANGE_MAX
 from tests.deadline import DEADLINE_MS, DEADLINE_S
 from tests.unit.broker.api.worlds import TOPIC, TWO, Delta, Replicas, partition_image
 
-MANY = LINES_OF_A_CHANGE_MAX + 1
+MANY = LINES_PER_CHANGE_MAX + 1
 assert MANY <= IMMEDIATE_CREATIONS_MAX
 
 
@@ -45,7 +45,7 @@ async def test_a_large_change_yields_and_is_not_overtaken(monkeypatch: pytest.Mo
     asyncio.get_running_loop().call_soon(happened.append, "other work")
     async with asyncio.timeout(DEADLINE_S):
         await publications.wait_complete()
-    await node.end([running])
+    await node.cancel_and_wait([running])
     assert happened[-3:] == ["large is applied", "small", "small is applied"]
     assert happened.index("other work") < IMMEDIATE_STEPS_MAX + 2
     assert publications.step_count == IMMEDIATE_STEPS_MAX + 1
@@ -62,7 +62,7 @@ async def test_a_client_waits_until_a_large_change_is_applied() -> None:
     running = asyncio.create_task(publications.run())
     await metadata.wait_for(loader.end.offset, DEADLINE_MS)
     assert happened[-1] == "large is applied"
-    await node.end([running])
+    await node.cancel_and_wait([running])
 
 
 def steps_to(replicas: Replicas, partitions: list[PartitionImage]) -> Iterator[None]:

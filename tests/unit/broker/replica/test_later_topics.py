@@ -128,7 +128,7 @@ async def former_topic(directory: Path) -> Replicas:
     await checkpoint(replicas)
     running = asyncio.create_task(replicas.manager.run())
     await wait_until(lambda: all(read_offsets(SystemFiles(), directory / name) for name in OFFSETS))
-    await node.end([running])
+    await node.cancel_and_wait([running])
     return replicas
 
 

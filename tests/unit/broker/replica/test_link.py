@@ -251,5 +251,5 @@ async def test_an_unreachable_leader_is_logged_once_and_so_is_its_return(
         await wait_until(lambda: warnings() and fetcher.is_unreachable)
         mended.set()
         await wait_until(lambda: not fetcher.is_unreachable and "leader again" in caplog.text)
-        await node.end([running])
+        await node.cancel_and_wait([running])
     assert [fields["address"] for fields in warnings()] == [f"localhost:{port}"]

@@ -51,7 +51,7 @@ async def with_half_lost(*, was_flushed: bool = False) -> SimFiles:
         replicas.partition().append_as_leader(batch(value), needs_in_sync=False)
     running = asyncio.create_task(replicas.manager.run())
     await wait_until(lambda: replicas.times_ready > 0 and files.exists(DATA / ACTIVE_BROKERS))
-    await node.end([running])
+    await node.cancel_and_wait([running])
     replicas.partition().log.flush()
     if was_flushed:
         offsets = checkpoint.encode_offsets({NAME: Offset(2)})

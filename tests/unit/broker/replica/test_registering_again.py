@@ -128,4 +128,4 @@ async def test_it_is_ready_again_only_after_its_new_epoch_and_its_losses(
     replicas.losses.are_all_received = True
     replicas.manager.checkpoints.on_losses_received()
     await wait_until(lambda: replicas.times_ready == 2)
-    await node.end([running])
+    await node.cancel_and_wait([running])

@@ -286,7 +286,7 @@ async def test_so_does_a_former_disk_that_has_no_room_to_open_them_at_first() ->
     files.heal()
     running = asyncio.create_task(again.manager.run())
     await wait_until(lambda: again.manager.partition(TOPIC, 0) is not None)
-    await node.end([running])
+    await node.cancel_and_wait([running])
     (segment,) = (path for path, data in files.snapshot().items() if b"precious" in data)
     assert segment.parent.name == STRAY
 

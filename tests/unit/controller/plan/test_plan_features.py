@@ -17,8 +17,8 @@ from klamm.metadata.features import (
     RELEASES,
     Supported,
     SupportedFeature,
-    lacking,
     supported,
+    why_unsupported,
 )
 from klamm.metadata.records import FeatureLevelRecord, RegisterBrokerRecord
 from tests.unit.controller.plan.views import registered, replayed
@@ -184,9 +184,9 @@ def test_the_levels_that_this_version_supports() -> None:
     (own,) = (feature for feature in supported() if feature.name == METADATA_VERSION)
     levels = range(own.min_level, own.max_level + 1)
     assert set(RELEASES) >= set(levels)
-    assert lacking(supported(), METADATA_VERSION, own.max_level) is None
-    assert lacking(supported(), METADATA_VERSION, own.max_level + 1) is not None
-    assert lacking(supported(), METADATA_VERSION, own.min_level - 1) is not None
+    assert why_unsupported(supported(), METADATA_VERSION, own.max_level) is None
+    assert why_unsupported(supported(), METADATA_VERSION, own.max_level + 1) is not None
+    assert why_unsupported(supported(), METADATA_VERSION, own.min_level - 1) is not None
 
 
 def asks(said: Supported, broker: int = 9) -> Registration:

@@ -168,7 +168,7 @@ async def test_a_snapshot_that_is_replaced_while_it_is_loaded_leaves_no_trace(
     applier.deliver_pending()
     await machine.until(lambda: machine.end == 4)
     assert machine.values == [b"value 0", b"value 1", b"value 2", b"3"]
-    await node.end([running])
+    await node.cancel_and_wait([running])
 
 
 @pytest.mark.parametrize(

@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from klamm.faults.matching import SelectorValues, divided, selectors
+from klamm.faults.matching import SelectorValues, selectors, split_request
 from klamm.protocol.api import ApiKey
 from klamm.protocol.results import results_of
 from tests.unit.broker.api.asking import message
@@ -96,7 +96,7 @@ def test_the_affected_part_and_the_rest(
     affected: dict[str, Any] | None,
     rest: dict[str, Any] | None,
 ) -> None:
-    parts = divided(
+    parts = split_request(
         results_of(key, version),
         message(key, request_),
         lambda asked: place.items() <= asked.items(),

@@ -225,7 +225,7 @@ def test_the_metric_shows_the_first_expiry_that_matters(
 ) -> None:
     own = issue("node", issuers[0], days=(-1, own_days))
     certificates.of(write(tmp_path, [own, *issuers], trusted))
-    node_gauges.show(tmp_path, is_ready=True, expiries_s=certificates.seconds_to_expiry())
+    node_gauges.update(tmp_path, is_ready=True, expiries_s=certificates.seconds_to_expiry())
     labels = {"listener": "CONTROLLER"}
     seconds = metrics.BROKER.get_sample_value("klamm_certificate_expiry_seconds", labels)
     assert seconds == pytest.approx(days * DAY_S, abs=DAY_S / 2)

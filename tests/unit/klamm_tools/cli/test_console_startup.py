@@ -13,7 +13,7 @@ def test_it_waits_for_the_controllers_but_exits_on_a_tls_error(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     errors = [UnreachableError("connection refused"), HandshakeError("bad certificate")]
-    monkeypatch.setattr(target, "find", Mock(return_value=target.Target(is_of_container=True)))
+    monkeypatch.setattr(target, "find", Mock(return_value=target.Target(is_in_container=True)))
     monkeypatch.setattr(target, "brokers", Mock(side_effect=errors))
     monkeypatch.setattr(console, "RETRY_INTERVAL_S", 0)
     assert run(["console"]) == UNREACHABLE

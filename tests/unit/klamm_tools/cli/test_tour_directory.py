@@ -18,7 +18,7 @@ from klamm_tools.local_cluster import lifecycle
 def test_the_directory_is_kept_if_the_error_refers_to_it(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, message: str, is_kept: bool
 ) -> None:
-    def fail(request: lifecycle.Request, say: object) -> None:
+    def fail(request: lifecycle.Request, on_progress: object) -> None:
         raise StartError(message.format(directory=request.directory))
 
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))

@@ -23,7 +23,7 @@ def status(token: str | None, query: str = "", **headers: str) -> int | None:
             "headers": [(name.encode(), text.encode()) for name, text in named.items()],
         }
     )
-    refused = refusal(request, token, only_shows=False)
+    refused = refusal(request, token, is_read_only=False)
     return None if refused is None else refused[0]
 
 

@@ -104,7 +104,7 @@ async def test_a_start_without_a_majority_says_so_and_returns(
 async def test_the_client_gets_the_reasons_why_a_node_is_not_ready(
     supervisor: Supervisor, directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("klamm_tools.local_cluster.processes.node_process.SAY_S", 0.0)
+    monkeypatch.setattr("klamm_tools.local_cluster.processes.node_process.PROGRESS_INTERVAL_S", 0.0)
     await asked(directory, "kill", "broker-1")
     reason = directory / "broker-1" / "NOT-READY"
     reason.write_text("its session is not open")

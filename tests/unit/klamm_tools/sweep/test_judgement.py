@@ -10,7 +10,7 @@ from klamm.faults.fault import OBSERVER, TEST_PRODUCER, Fault
 from klamm.faults.recorded import RecordedRequest
 from klamm_tools.sweep.accepted import HARMS
 from klamm_tools.sweep.errors import Error
-from klamm_tools.sweep.judgement import Demands, Harm, Outcome, judged
+from klamm_tools.sweep.judgement import Harm, Outcome, Strictness, judge
 from klamm_tools.sweep.runs import ApplicationRun, Run
 from klamm_tools.sweep.search import Attempt
 from klamm_tools.sweep.trials import Trial
@@ -142,7 +142,7 @@ OF_SOURCES = {
 
 
 def outcome_of(tried: Trial, run: Run, usual: Run, **demands: bool) -> Outcome:
-    outcome = judged(tried, run, [usual, usual], Demands(**demands))
+    outcome = judge(tried, run, [usual, usual], Strictness(**demands))
     assert outcome is not None
     return outcome
 
@@ -156,7 +156,7 @@ def outcome_of(tried: Trial, run: Run, usual: Run, **demands: bool) -> Outcome:
     ],
 )
 def test_the_harm(usual: Run, tried: Trial, run: Run, expected: Harm | None) -> None:
-    outcome = judged(tried, run, [usual, usual], Demands())
+    outcome = judge(tried, run, [usual, usual], Strictness())
     assert (outcome and outcome.harm) == expected
     assert bool(outcome and outcome.is_finding) == (expected in FINDINGS)
 
@@ -180,7 +180,7 @@ def test_every_failed_run_counts_on_request() -> None:
 
 def test_what_is_so_without_faults_is_not_blamed_on_them() -> None:
     job = copier(None, applications=app(is_gone=True), facts=RESENT)
-    assert judged(KILLED, job, [job, job], Demands()) is None
+    assert judge(KILLED, job, [job, job], Strictness()) is None
     assert not Attempt(KILLED, 1.0, usual=[job, job]).needs_applications
 
 
@@ -201,7 +201,7 @@ def test_the_output_is_compared_as_far_as_runs_without_faults_agree(
     usual: str, out: str, lines: list[str]
 ) -> None:
     runs = [copier(None, "ab", 1), copier(None, usual)]
-    outcome = judged(KILLED, copier(CHECK, out, 1), runs, Demands())
+    outcome = judge(KILLED, copier(CHECK, out, 1), runs, Strictness())
     assert outcome is not None
     assert outcome.facts == lines
 

@@ -15,7 +15,7 @@ from klamm.common.errors import (
     WrongClusterError,
 )
 from klamm.controller_client.item_errors import ItemError, RefusedItemsError
-from klamm_tools.verify.access import through_failover
+from klamm_tools.verify.access import retry_through_failover
 
 
 def connect(errors: list[KlammError], timeout_s: float = 3_600) -> list[KlammError]:
@@ -27,7 +27,7 @@ def connect(errors: list[KlammError], timeout_s: float = 3_600) -> list[KlammErr
         if remaining:
             raise remaining.pop(0)
 
-    asyncio.run(through_failover(attempt, timeout_s, announced.append))
+    asyncio.run(retry_through_failover(attempt, timeout_s, announced.append))
     return announced
 
 
