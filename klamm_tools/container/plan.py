@@ -177,7 +177,7 @@ def joined(node: Node, response: Response, address: str) -> tuple[ConfigEntry, .
 
     Args:
         node: A plan with `connect`.
-        response: The answer from ZooKeeper's port, with controllers.
+        response: The response from ZooKeeper's port, with controllers.
         address: host:port of the responding controller, with the host of zookeeper.connect.
     """
     assert node.connect is not None, "the broker has asked"

@@ -205,7 +205,7 @@ class ZooKeeperServer:
         )
 
     async def _four_letters(self, command: bytes) -> str:
-        """The lines of ZooKeeper's answers that health checks look for."""
+        """The lines of ZooKeeper's responses that health checks look for."""
         if command == b"ruok":
             return "imok" if await self._is_alive() else ""
         if command in (b"srvr", b"stat", b"mntr", b"isro"):

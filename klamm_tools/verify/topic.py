@@ -32,7 +32,7 @@ MARKER_KEY = b"klamm-verify-marker"
 _DIGITS_MAX = 18
 
 _IDENTIFY_TIMEOUT_S = 1.0
-"""How long to wait for an answer at a fenced broker's address. The broker may be frozen."""
+"""How long to wait for a response at a fenced broker's address. The broker may be frozen."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -62,11 +62,12 @@ PORTS: dict[str, tuple[Serving, bytes, bool]] = {
     "console": (console, b"GET /", False),
     "proxy": (proxy, b"CONNECT", False),
 }
-"""For each port: its server, what strangers send, and whether they complete a TLS handshake."""
+"""For each port: its server, what its idle clients send, and whether they complete a TLS
+handshake."""
 
 
 async def come(port: Port, sent: bytes, *, has_tls: bool, count: int) -> list[asyncio.Task[bool]]:
-    """Connect strangers. Returns for each a task that ends when the server has closed it."""
+    """Connect idle clients. Returns for each a task that ends when the server has closed it."""
     closed = []
     for number in range(count):
         stranger = await connect(port.number, has_tls=has_tls)
@@ -77,7 +78,7 @@ async def come(port: Port, sent: bytes, *, has_tls: bool, count: int) -> list[as
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", PORTS)
-async def test_a_port_keeps_few_strangers_and_serves_its_clients(
+async def test_a_port_limits_unauthenticated_connections(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str
 ) -> None:
     serving, sent, has_tls = PORTS[name]
@@ -95,7 +96,7 @@ async def test_a_port_keeps_few_strangers_and_serves_its_clients(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", PORTS)
-async def test_a_port_closes_strangers_after_its_deadline(
+async def test_a_port_closes_unauthenticated_connections_in_time(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str
 ) -> None:
     serving, sent, has_tls = PORTS[name]
@@ -144,7 +145,7 @@ async def test_a_bug_in_identifying_a_tls_client_closes_its_connection(
     assert errors == [ZeroDivisionError]
 
 
-async def test_large_requests_of_strangers_have_a_small_budget(
+async def test_large_unauthenticated_requests_have_a_small_budget(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Beyond it, they are closed, and usual logins still work."""
