@@ -25,7 +25,7 @@ _INDEX_ENTRIES = {".index": struct.Struct(">i4x"), ".timeindex": struct.Struct("
 
 
 def check_records(disk: SimFiles, log: Log, end: Offset) -> None:
-    """Assert that the records below `end` are durable, with their leader epochs and topic id."""
+    """Assert that the records below `end` are durable, with their topic id."""
     end = min(end, log.end_offset)
     if end <= log.log_start_offset:
         return
@@ -34,14 +34,29 @@ def check_records(disk: SimFiles, log: Log, end: Offset) -> None:
     for segment in (*expired, *log._segments):
         if segment.base_offset < end:
             _check_segment(disk, segment.path, end)
-    path = log.directory / LEADER_EPOCH_CHECKPOINT
-    starts = epoch_checkpoint.decode(_durable_content(disk, path)).starts
-    stored = EpochChain.from_entries(log.epochs.start, starts, end)
-    assert stored.entries == log.epochs.truncate(end).entries, f"{path} lacks an epoch on the disk"
     if b"topic_id" not in _durable_content(disk, log.directory / PARTITION_METADATA):
         marks = [name for name in disk.list(log.directory) if name.endswith(".younger")]
         is_marked = any(disk.durable_inode(log.directory / name) for name in marks)
         assert is_marked, f"{log.directory} has no topic id on the disk"
+
+
+def check_epochs(disk: SimFiles, log: Log, end: Offset, *, is_unrepaired: bool) -> None:
+    """Assert that the leader epochs of the records below `end` are durable.
+
+    Args:
+        is_unrepaired: Whether the disk was too full for recovery to rewrite the checkpoint. It may
+            then be unusable, as long as the next recovery notices that and rebuilds it.
+    """
+    end = min(end, log.end_offset)
+    if end <= log.log_start_offset:
+        return
+    path = log.directory / LEADER_EPOCH_CHECKPOINT
+    contents = epoch_checkpoint.decode(_durable_content(disk, path))
+    has_start = any(offset <= log.log_start_offset for _, offset in contents.starts)
+    if is_unrepaired and (contents.is_damaged or not has_start):
+        return
+    stored = EpochChain.from_entries(log.epochs.start, contents.starts, end)
+    assert stored.entries == log.epochs.truncate(end).entries, f"{path} lacks an epoch on the disk"
 
 
 def check_indexes(disk: SimFiles, log: Log, end: Offset, rebuilt: Container[Path]) -> None:

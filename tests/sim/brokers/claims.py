@@ -22,13 +22,14 @@ from broker.replica.disk.directory_files import DirectoryFiles
 from broker.replica.disk.log_directory import LogDirectory, OpenedPartition
 from broker.replica.partition import Partition
 from klamm.common.ids import LOG_START, Epoch, NodeId, Offset, TopicId, TopicPartition
+from klamm.storage.epoch_checkpoint import EpochCheckpoint
 from klamm.storage.files import Files
 from klamm.storage.log import Log, LogStamp
 from klamm.storage.recovery import Recoverer
 from klamm.storage.segment_indexes import SegmentIndexes
 from tests.sim.brokers.broker import DATA
 from tests.sim.disk import SimFiles
-from tests.sim.durability import check_indexes, check_producers, check_records
+from tests.sim.durability import check_epochs, check_indexes, check_producers, check_records
 from tests.sim.planting import Patch, patched
 
 if TYPE_CHECKING:
@@ -48,6 +49,8 @@ class FlushClaims:
         """Up to where each log was found durable. Followers repeat their claim with each fetch."""
         self._rebuilt: defaultdict[SimFiles, set[Path]] = defaultdict(set)
         """The segments whose indexes were rebuilt. For membership only."""
+        self._unrepaired: set[EpochCheckpoint] = set()
+        """The checkpoints that recovery failed to rewrite. For membership only."""
         self._backlogs: dict[tuple[TopicId, int, Epoch, NodeId], Offset] = {}
         """The leader's high watermark when each follower was last behind it, or in the ISR."""
 
@@ -60,6 +63,7 @@ class FlushClaims:
                 _after(Log, "__init__", self._on_opened),
                 _after(SegmentIndexes, "rebuild", self._on_rebuilt),
                 _after(Recoverer, "_scan_from", self._on_scanned),
+                (EpochCheckpoint, "replace", self._noting_failures(EpochCheckpoint.replace)),
                 (Log, "flush", self._claiming(Log.flush)),
                 (Log, "flushed_offset", property(self._claiming(flushed_offset))),
                 _after(CheckpointFiles, "note_recovery_point", self._on_recovery_point),
@@ -82,6 +86,18 @@ class FlushClaims:
                 if segment.base_offset < recoverer._recovery_point:
                     self._on_rebuilt(segment.indexes)
 
+    def _noting_failures(self, replace: Callable[..., None]) -> Callable[..., None]:
+        def observed(checkpoint: EpochCheckpoint, *arguments: Any) -> None:
+            self._unrepaired.add(checkpoint)
+            replace(checkpoint, *arguments)
+            self._unrepaired.remove(checkpoint)
+
+        return observed
+
+    def _check_records(self, disk: SimFiles, log: Log, end: Offset) -> None:
+        check_records(disk, log, end)
+        check_epochs(disk, log, end, is_unrepaired=log._checkpoint in self._unrepaired)
+
     def _check_indexes(self, disk: SimFiles, log: Log, end: Offset) -> None:
         check_indexes(disk, log, end, self._rebuilt[disk])
 
@@ -91,20 +107,20 @@ class FlushClaims:
             end = method(log)
             if stamp.is_current and end > self._checked.get(stamp, LOG_START):
                 self._checked[stamp] = min(end, log.end_offset)
-                self._check(log, "is called flushed", end, check_records)
+                self._check(log, "is called flushed", end, self._check_records)
             return end
 
         return checked
 
     def _on_recovery_point(self, files: CheckpointFiles, name: TopicPartition, end: Offset) -> None:
         log = self._logs[files._files, DATA / str(name)]
-        self._check(log, "gets a recovery point", end, check_records, self._check_indexes)
+        self._check(log, "gets a recovery point", end, self._check_records, self._check_indexes)
 
     def _on_noted(
         self, directory: LogDirectory, name: TopicPartition, stored: OpenedPartition
     ) -> None:
         log = stored.log
-        checks: list[Check] = [check_records, self._check_indexes]
+        checks: list[Check] = [self._check_records, self._check_indexes]
         if stored.producers.has_state and directory.is_noted(name, log):
             checks.append(check_producers)
         self._check(log, "is noted as flushed", log.end_offset, *checks)
@@ -126,7 +142,7 @@ class FlushClaims:
         name = TopicPartition(image.topics.by_id[topic_id].name, index)
         log = self._logs[broker.files, DATA / str(name)]
         end = self._backlogs[topic_id, index, epoch, follower]
-        self._check(log, "joins the ISR with a backlog", end, check_records)
+        self._check(log, "joins the ISR with a backlog", end, self._check_records)
 
     def _check(self, log: Log, claim: str, end: Offset, *checks: Check) -> None:
         """Report a failed check to the world, and not to the broker, which might handle it."""

@@ -92,6 +92,33 @@ def test_a_power_failure_costs_no_flushed_batch_and_changes_no_epoch(seed: int) 
     assert again.epochs == log.epochs.truncate(again.end_offset)
 
 
+@pytest.mark.parametrize("content", [b"", bytes(LINE_BYTES)], ids=["empty", "damaged"])
+@pytest.mark.parametrize("deleted", range(6))
+@pytest.mark.parametrize("seed", range(5))
+def test_a_checkpoint_that_a_full_disk_left_unrepaired_costs_no_batch_and_no_epoch(
+    content: bytes, deleted: int, seed: int
+) -> None:
+    files = SimFiles()
+    log = Log.open(files, DIRECTORY, ONE_BATCH_A_SEGMENT)
+    append(log, 0, 1, 1)
+    log.abandon()
+    files.replace_content(PATH, content)
+    files.write_back()
+    files.fill(0)
+    log = Log.open(files, DIRECTORY, ONE_BATCH_A_SEGMENT)
+    assert files.content(PATH) == content
+    files.heal()
+    append(log, 1, 2, 3)
+    delete_before(log, deleted)
+    flushed = log.checkpoint()
+    append(log, 4)
+    files.crash(Random(seed))
+    again = Log.open(files, DIRECTORY, recovery_point=flushed, known_durable=flushed)
+    assert again.end_offset >= flushed
+    assert again.damaged_from is None
+    assert again.epochs.entries == log.epochs.truncate(again.end_offset).entries
+
+
 def test_a_checkpoint_that_lacks_an_epoch_deletes_nothing() -> None:
     """The log counts as damaged, however many batches disagree with the checkpoint."""
     files = SimFiles()
