@@ -19,6 +19,9 @@ These checks and benchmarks take too long for CI, so they
 [run before a release](../../CONTRIBUTING.md#record-the-long-checks). Each row shows its latest full
 run, so it stays **failed** if only the failing tests were fixed and rerun. A benchmark has passed
 if it ran to its end. Follow a row's link for its command, its output and the reason for a failure.
+
+The build is the id that `klamm --version` prints: a digest of the source of the controller, the
+broker and the library. Commits to the tools, the tests and the documentation do not change it.
 """
 
 NOT_RUN = "not run"
@@ -57,9 +60,11 @@ def _summary(rows: Sequence[Row], results: Mapping[str, Result]) -> str:
         by_outcome.setdefault(_outcome(results.get(row.name)), []).append(row)
     passed = by_outcome.pop(Outcome.PASSED, [])
     lines = [f"**{len(passed)} of {len(rows)} rows have passed.**"]
-    commits = {results[row.name].commit for row in rows if row.name in results}
-    if len(commits) > 1:
-        lines[0] += f" The results come from {len(commits)} different commits."
+    builds = {results[row.name].build for row in rows if row.name in results}
+    if len(builds) == 1:
+        lines[0] += f" All results describe the build {builds.pop()}."
+    elif builds:
+        lines[0] += f" The results describe {len(builds)} different builds."
     if by_outcome:
         lines.append("")
     for outcome, others in by_outcome.items():
@@ -68,13 +73,14 @@ def _summary(rows: Sequence[Row], results: Mapping[str, Result]) -> str:
 
 
 def _table(rows: Sequence[Row], results: Mapping[str, Result]) -> str:
-    lines = ["| row | what it checks | result | commit |", "|---|---|---|---|"]
+    lines = ["| row | what it checks | result | commit | build |", "|---|---|---|---|---|"]
     for row in rows:
         result = results.get(row.name)
         outcome = _outcome(result)
         shown = outcome if outcome == Outcome.PASSED else f"**{outcome}**"
         commit = "" if result is None else result.commit
-        lines.append(f"| {_link(row)} | {row.subject} | {shown} | {commit} |")
+        build = "" if result is None else result.build
+        lines.append(f"| {_link(row)} | {row.subject} | {shown} | {commit} | {build} |")
     return "\n".join(lines) + "\n"
 
 

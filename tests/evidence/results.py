@@ -34,6 +34,8 @@ class Result:
     outcome: Outcome
     command: str
     commit: str
+    build: str
+    """The build id that `klamm --version` prints."""
     date: str
     machine: str
     seconds: int

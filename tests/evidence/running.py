@@ -15,6 +15,7 @@ from pathlib import Path
 
 import loky
 
+from klamm.telemetry.build import digest_of
 from tests.evidence.results import OUTPUTS, Load, Outcome, Result
 from tests.evidence.rows import Need, Row
 
@@ -33,6 +34,7 @@ COLOUR = re.compile(r"\x1b\[[\d;]*m")
 
 def run(row: Row, root: Path, commit: str) -> Result:
     """Run a row in the repository at `root`, with its output in a log under `LOGS`."""
+    build = digest_of(root / "klamm")
     began_s = time.monotonic()
     load = None
     if missing := [need.what for need in row.needs if not _is_available(need, root)]:
@@ -46,6 +48,7 @@ def run(row: Row, root: Path, commit: str) -> Result:
         outcome=outcome,
         command=row.command,
         commit=commit,
+        build=build,
         date=time.strftime("%Y-%m-%d"),
         machine=describe_machine(),
         seconds=round(time.monotonic() - began_s),

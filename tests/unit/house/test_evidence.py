@@ -28,9 +28,18 @@ def repository(tmp_path: Path) -> Path:
     for path in (RESULTS, PAGE):
         (tmp_path / path).parent.mkdir(parents=True)
     (tmp_path / RESULTS).write_text("{}")
-    script = "git init -q && git -c user.name=a -c user.email=a@b commit -qm a --allow-empty"
-    subprocess.run(script, shell=True, cwd=tmp_path, check=True)
+    subprocess.run(["git", "init", "-q"], cwd=tmp_path, check=True)
+    commit_file(tmp_path, "klamm/library.py")
     return tmp_path
+
+
+def commit_file(repository: Path, name: str) -> None:
+    """Commit a new file."""
+    path = repository / name
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_text(f"# {name}")
+    script = f"git add {name} && git -c user.name=a -c user.email=a@b commit -qm a"
+    subprocess.run(script, shell=True, cwd=repository, check=True)
 
 
 @pytest.mark.slow
@@ -38,7 +47,8 @@ def test_each_outcome_is_recorded_with_its_reason(repository: Path) -> None:
     assert main([], repository, TABLE) == 1
     assert main(["fails", "--note", "A known bug."], repository, TABLE) == 0
     summary, *sections = (repository / PAGE).read_text().split("### ")
-    assert "**2 of 6 rows have passed.**\n\n- Failed: [fails](#fails).\n- Timed out: " in summary
+    assert "**2 of 6 rows have passed.**" in summary
+    assert "\n\n- Failed: [fails](#fails).\n- Timed out: " in summary
     lines = [section.strip().splitlines() for section in sections]
     assert [(row[3].split(" on ")[0], row[-1]) for row in lines] == [
         ("- Failed", "- A known bug."),
@@ -80,6 +90,24 @@ def test_a_note_survives_a_row_that_was_running(repository: Path) -> None:
     add_note = f"""sed -i.old 's/"note": ""/"note": "Known."/' {RESULTS}"""
     main([], repository, [Row("first", "", 1, "false"), Row("second", "", 1, add_note)])
     assert results.load(repository)["first"].note == "Known."
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("changed", "expected"),
+    [
+        ("docs/page.md", "All results describe the build "),
+        ("broker/fix.py", "The results describe 2 different builds."),
+    ],
+)
+def test_the_page_says_whether_the_nodes_changed_between_rows(
+    repository: Path, changed: str, expected: str
+) -> None:
+    rows = [Row("first", "", 1, "true"), Row("second", "", 1, "true")]
+    main(["first"], repository, rows)
+    commit_file(repository, changed)
+    main(["second"], repository, rows)
+    assert expected in (repository / PAGE).read_text()
 
 
 @pytest.mark.slow
