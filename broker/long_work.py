@@ -1,14 +1,14 @@
 """Limits the CPU time and memory that expensive requests can take from a broker.
 
 Expensive requests run in short time slices, and other work runs in between. They all share one
-queue for those slices (a `Turns`), so a hundred expensive requests delay other clients no more than
-one does. Only a few of them are decoded at a time, because a 1 MB request can occupy 50 MB once
-decoded.
+queue for those slices (a `TimeSlices`), so a hundred expensive requests delay other clients no more
+than one does. Only a few of them are decoded at a time, because a 1 MB request can occupy 50 MB
+once decoded.
 """
 
 import asyncio
 
-from klamm.common.turns import Turns
+from klamm.common.time_slices import TimeSlices
 
 REQUESTS_MAX = 8
 """How many expensive requests may be handled at a time. Fetches are counted separately."""
@@ -18,7 +18,7 @@ class LongWork:
     """The limits shared by all of a broker's expensive requests."""
 
     def __init__(self) -> None:
-        self.turns = Turns()
+        self.time_slices = TimeSlices()
         self.fetches = asyncio.Semaphore(REQUESTS_MAX)
         """Limits how many expensive Fetch requests are handled at a time.
 

@@ -2,7 +2,7 @@
 
 import time
 
-from klamm.common.turns import TURN_MS
+from klamm.common.time_slices import TIME_SLICE_MS
 
 
 class FakeClock:
@@ -21,6 +21,6 @@ class FakeClock:
 
 def use_up_a_turn() -> None:
     """Compute for longer than a turn on the event loop lasts."""
-    end_s = time.thread_time() + 1.1 * TURN_MS / 1_000
+    end_s = time.thread_time() + 1.1 * TIME_SLICE_MS / 1_000
     while time.thread_time() < end_s:
         pass

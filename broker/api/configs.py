@@ -130,7 +130,7 @@ async def describe(
         (resource.resource_type, resource.resource_name): resource for resource in request.resources
     }
     for resource in distinct.values():
-        await services.long_work.turns.wait()
+        await services.long_work.time_slices.wait()
         result = DescribeConfigsResult(
             resource_type=resource.resource_type, resource_name=resource.resource_name
         )

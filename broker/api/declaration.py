@@ -154,7 +154,7 @@ class Api:
     is_divisible: bool = False
     """Whether each element of a request is answered independently. If so, a large request is
     handled in pieces, so that other clients do not have to wait. An API that is not divisible must
-    have `limits`, wait for `Turns` in its handler, or be very cheap per element."""
+    have `limits`, wait for `TimeSlices` in its handler, or be very cheap per element."""
     costly_array: str | None = None
     """For a divisible API: the outermost array, if the work per element grows with the stored
     state, such as the size of a group. Each of its elements is then handled as a separate piece."""

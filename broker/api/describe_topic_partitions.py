@@ -39,9 +39,9 @@ async def handle(
     left = max(1, min(request.response_partition_limit, PARTITIONS_MAX))
     response = DescribeTopicPartitionsResponse()
     builder = TopicEntryBuilder(image, _AS_METADATA, context.listener)
-    turns = services.long_work.turns
+    time_slices = services.long_work.time_slices
     for name in await records_thread.run(_names, image, request):
-        await turns.wait()
+        await time_slices.wait()
         topic = image.topics.named(name)
         code = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION if topic is None else ErrorCode.NONE
         if not is_authorized(services, context, AclOperation.DESCRIBE, AclResourceType.TOPIC, name):
@@ -70,7 +70,7 @@ async def handle(
             response.next_cursor = Cursor(topic_name=name, partition_index=next_index)
             break
     for found_topic in response.topics:
-        await turns.wait()
+        await time_slices.wait()
         if (
             found_topic.name is not None
             and found_topic.error_code != ErrorCode.TOPIC_AUTHORIZATION_FAILED

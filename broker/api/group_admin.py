@@ -89,7 +89,7 @@ async def list_all(
     ]
     response = ListGroupsResponse()
     for entry in entries:
-        await services.long_work.turns.wait()
+        await services.long_work.time_slices.wait()
         group = entry.group
         state = group.state
         is_wanted = (not states or state.lower() in states) and (not types or group.kind in types)

@@ -40,17 +40,17 @@ async def alter_replica_log_dirs(
 ) -> AlterReplicaLogDirsResponse:
     """Check moves to other log directories (KIP-113). A broker has only one, so there is nothing to
     move."""
-    turns = services.long_work.turns
+    time_slices = services.long_work.time_slices
     results = []
     for directory in request.dirs:
-        await turns.wait()
+        await time_slices.wait()
         is_own = _is_own(services, directory.path)
         for topic in directory.topics:
-            await turns.wait()
+            await time_slices.wait()
             result = AlterReplicaLogDirTopicResult(topic_name=topic.name)
             results.append(result)
             for index in topic.partitions:
-                await turns.wait()
+                await time_slices.wait()
                 code = ErrorCode.LOG_DIR_NOT_FOUND
                 if is_own:
                     code = _move_error(services, topic.name, index)

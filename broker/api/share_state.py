@@ -40,7 +40,7 @@ async def read(
         topic_result = reading.ReadStateResult(topic_id=topic.topic_id)
         results.append(topic_result)
         for partition_data in topic.partitions:
-            await services.long_work.turns.wait()
+            await services.long_work.time_slices.wait()
             partition = (topic.topic_id, partition_data.partition)
             epoch = partition_data.leader_epoch
             result = reading.PartitionResult(partition=partition_data.partition)

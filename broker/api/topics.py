@@ -85,7 +85,7 @@ async def create(
 
     response = await change(services, request.timeout_ms, call)
     for result in response.results:
-        await services.long_work.turns.wait()
+        await services.long_work.time_slices.wait()
         results[result.name] = _created_result(services, context, result)
     return CreateTopicsResponse(
         throttle_time_ms=response.throttle_time_ms, topics=list(results.values())

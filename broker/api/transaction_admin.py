@@ -90,7 +90,7 @@ async def list_all(
     ]
     found = {}
     for entry in entries:
-        await services.long_work.turns.wait()
+        await services.long_work.time_slices.wait()
         name = entry.transactional_id
         transaction = entry.transaction
         if (

@@ -18,7 +18,7 @@ from tenacity import AsyncRetrying, retry_if_exception_type, wait_random
 from broker.replica.isr import IsrChange, IsrResponse
 from klamm.common.errors import ErrorCode, KlammError
 from klamm.common.ids import Epoch, NodeId, Offset, TopicId, TopicPartition
-from klamm.common.turns import Turns
+from klamm.common.time_slices import TimeSlices
 from klamm.telemetry.logs import RetryLog, log_for_each, logger
 from klamm.v1 import controller_pb2 as pb
 
@@ -83,7 +83,7 @@ class AlterPartitionManager:
 
     async def run(self) -> None:
         """Send proposals until cancelled."""
-        turns = Turns()
+        time_slices = TimeSlices()
         while True:
             await self._changed.wait()
             while self._waiting:
@@ -95,7 +95,7 @@ class AlterPartitionManager:
                 sent = self._in_flight
                 self._in_flight = {}
                 for key, (_, on_response) in sent.items():
-                    await turns.wait()
+                    await time_slices.wait()
                     lost = IsrResponse(error=ErrorCode.UNKNOWN_SERVER_ERROR)
                     on_response(responses.get(key, lost))
             self._changed.clear()

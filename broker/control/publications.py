@@ -17,7 +17,7 @@ from collections.abc import Iterator
 from itertools import islice
 
 from klamm.common.ids import Offset
-from klamm.common.turns import Turns
+from klamm.common.time_slices import TimeSlices
 from klamm.metadata.image import MetadataImage
 from klamm.metadata.loader import MetadataLoader
 
@@ -54,14 +54,14 @@ class Publications:
 
     async def run(self) -> None:
         """Run the steps that `add` left over, until cancelled. Their errors propagate."""
-        turns = Turns()
+        time_slices = TimeSlices()
         while True:
             await self._has_work.wait()
             while self._queue:
-                await turns.wait()
+                await time_slices.wait()
                 for _ in self._queue[0]:
                     self.step_count += 1
-                    await turns.wait()
+                    await time_slices.wait()
                 self._queue.popleft()
             self._has_work.clear()
             self._is_complete.set()

@@ -14,7 +14,7 @@ from collections.abc import Callable
 from klamm.common.clock import Clock, SystemClock
 from klamm.common.errors import OverloadedError
 from klamm.common.ids import Epoch, OffsetAndEpoch
-from klamm.common.turns import Turns
+from klamm.common.time_slices import TimeSlices
 from klamm.controller_client.node_channel import Node
 from klamm.metadata.snapshot_batches import SnapshotReader
 from klamm.rpc.status import ConnectionLostError
@@ -141,7 +141,7 @@ async def _read(reader: SnapshotReader, rest: bytearray, snapshot_id: OffsetAndE
     """Read the complete batches at the start of `rest`, and remove them."""
     data = bytes(rest)
     at = 0
-    turns = Turns()
+    time_slices = TimeSlices()
     while len(data) - at >= HEADER_BYTES:
         try:
             size = peek_header(data, at).size_bytes
@@ -155,5 +155,5 @@ async def _read(reader: SnapshotReader, rest: bytearray, snapshot_id: OffsetAndE
             break
         reader.take(memoryview(data)[at : at + size])
         at += size
-        await turns.wait()
+        await time_slices.wait()
     del rest[:at]

@@ -22,7 +22,7 @@ from itertools import islice
 from typing import Literal
 
 from klamm.common.errors import ApiError, ErrorCode
-from klamm.common.turns import Turns
+from klamm.common.time_slices import TimeSlices
 from klamm.config.dynamic_keys import DynamicConfig
 from klamm.telemetry import metrics
 from klamm.telemetry.logs import RateLimitedLogger, logger
@@ -116,13 +116,13 @@ class CoordinatorMemory:
 
     async def count(self) -> None:
         """Replace the estimate with the size of the current state."""
-        turns = Turns()
+        time_slices = TimeSlices()
         before_bytes = self._used_bytes
         counted_bytes = 0
         sizes = self._sizes()
         while portion := list(islice(sizes, COUNTED_AT_ONCE)):
             counted_bytes += sum(portion)
-            await turns.wait()
+            await time_slices.wait()
         # The count may have missed what requests have added in the meantime.
         self._used_bytes += counted_bytes - before_bytes
         metrics.BROKER_COORDINATOR_MEMORY.labels(self._coordinator).set(counted_bytes)

@@ -36,7 +36,7 @@ from broker.replica.producer_state import Marker, ProducerEpoch
 from klamm.common.clock import Clock
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import LOG_START, Offset
-from klamm.common.turns import Turns
+from klamm.common.time_slices import TimeSlices
 from klamm.metadata.image import MetadataImage
 from klamm.storage.record_batch import BatchHeader, read_records
 from klamm.storage.records import NewRecord, Record
@@ -265,11 +265,11 @@ class GroupPartition(CoordinatedPartition[Change]):
         Raises:
             ApiError: As `wait_until_committed`.
         """
-        turns = Turns()
+        time_slices = TimeSlices()
         for entry in list(self.groups.values()):
             has_shrunk = True
             while has_shrunk:  # Many late members are removed in several batches.
-                await turns.wait()
+                await time_slices.wait()
                 if entry.timer is not None:
                     entry.timer.cancel()
                 count = len(entry.group.members)
@@ -563,9 +563,9 @@ class GroupPartition(CoordinatedPartition[Change]):
             self._pending.abort(marker.producer_id)
 
     async def on_loaded(self) -> int:
-        turns = Turns()
+        time_slices = TimeSlices()
         for group_id, entry in list(self.groups.items()):
-            await turns.wait()
+            await time_slices.wait()
             if group_id in self._deleted and not self.topic_partitions(entry):
                 del self.groups[group_id]
                 continue

@@ -14,7 +14,7 @@ from broker.peers import Connect, Link
 from broker.replica.manager import ReplicaManager
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import NO_NODE, NodeId
-from klamm.common.turns import Turns
+from klamm.common.time_slices import TimeSlices
 from klamm.config.broker import BrokerConfig
 from klamm.metadata.image import MetadataImage
 from klamm.protocol.messages.list_offsets import (
@@ -57,7 +57,7 @@ class LagGauges:
         self._connect = connect
         self._exported: dict[tuple[str, str, str], int] = {}
         self._is_cut = False
-        self._turns = Turns()
+        self._time_slices = TimeSlices()
 
     async def export(self, partitions: Iterable[GroupPartition]) -> None:
         """Export these values, and remove all others."""
@@ -70,11 +70,11 @@ class LagGauges:
             if (log := logs.get(key)) is not None
         }
         for labels in self._exported.keys() - now.keys():
-            await self._turns.wait()
+            await self._time_slices.wait()
             metrics.GROUP_LAG.remove(*labels)
         for labels, lag in now.items():
             if self._exported.get(labels) != lag:
-                await self._turns.wait()
+                await self._time_slices.wait()
                 metrics.GROUP_LAG.labels(*labels).set(lag)
         self._exported = now
 
@@ -88,7 +88,7 @@ class LagGauges:
             coordinators |= dict.fromkeys(partition.groups, partition)
         committed: dict[tuple[str, PartitionKey], int] = {}
         for group_id in sorted(coordinators):
-            await self._turns.wait()
+            await self._time_slices.wait()
             offsets = coordinators[group_id].valid_offsets(group_id, self._replicas.image)
             for key, offset in offsets.items():
                 if len(committed) == SERIES_MAX:

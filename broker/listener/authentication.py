@@ -21,7 +21,7 @@ from dataclasses import dataclass
 
 from klamm.common.clock import Clock
 from klamm.common.errors import ApiError, ErrorCode, KlammError
-from klamm.common.turns import Turns
+from klamm.common.time_slices import TimeSlices
 from klamm.config.security import ListenerSecurity, SaslConfig
 from klamm.metadata.access import ScramCredential, ScramMechanism, ScramUser
 from klamm.protocol.api import ApiKey
@@ -88,7 +88,7 @@ class Authenticator:
         oauth = None if security.sasl is None else security.sasl.oauth
         self.tokens = None if oauth is None else TokenVerifier(oauth, clock)
         self.failures = RateLimitedLogger(logger(__name__))
-        self.turns = Turns()
+        self.time_slices = TimeSlices()
         """For checking credentials. Parsing a large token takes milliseconds."""
         self._secret = cluster_id.encode()
 
@@ -194,7 +194,7 @@ class Authentication:
             ApiError: ILLEGAL_SASL_STATE.
             AuthenticationError: Authentication failed; the connection is to be closed.
         """
-        await self._of.turns.wait()
+        await self._of.time_slices.wait()
         if self.has_failed:  # An earlier message failed while this one waited.
             raise ApiError(ErrorCode.ILLEGAL_SASL_STATE, "the client failed to authenticate")
         if not self._mechanism:

@@ -27,7 +27,7 @@ from klamm.common.errors import RAISE_LIMIT
 from klamm.config.broker import BrokerConfig
 from klamm.metadata.access import ScramCredential, ScramUser
 from klamm.net import descriptors
-from klamm.net.connection_turns import ConnectionTurns
+from klamm.net.connection_scheduler import ConnectionScheduler
 from klamm.net.listening import listening
 from klamm.net.unauthenticated import TlsServerProtocol, UnauthenticatedConnections
 from klamm.telemetry.logs import RateLimitedLogger, logger
@@ -146,7 +146,7 @@ class Listeners:
         config = self._config
         queued = QueuedRequests(config.queued_max_requests, config.queued_max_request_bytes, loop)
         self._queued = queued
-        turns = ConnectionTurns(loop)
+        scheduler = ConnectionScheduler(loop)
         backlog = config.socket_listen_backlog_size
         for name, sockets in self._sockets.items():
             security = config.security[name]
@@ -155,13 +155,21 @@ class Listeners:
             )
             if setup.renewal is not None:
                 self._renewals.append(asyncio.create_task(setup.renewal, name=f"tls {name}"))
-            login_turns = ConnectionTurns(loop)
+            login_scheduler = ConnectionScheduler(loop)
             make = partial(
-                self._connection, dispatcher, name, queued, turns, login_turns, setup.identify
+                self._connection,
+                dispatcher,
+                name,
+                queued,
+                scheduler,
+                login_scheduler,
+                setup.identify,
             )
             port = sockets[0].getsockname()[1]
             context = setup.context
-            protocol = make if context is None else partial(_with_tls, make, context, login_turns)
+            protocol = (
+                make if context is None else partial(_with_tls, make, context, login_scheduler)
+            )
             for socket in sockets:
                 self._servers.append(await descriptors.accept(protocol, socket, backlog))
             log.info("listening", listener=name, port=port)
@@ -265,14 +273,14 @@ class Listeners:
         dispatcher: Dispatcher,
         listener: str,
         queued: QueuedRequests,
-        turns: ConnectionTurns,
-        login_turns: ConnectionTurns,
+        scheduler: ConnectionScheduler,
+        login_scheduler: ConnectionScheduler,
         identify: Identify | None,
     ) -> Connection:
         reader = FrameReader(self._scratch, self._config.socket_request_max_bytes)
         loop = asyncio.get_running_loop()
         return Connection(
-            self, dispatcher, listener, reader, queued, turns, login_turns, loop, identify
+            self, dispatcher, listener, reader, queued, scheduler, login_scheduler, loop, identify
         )
 
     def _sweep_later(self, loop: asyncio.AbstractEventLoop) -> None:
@@ -333,7 +341,7 @@ class Listeners:
 
 
 def _with_tls(
-    make: Callable[[], Connection], context: ssl.SSLContext, turns: ConnectionTurns
+    make: Callable[[], Connection], context: ssl.SSLContext, scheduler: ConnectionScheduler
 ) -> asyncio.BaseProtocol:
     connection = make()
     return TlsServerProtocol(
@@ -342,6 +350,6 @@ def _with_tls(
         HANDSHAKE_TIMEOUT_S,
         connection.on_accepted,
         connection.on_socket_closed,
-        turns.run,
+        scheduler.run,
         partial(connection.is_unauthenticated, math.inf),
     )

@@ -12,7 +12,7 @@ from broker.replica.context import ReplicaContext
 from broker.replica.partition import Partition
 from broker.replica.producer_state import adapted_limit
 from klamm.common.errors import StorageError, UnflushedError, lacks_descriptor
-from klamm.common.turns import Turns
+from klamm.common.time_slices import TimeSlices
 from klamm.config.broker import BrokerConfig
 from klamm.storage.segment import Segment
 from klamm.telemetry.logs import logger
@@ -34,13 +34,13 @@ async def expire_producers(
     """Remove idempotent producers that have expired, and the oldest ones of partitions that have
     more than `limit`. Returns the next limit."""
     count = 0
-    turns = Turns()
+    time_slices = TimeSlices()
     for partition in list(partitions):
         size = len(partition.producers.table)
         count += size
         if everywhere or size > limit * 1.1:
             partition.producers.expire(now_ms, expiration_ms, partition.log_start_offset, limit)
-            await turns.wait()
+            await time_slices.wait()
     return adapted_limit(limit, count)
 
 
@@ -49,12 +49,12 @@ async def expire_all(
 ) -> None:
     """Delete expired segments until cancelled: periodically, and every few seconds while the disk
     is full."""
-    turns = Turns()
+    time_slices = TimeSlices()
     await context.wait_for_shortage(min(interval_ms, FIRST_MS) / 1_000)
     while True:
         for partition in list(partitions):
             await _expire(partition)
-            await turns.wait()  # After a start, each partition has to read its indexes.
+            await time_slices.wait()  # After a start, each partition has to read its indexes.
         await context.wait_for_shortage(interval_ms / 1_000)
 
 
@@ -67,25 +67,25 @@ async def make_older(
 ) -> None:
     """Age all stored data for a test, and delete or compact whatever is then due. `added_since` is
     as in `PartitionLog.make_older`."""
-    turns = Turns()
+    time_slices = TimeSlices()
     for partition in list(partitions):
         await _expire(partition, added_since)
         now_ms = context.clock.monotonic_ms()
         expiration_ms = config.dynamic.producer_id_expiration_ms
         partition.producers.expire(now_ms, expiration_ms, partition.log_start_offset)
-        await turns.wait()
+        await time_slices.wait()
     await compaction.compact_all()
 
 
 async def _expire(partition: Partition, added_since: Callable[[int], int] | None = None) -> None:
-    turns = Turns()
+    time_slices = TimeSlices()
     while partition.usable:
         await _expire_confirmed(partition, added_since)
         if "retention" in partition.failed_tasks or not partition.retention.is_confirming:
             return
         if added_since is not None:
             added_since = _no_time  # The records have already been aged.
-        await turns.wait()
+        await time_slices.wait()
 
 
 def _no_time(_: int) -> int:

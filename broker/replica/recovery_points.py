@@ -7,7 +7,7 @@ from broker.replica.disk.log_directory import LogDirectory, OpenedPartition, pro
 from broker.replica.partition import Partition
 from klamm.common.errors import StorageError
 from klamm.common.ids import Offset
-from klamm.common.turns import Turns
+from klamm.common.time_slices import TimeSlices
 from klamm.storage.disk_errors import Operation, classify
 from klamm.telemetry.logs import RepeatedFailures, logger
 
@@ -24,13 +24,13 @@ async def checkpoint_all(
     """Flush appended data and write recovery points, until cancelled. After a crash, only later
     records are checked, and unchanged logs are not read at all."""
     failures = RepeatedFailures(_log, "checkpoint failed, will retry")
-    turns = Turns()
+    time_slices = TimeSlices()
     while True:
         await asyncio.sleep(interval_ms / 1_000)
         queue = iter(list(partitions))
         async with asyncio.TaskGroup() as workers:
             for _ in range(PARALLEL_CHECKPOINTS):
-                workers.create_task(_checkpoint_each(queue, turns, log_directory))
+                workers.create_task(_checkpoint_each(queue, time_slices, log_directory))
         try:
             await asyncio.to_thread(log_directory.checkpoint_files.write_recovery_points)
             await asyncio.to_thread(log_directory.write_flushed_logs)
@@ -41,12 +41,12 @@ async def checkpoint_all(
 
 
 async def _checkpoint_each(
-    queue: Iterator[Partition], turns: Turns, log_directory: LogDirectory
+    queue: Iterator[Partition], time_slices: TimeSlices, log_directory: LogDirectory
 ) -> None:
     """Flush partitions until the queue is empty, and note their recovery points. One that cannot be
     flushed keeps its point."""
     for partition in queue:
-        await turns.wait()
+        await time_slices.wait()
         is_changed = partition.usable and partition.log.saved_version != partition.log.version
         if is_changed and not partition.log.is_tail_short:
             await partition.prefetcher.prefetch(

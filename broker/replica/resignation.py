@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from broker.replica.context import ReplicaContext
 from broker.replica.leader import SUCCESSORS_MIN
 from broker.replica.partition import Partition
-from klamm.common.turns import Turns
+from klamm.common.time_slices import TimeSlices
 from klamm.config.broker import BrokerConfig
 from klamm.rpc.liveness import FOLLOWER_SILENCE_MS
 from klamm.telemetry.logs import logger
@@ -35,9 +35,9 @@ async def resign_if_unreachable(
         if partition.leader is not None and len(partition.leader.epoch_state.isr) > SUCCESSORS_MIN
     ]
     resigned = 0
-    turns = Turns()
+    time_slices = TimeSlices()
     for partition in candidates:
-        await turns.wait()
+        await time_slices.wait()
         if silence.duration_ms() < limit_ms:
             break
         resigned += partition.resign()

@@ -15,7 +15,7 @@ from broker.shares.stored_state import StoredState, runs_of
 from klamm.common.clock import Clock
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import Offset, TopicId, TopicPartition
-from klamm.common.turns import Turns
+from klamm.common.time_slices import TimeSlices
 from klamm.config.broker import BrokerConfig
 from klamm.faults.recorded import SharedRecords
 from klamm.metadata.records import ResourceType
@@ -189,9 +189,9 @@ class SharePartitions:
 
     async def expire(self) -> None:
         """Release the records whose locks have expired, after a test has advanced the clock."""
-        turns = Turns()
+        time_slices = TimeSlices()
         for partition in list(self._partitions.values()):
-            await turns.wait()
+            await time_slices.wait()
             partition.expire()
 
     async def _first_offset(self, group_id: str, partition: Partition) -> Offset:

@@ -25,7 +25,7 @@ from broker.transactions.state import Status, Transaction
 from broker.transactions.transaction_partition import TransactionEntry, TransactionPartition
 from klamm.common.errors import ApiError, ErrorCode, KlammError
 from klamm.common.ids import TopicPartition
-from klamm.common.turns import Turns
+from klamm.common.time_slices import TimeSlices
 from klamm.config.broker import BrokerConfig
 from klamm.metadata.image import MetadataImage
 from klamm.telemetry.logs import logger
@@ -69,7 +69,7 @@ class TransactionCoordinator:
         self._clock = clock
         self._producer_ids = producer_ids
         self._markers = markers
-        self._turns = Turns()
+        self._time_slices = TimeSlices()
         self.partitions = LedPartitions(
             TRANSACTIONS_TOPIC,
             replicas,
@@ -235,7 +235,7 @@ class TransactionCoordinator:
     async def _abort_timed_out(
         self, partition: TransactionPartition, transactional_id: str
     ) -> None:
-        await self._turns.wait()
+        await self._time_slices.wait()
         try:
             entry, new_id = await self._prepare_new_epoch(partition, transactional_id)
             if entry.transaction is not None and self._is_timed_out(entry.transaction):
@@ -294,7 +294,7 @@ class TransactionCoordinator:
         """Yield the transactional ids for which `work` is due, checking a few hundred per turn."""
         for partition in self.partitions.loaded():
             for portion in portions(list(partition.transactions), str):
-                await self._turns.wait()
+                await self._time_slices.wait()
                 if not partition.leads:
                     break
                 due_ids = []

@@ -57,7 +57,7 @@ ENCODE_US_MAX = 500
 """How long to encode records between pauses while the controller is mostly idle."""
 
 PAUSE_MS = 3
-"""The pause after each slice of encoding. Using `Turns` instead would let a snapshot consume a
+"""The pause after each slice of encoding. Using `TimeSlices` instead would let a snapshot consume a
 whole core and slow down every commit, even though nobody is waiting for the snapshot."""
 
 BUSY_ENCODE_US_MAX = 20_000

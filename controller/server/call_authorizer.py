@@ -29,7 +29,7 @@ from klamm.common.clock import Clock
 from klamm.common.errors import ApiError, ErrorCode, UnreachableError
 from klamm.common.ids import NodeId, TopicId, format_uuid
 from klamm.common.request_limits import RESOURCES_MAX, TOPICS_MAX
-from klamm.common.turns import Turns
+from klamm.common.time_slices import TimeSlices
 from klamm.config.listeners import normal_address
 from klamm.metadata.access import CLUSTER, AclOperation, AclResourceType
 from klamm.metadata.image import MetadataImage
@@ -267,7 +267,7 @@ class CallAuthorizer:
         self._clock = clock
         self._own_agent = broker_agent(cluster_id)
         self._logged: set[str] = set()
-        self._renewals = Turns()
+        self._renewals = TimeSlices()
         """After an ACL change, hundreds of watches may each have a thousand topics to recheck."""
         self._brokers: dict[str, None] = {}
         """The peer addresses of broker connections, least recently used first. Tracked only if

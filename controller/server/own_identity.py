@@ -14,7 +14,7 @@ from controller.quorum.quorum import Quorum
 from klamm.common.errors import KlammError, UnreachableError
 from klamm.common.identity import HEADER, Identity, IdentityMismatchError
 from klamm.common.ids import LOG_START, Offset, format_uuid
-from klamm.common.turns import Turns
+from klamm.common.time_slices import TimeSlices
 from klamm.metadata.codec import decode
 from klamm.metadata.records import ClusterUidRecord
 from klamm.rpc.status import BadRequestError
@@ -44,7 +44,7 @@ class OwnIdentity:
         found."""
         self._searched = LOG_START
         """The offset up to which the log has been searched for the cluster uid."""
-        self._turns = Turns()
+        self._time_slices = TimeSlices()
 
     @property
     def current(self) -> Identity:
@@ -69,7 +69,7 @@ class OwnIdentity:
                 self._search(self._quorum.read_stored(start, READ_BYTES))
             if self._searched <= start:
                 return False
-            await self._turns.wait()
+            await self._time_slices.wait()
         return True
 
     def _search(self, batches: bytes) -> None:

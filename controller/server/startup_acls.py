@@ -16,7 +16,7 @@ from controller.active.decisions import MetadataStateMachine
 from controller.quorum.quorum import Quorum
 from klamm.common.errors import UnreachableError
 from klamm.common.ids import NO_EPOCH, Epoch, Offset, OffsetAndEpoch
-from klamm.common.turns import Turns
+from klamm.common.time_slices import TimeSlices
 from klamm.config.security import AuthorizerConfig
 from klamm.metadata.codec import decode
 from klamm.metadata.records import AccessControlEntryRecord
@@ -49,7 +49,7 @@ class StartupAcls:
         """How far the log has been searched for ACLs. The search runs on demand, because super
         users never need it. If one caller times out, the next continues from here."""
         self._authorizer = Authorizer(config, lambda: self._acls)
-        self._turns = Turns()
+        self._time_slices = TimeSlices()
 
     @property
     def is_caught_up(self) -> bool:
@@ -87,7 +87,7 @@ class StartupAcls:
             UnreachableError: A snapshot is being loaded, or the log is being replaced.
         """
         while True:
-            await self._turns.wait()
+            await self._time_slices.wait()
             start = self._quorum.log_start_offset
             if self._metadata.image.provenance.offset < start:
                 await self._metadata.wait_applied(start, WAIT_MS)

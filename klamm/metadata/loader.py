@@ -15,7 +15,7 @@ from typing import Protocol
 
 from klamm.common.errors import KlammError, StartError
 from klamm.common.ids import Epoch, Offset, OffsetAndEpoch
-from klamm.common.turns import Turns
+from klamm.common.time_slices import TimeSlices
 from klamm.metadata.codec import LOG_CONTROL_TYPES, check_controls, replay_record
 from klamm.metadata.delta import MetadataDelta
 from klamm.metadata.image import EMPTY, MetadataImage
@@ -112,10 +112,10 @@ class MetadataLoader:
             UnknownRecordError: A record cannot be read.
         """
         reader = SnapshotReader(snapshot_id)
-        turns = Turns()
+        time_slices = TimeSlices()
         for batch in batches:
             reader.take(batch)
-            await turns.wait()
+            await time_slices.wait()
         await self.adopt(reader)
 
     async def adopt(self, reader: SnapshotReader) -> None:

@@ -18,7 +18,7 @@ from functools import partial
 
 from klamm.common.errors import StartError
 from klamm.common.not_ready import NotReady
-from klamm.net.connection_turns import ConnectionTurns
+from klamm.net.connection_scheduler import ConnectionScheduler
 from klamm.net.unauthenticated import (
     TlsServerProtocol,
     UnauthenticatedConnections,
@@ -80,7 +80,7 @@ class HealthServer:
         loop = asyncio.get_running_loop()
         try:
             self._server = await loop.create_server(
-                partial(self._protocol, tls, ConnectionTurns(loop)),
+                partial(self._protocol, tls, ConnectionScheduler(loop)),
                 host or None,
                 port,
                 backlog=1,  # See ListeningSocket in klamm/net/descriptors.py.
@@ -104,12 +104,14 @@ class HealthServer:
             self._server.close()
             self._server = None
 
-    def _protocol(self, tls: ssl.SSLContext | None, turns: ConnectionTurns) -> asyncio.BaseProtocol:
+    def _protocol(
+        self, tls: ssl.SSLContext | None, scheduler: ConnectionScheduler
+    ) -> asyncio.BaseProtocol:
         plain = UnauthenticatedStream(self._connections, self._serve, REQUEST_BYTES_MAX)
         if tls is None:
             return plain
         return TlsServerProtocol(
-            plain, tls, REQUEST_TIMEOUT_S, plain.on_accepted, plain.on_socket_closed, turns.run
+            plain, tls, REQUEST_TIMEOUT_S, plain.on_accepted, plain.on_socket_closed, scheduler.run
         )
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

@@ -145,7 +145,7 @@ class TlsServerProtocol(SSLProtocol):
         handshake_timeout_s: float,
         on_accepted: Callable[[asyncio.BaseTransport], None],
         on_closed: Callable[[BaseException | None], None],
-        take_turn: Callable[[Callable[[], None]], None],
+        schedule: Callable[[Callable[[], None]], None],
         is_unauthenticated: Callable[[], bool] = lambda: True,
     ) -> None:
         """
@@ -153,7 +153,7 @@ class TlsServerProtocol(SSLProtocol):
             inner: Gets the connection after the handshake.
             on_accepted: Gets the TCP connection before the handshake, and may abort it.
             on_closed: Gets the error that ended it, even if `inner` never received it.
-            take_turn: Runs one step of TLS, now or later. A step can take milliseconds, even after
+            schedule: Runs one step of TLS, now or later. A step can take milliseconds, even after
                 the handshake: one read can contain a thousand key updates.
             is_unauthenticated: Whether the steps after the handshake still have to take turns."""
         super().__init__(
@@ -167,7 +167,7 @@ class TlsServerProtocol(SSLProtocol):
         )
         self._on_accepted = on_accepted
         self._on_closed = on_closed
-        self._take_turn = take_turn
+        self._schedule = schedule
         self._is_unauthenticated = is_unauthenticated
         self._step_is_due = False
         self._socket: asyncio.Transport | None = None
@@ -182,29 +182,29 @@ class TlsServerProtocol(SSLProtocol):
     def _do_handshake(self) -> None:
         """The base class calls this at the start, and whenever more of the handshake arrives."""
         if self._incoming.pending:
-            self._step_in_turn()
+            self._schedule_step()
 
     def _do_read(self) -> None:
         """The base class calls this to decrypt what has arrived."""
         if self._socket is not None and self._outgoing.pending > TLS_UNSENT_BYTES_MAX:
             self._socket.abort()
         elif self._incoming.pending and self._is_unauthenticated():
-            self._step_in_turn()
+            self._schedule_step()
         else:
             super()._do_read()  # type: ignore[misc]  # The type stubs lack these methods.
 
     def _do_shutdown(self) -> None:
         """The base class calls this to close TLS. Closing also decrypts any pending input."""
         if self._incoming.pending and self._is_unauthenticated():
-            self._step_in_turn()
+            self._schedule_step()
         else:
             super()._do_shutdown()  # type: ignore[misc]
 
-    def _step_in_turn(self) -> None:
+    def _schedule_step(self) -> None:
         if self._socket is not None and not self._step_is_due:
             self._step_is_due = True
             self._socket.pause_reading()
-            self._take_turn(self._step)
+            self._schedule(self._step)
 
     def _step(self) -> None:
         """Process what has arrived. The state may have changed while this waited for its turn."""

@@ -30,7 +30,7 @@ from contextvars import Context
 from typing import Any, TypeVar, TypeVarTuple
 from unittest import mock
 
-from klamm.common import turns
+from klamm.common import time_slices
 from tests.sim.isolation import isolated
 
 T = TypeVar("T")
@@ -115,7 +115,7 @@ class SimulatedLoop(asyncio.BaseEventLoop):
         asyncio.events._set_running_loop(self)
         try:
             task = self.create_task(main)
-            with mock.patch.object(turns, "TURN_MS", 0), isolated(seed, self.time):
+            with mock.patch.object(time_slices, "TIME_SLICE_MS", 0), isolated(seed, self.time):
                 while not task.done():
                     self._step()
             return task.result()

@@ -12,7 +12,7 @@ from broker.replica import compaction, expiry, recovery_points
 from broker.replica.manager import ReplicaManager
 from broker.replica.partition import Partition
 from klamm.common.ids import NodeId
-from klamm.common.turns import Turns
+from klamm.common.time_slices import TimeSlices
 from klamm.config.broker import BrokerConfig
 from klamm.storage.cleaner import KEY_BYTES
 from klamm.storage.log import Log
@@ -194,7 +194,7 @@ class Node:
     async def _checkpoint(self) -> None:
         storage = self.manager._log_directory
         await self.manager.save_log_starts()
-        await recovery_points._checkpoint_each(iter(self.manager), Turns(), storage)
+        await recovery_points._checkpoint_each(iter(self.manager), TimeSlices(), storage)
         storage.checkpoint_files.write_recovery_points()
         storage.write_flushed_logs()
 

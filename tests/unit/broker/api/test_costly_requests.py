@@ -17,7 +17,7 @@ from broker.api.declaration import Role
 from broker.api.served import APIS
 from broker.groups import topic_patterns
 from broker.replica import admission
-from klamm.common import turns
+from klamm.common import time_slices
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.metadata.records import ConfigRecord, ResourceType
 from klamm.protocol.api import ApiKey
@@ -81,7 +81,7 @@ async def check_costs(directory: Path, key: ApiKey, versions: list[int]) -> None
         await prepare(broker)
         stack.enter_context(quick_collections())
         # A pause between turns makes calls, and their number would depend on the machine's speed.
-        stack.enter_context(mock.patch.object(turns, "TURN_MS", DEADLINE_MS))
+        stack.enter_context(mock.patch.object(time_slices, "TIME_SLICE_MS", DEADLINE_MS))
         for version in versions:
             requests = Requests(broker, key, version)
             paths = list(arrays(requests.layout))

@@ -15,7 +15,7 @@ from broker.replica.context import PartitionFetchParams
 from broker.replica.partition import Partition
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import Epoch, NodeId, Offset
-from klamm.common.turns import Turns
+from klamm.common.time_slices import TimeSlices
 from klamm.protocol.api import ApiKey
 from klamm.protocol.messages.fetch import (
     FetchPartition,
@@ -232,10 +232,10 @@ async def test_a_session_returns_all_changes(
     random = Random(seed)
     world = LeaderWithClient(tmp_path)
 
-    async def turn(_: Turns) -> None:
+    async def turn(_: TimeSlices) -> None:
         world.happen(random, at_the_leader=True)
 
-    monkeypatch.setattr(Turns, "wait", turn)
+    monkeypatch.setattr(TimeSlices, "wait", turn)
     monkeypatch.setattr(fetch, "PARTITIONS_PER_STEP", 1)
     for _ in range(1_000):
         with monkeypatch.context() as patch:

@@ -109,7 +109,7 @@ async def test_log_reveals_nothing_about_the_password_in_a_misplaced_sasl_frame(
 async def test_requests_before_an_invalid_one_are_answered(
     turn_s: float, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("broker.listener.connection.TURN_S_MAX", turn_s)
+    monkeypatch.setattr("broker.listener.connection.TIME_SLICE_S", turn_s)
     handler = DelayedHandler()
     async with listening({COORDINATOR: handler.handle}) as it:
         client = await connect(it)

@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 
 from broker.api import sasl
-from klamm.net import connection_turns
-from klamm.net.connection_turns import SHARE, TURN_S_MAX, ConnectionTurns
+from klamm.net import connection_scheduler
+from klamm.net.connection_scheduler import CONTENDED_REQUESTS_MAX, TIME_SLICE_S, ConnectionScheduler
 from klamm.protocol import codec, header
 from klamm.protocol.api import ApiKey
 from klamm.protocol.messages.delete_groups import DeleteGroupsRequest
@@ -58,12 +58,12 @@ async def test_busy_clients_do_not_delay_others() -> None:
         before = handled
         newcomer = await connect(listeners, "SASL_PLAINTEXT")
         assert await log_in(newcomer, b"secret") == 0
-        assert handled - before < BUSY * SHARE, (
+        assert handled - before < BUSY * CONTENDED_REQUESTS_MAX, (
             "the login had to wait for a round of the other clients"
         )
         before = handled
         await newcomer.ask(COORDINATOR, VERSION, ask("new"))
-        assert handled - before < 3 * BUSY * SHARE, (
+        assert handled - before < 3 * BUSY * CONTENDED_REQUESTS_MAX, (
             "the login had to wait for more than a round of the other clients"
         )
         for client in (*busy, newcomer):
@@ -71,23 +71,25 @@ async def test_busy_clients_do_not_delay_others() -> None:
 
 
 async def test_time_used_in_earlier_turns_does_not_count() -> None:
-    turns_of_all = ConnectionTurns(asyncio.get_running_loop())
+    turns_of_all = ConnectionScheduler(asyncio.get_running_loop())
     for _ in range(10):
-        turns_of_all.spent(TURN_S_MAX * 0.4)
-        assert turns_of_all.share() > SHARE
+        turns_of_all.add_time_spent(TIME_SLICE_S * 0.4)
+        assert turns_of_all.allowance() > CONTENDED_REQUESTS_MAX
         await asyncio.sleep(0)
-    turns_of_all.spent(TURN_S_MAX)
-    assert turns_of_all.share() == 0, "in the same turn, the share must be used up"
+    turns_of_all.add_time_spent(TIME_SLICE_S)
+    assert turns_of_all.allowance() == 0, "in the same turn, the share must be used up"
 
 
 async def test_waiting_work_is_done_in_order_even_if_some_of_it_fails() -> None:
     loop = asyncio.get_running_loop()
-    taken = ConnectionTurns(loop)
+    taken = ConnectionScheduler(loop)
     served = list[int]()
     failed = list[Any]()
     loop.set_exception_handler(lambda _, context: failed.append(context["exception"]))
-    assert taken.share() > SHARE, "without other clients, the share must not be used up"
-    taken.spent(TURN_S_MAX)
+    assert taken.allowance() > CONTENDED_REQUESTS_MAX, (
+        "without other clients, the share must not be used up"
+    )
+    taken.add_time_spent(TIME_SLICE_S)
 
     def work(number: int) -> None:
         served.append(number)
@@ -97,7 +99,7 @@ async def test_waiting_work_is_done_in_order_even_if_some_of_it_fails() -> None:
             taken.wait(lambda: work(number))
 
     for number in range(3):
-        assert taken.share() == 0
+        assert taken.allowance() == 0
         taken.wait(lambda number=number: work(number))  # type: ignore[misc]
     while len(served) < 10:
         await asyncio.sleep(0)
@@ -110,7 +112,7 @@ async def test_requests_before_the_end_of_a_tls_connection_are_handled(
 ) -> None:
     """For example, a member commits, leaves its group and disconnects. asyncio would close the
     connection at once."""
-    monkeypatch.setattr(connection_turns, "TURN_S_MAX", 0.0)  # One connection in each turn.
+    monkeypatch.setattr(connection_scheduler, "TIME_SLICE_S", 0.0)  # One connection in each turn.
     authority = Authority.new("tests")
     store = tmp_path / "broker.pem"
     issued = authority.issue("CN=broker", ("127.0.0.1",))

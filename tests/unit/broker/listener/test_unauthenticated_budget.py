@@ -19,7 +19,7 @@ from broker.api import sasl
 from broker.api.context import Handler
 from broker.listener import frames, listeners
 from broker.listener.authentication import FAILED_TOKEN
-from klamm.net import connection_turns, health, unauthenticated
+from klamm.net import connection_scheduler, health, unauthenticated
 from klamm.protocol.api import ApiKey
 from klamm.protocol.messages.api_versions import ApiVersionsRequest
 from klamm.protocol.messages.sasl_authenticate import SaslAuthenticateRequest
@@ -132,7 +132,7 @@ async def test_a_stranger_cannot_make_the_broker_split_thousands_of_frames() -> 
 
 
 async def test_strangers_take_turns(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(connection_turns, "TURN_S_MAX", 1e-9)  # Any request uses up a turn.
+    monkeypatch.setattr(connection_scheduler, "TIME_SLICE_S", 1e-9)  # Any request uses up a turn.
     handled = 0
 
     def handshake(*arguments: Any) -> Any:
@@ -165,7 +165,7 @@ def client_hello() -> bytes:
 
 async def test_tls_handshakes_take_turns(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """900 of them at the same moment blocked a broker for two seconds."""
-    monkeypatch.setattr(connection_turns, "TURN_S_MAX", 1e-9)
+    monkeypatch.setattr(connection_scheduler, "TIME_SLICE_S", 1e-9)
     monkeypatch.setattr(listeners, "HANDSHAKE_TIMEOUT_S", 10 * DEADLINE_S)
     hello = client_hello()
     keys = {"listeners": "SSL://127.0.0.1:0", "ssl_keystore_location": keystore(tmp_path)}
@@ -207,7 +207,7 @@ async def test_decrypting_takes_turns_until_the_login(
 ) -> None:
     """100 clients with 32 KiB of key updates each blocked a broker for seconds. A forged record
     stands in for them here, because the broker responds as soon as it has tried to decrypt it."""
-    monkeypatch.setattr(connection_turns, "TURN_S_MAX", 1e-9)
+    monkeypatch.setattr(connection_scheduler, "TIME_SLICE_S", 1e-9)
     monkeypatch.setattr(unauthenticated, "TLS_SHUTDOWN_TIMEOUT_S", 10 * DEADLINE_S)
     forged_record = b"\x17\x03\x03\x00\x20" + bytes(32)
     keys = {"listeners": "SASL_SSL://127.0.0.1:0", "ssl_keystore_location": keystore(tmp_path)}
@@ -226,8 +226,8 @@ async def test_decrypting_takes_turns_until_the_login(
 async def test_checking_credentials_takes_turns(monkeypatch: pytest.MonkeyPatch) -> None:
     """It happens in tasks, after the requests have had their turns. 240 forged tokens blocked a
     broker for over a second."""
-    monkeypatch.setattr(connection_turns, "TURN_S_MAX", DEADLINE_S)
-    monkeypatch.setattr("klamm.common.turns.TURN_MS", 1e-6)
+    monkeypatch.setattr(connection_scheduler, "TIME_SLICE_S", DEADLINE_S)
+    monkeypatch.setattr("klamm.common.time_slices.TIME_SLICE_MS", 1e-6)
     handshake = SaslHandshakeRequest(mechanism="PLAIN")
     login = frame(ApiKey.SASL_AUTHENTICATE, 1, SaslAuthenticateRequest(auth_bytes=b"\0alice\0no"))
     async with listening(LOGIN, **KEYS) as server:
@@ -242,7 +242,7 @@ async def test_checking_credentials_takes_turns(monkeypatch: pytest.MonkeyPatch)
 async def test_tls_takes_turns_on_the_health_port(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(connection_turns, "TURN_S_MAX", 1e-9)
+    monkeypatch.setattr(connection_scheduler, "TIME_SLICE_S", 1e-9)
     monkeypatch.setattr(health, "REQUEST_TIMEOUT_S", 10 * DEADLINE_S)
     async with health_port(tmp_path, has_tls=True) as port:
         address = ("127.0.0.1", port.number)

@@ -9,7 +9,7 @@ from broker.replica.follower import PartitionResponse
 from broker.replica.partition import Partition
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import LOG_START, Epoch, Offset, OffsetAndEpoch, TopicPartition
-from klamm.common.turns import Turns
+from klamm.common.time_slices import TimeSlices
 from klamm.storage.record_batch import BatchHeader, build_batch, iter_batches, read_records
 from klamm.storage.records import NewRecord
 from tests.clock import FakeClock
@@ -75,7 +75,7 @@ class Broker:
         manager = self.replicas.manager
         await manager.save_log_starts()
         await recovery_points._checkpoint_each(
-            iter([self.partition]), Turns(), manager._log_directory
+            iter([self.partition]), TimeSlices(), manager._log_directory
         )
         self.promises.flushed = self._written.copy()
         manager._log_directory.checkpoint_files.write_recovery_points()

@@ -11,7 +11,7 @@ from broker.replica.partition import Partition
 from broker.replica.producer_state import NO_OFFSET
 from broker.replica.producer_state_manager import ProducerStateManager
 from klamm.common.ids import NO_EPOCH, NO_NODE, Epoch, NodeId, Offset, OffsetAndEpoch
-from klamm.common.turns import Turns
+from klamm.common.time_slices import TimeSlices
 from klamm.metadata.image import PartitionImage
 from klamm.storage.epochs import EpochChain
 from klamm.storage.record_batch import peek_header
@@ -86,7 +86,7 @@ class Broker:
     async def checkpoint(self) -> None:
         manager = self.replicas.manager
         await manager.save_log_starts()
-        await recovery_points._checkpoint_each(iter(manager), Turns(), manager._log_directory)
+        await recovery_points._checkpoint_each(iter(manager), TimeSlices(), manager._log_directory)
         manager._log_directory.write_flushed_logs()
 
     def catch_up_with(self, leader: "Broker") -> None:

@@ -16,7 +16,7 @@ from broker.replica.fetcher import Fetcher
 from broker.replica.follower import FetchPosition, PartitionResponse
 from broker.replica.link import FETCH_VERSION, Link
 from broker.replica.throttles import FollowerThrottle
-from klamm.common import turns
+from klamm.common import time_slices
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import NO_EPOCH, Epoch, NodeId, Offset, TopicId, TopicPartition
 from klamm.config.broker import BrokerConfig
@@ -239,7 +239,7 @@ async def test_partitions_that_move_while_a_request_is_made_leave_the_session(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A refused row that the leader keeps is in every response, which then comes at once."""
-    monkeypatch.setattr(turns, "TURN_MS", 0)
+    monkeypatch.setattr(time_slices, "TIME_SLICE_MS", 0)
     monkeypatch.setattr("broker.replica.fetcher.PORTION_PARTITIONS", 1)
     leader = Replicas(tmp_path)
     leader.publish(partition_image(0), partition_image(1, leader=THREE))

@@ -11,7 +11,7 @@ import pytest
 from broker.control.publications import IMMEDIATE_STEPS_MAX, AppliedMetadata, Publications
 from broker.replica.disk.pending_partitions import IMMEDIATE_CREATIONS_MAX
 from klamm import node
-from klamm.common import turns
+from klamm.common import time_slices
 from klamm.metadata.image import PartitionImage, TopicsImage
 from klamm.metadata.loader import MetadataLoader
 from klamm.telemetry.logs import LINES_PER_CHANGE_MAX
@@ -36,7 +36,7 @@ def test_a_small_change_is_applied_at_once() -> None:
 
 
 async def test_a_large_change_yields_and_is_not_overtaken(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(turns, "TURN_MS", 0)
+    monkeypatch.setattr(time_slices, "TIME_SLICE_MS", 0)
     happened: list[str] = []
     publications = Publications()
     publications.add(publication("large", 2 * IMMEDIATE_STEPS_MAX, happened))

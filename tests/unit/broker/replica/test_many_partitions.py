@@ -187,7 +187,7 @@ async def test_creating_thousands_of_partitions_does_not_block_the_event_loop(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Once, five thousand took three seconds on a busy machine."""
-    monkeypatch.setattr("klamm.common.turns.TURN_MS", 0)
+    monkeypatch.setattr("klamm.common.time_slices.TIME_SLICE_MS", 0)
     replicas = Replicas(tmp_path)
     manager = replicas.manager
     replicas.publish()

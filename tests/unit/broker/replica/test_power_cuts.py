@@ -17,7 +17,7 @@ from broker.replica.disk.marks import Mark
 from broker.replica.partition import Partition
 from klamm.common.errors import ErrorCode
 from klamm.common.ids import LOG_START, Offset
-from klamm.common.turns import Turns
+from klamm.common.time_slices import TimeSlices
 from klamm.storage.checkpoint import read_offsets
 from klamm.storage.record_batch import read_records
 from klamm.storage.segment_indexes import BLOCK_RECORDS
@@ -88,7 +88,7 @@ async def truncate_during_a_checkpoint(broker: Broker) -> None:
     await broker.replicas.manager.save_log_starts()
     storage = broker.replicas.manager._log_directory
     flushing = asyncio.create_task(
-        recovery_points._checkpoint_each(iter([broker.partition]), Turns(), storage)
+        recovery_points._checkpoint_each(iter([broker.partition]), TimeSlices(), storage)
     )
     while not broker.files.exists(DIRECTORY / PRODUCERS_SNAPSHOT):
         await asyncio.sleep(0)

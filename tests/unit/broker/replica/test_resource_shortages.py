@@ -21,7 +21,7 @@ from broker.replica.follower import PartitionResponse
 from broker.replica.loss_verdict import Saved
 from klamm.common.errors import DISK_FULL, TOO_MANY_OPEN_FILES, ApiError, ErrorCode, StartError
 from klamm.common.ids import Epoch, Offset, TopicPartition
-from klamm.common.turns import Turns
+from klamm.common.time_slices import TimeSlices
 from klamm.storage.checkpoint import CLEAN_SHUTDOWN, write_offsets
 from klamm.storage.epoch_checkpoint import LEADER_EPOCH_CHECKPOINT
 from klamm.storage.record_batch import assign_offsets
@@ -191,7 +191,7 @@ async def test_a_producer_snapshot_without_space_leaves_the_partition_online(
     storage = replicas.manager._log_directory
     files.fail("append", errno.ENOSPC, path=PRODUCERS_SNAPSHOT)
     for recovery_point in (0, 1):
-        await recovery_points._checkpoint_each(iter([leads]), Turns(), storage)
+        await recovery_points._checkpoint_each(iter([leads]), TimeSlices(), storage)
         assert (leads.offline, storage.checkpoint_files.recovery_point(leads.name)) == (
             None,
             recovery_point,

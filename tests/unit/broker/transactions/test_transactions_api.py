@@ -15,7 +15,7 @@ from broker.replica.producer_state import EPOCH_MAX, ProducerEpoch
 from broker.transactions import transaction_partition
 from broker.transactions.coordinator import TRANSACTIONS_TOPIC
 from broker.transactions.state import Transaction
-from klamm.common import turns
+from klamm.common import time_slices
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import NO_NODE, TopicPartition
 from klamm.metadata.records import (
@@ -308,7 +308,7 @@ async def test_a_pending_offset_is_deleted_with_its_topic_or_group(
 
 
 async def test_many_ids_expire_in_portions(one: OneBroker, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(turns, "TURN_MS", 0)
+    monkeypatch.setattr(time_slices, "TIME_SLICE_MS", 0)
     coordinator = one.transactions.coordinator
     partition = coordinator.partitions.at(0)
     unused = Transaction(producer_id=1, epoch=0, timeout_ms=1, last_update_ms=0)

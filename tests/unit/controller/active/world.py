@@ -13,7 +13,7 @@ from controller.plan.brokers import Registration
 from controller.plan.topics import CreateResult, NewTopic
 from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import NodeId, Offset
-from klamm.common.turns import ITERATIONS_OF_OTHERS
+from klamm.common.time_slices import ITERATIONS_OF_OTHERS
 from klamm.config.controller import ControllerConfig
 from klamm.metadata.records import Cause, Endpoint
 from tests.clock import FakeClock

@@ -8,29 +8,29 @@ per event loop iteration. Without a limit, an iteration would last as long as al
 combined. A login takes about six iterations, which came to ten seconds with 300 busy clients.
 
 Requests are handled in callbacks, because creating a task would cost more than most requests do.
-Callbacks cannot await `klamm.common.turns.Turns`, so this module provides an equivalent with the
-same TURN_MS.
+Callbacks cannot await `klamm.common.time_slices.TimeSlices`, so this module provides an equivalent
+with the same TIME_SLICE_MS.
 """
 
 import asyncio
 from collections import deque
 from collections.abc import Callable
 
-from klamm.common.turns import TURN_MS
+from klamm.common.time_slices import TIME_SLICE_MS
 
-TURN_S_MAX = TURN_MS / 1_000
+TIME_SLICE_S = TIME_SLICE_MS / 1_000
 """How many seconds all connections' requests may take in one iteration of the loop. A request that
 has started is always finished."""
 
 REQUESTS_MAX = 32
 """Requests of one connection that are handled in one iteration."""
 
-SHARE = 8
+CONTENDED_REQUESTS_MAX = 8
 """Replaces REQUESTS_MAX while other connections are waiting. Apache Kafka takes one request at a
 time, but taking more lets responses be sent together, which is cheaper."""
 
 
-class ConnectionTurns:
+class ConnectionScheduler:
     """The queue of connections that wait for the event loop. A broker has one for its
     clients, and each listener has another for TLS handshakes and logins. So does the health
     port."""
@@ -40,26 +40,26 @@ class ConnectionTurns:
         self._waiting: deque[Callable[[], None]] = deque()
         self._spent_s = 0.0
         """Time spent on requests in this iteration of the loop. It may include less than half of
-        TURN_S_MAX from earlier ones."""
+        TIME_SLICE_S from earlier ones."""
         self._is_serving = False
         """Whether `_serve` is calling the connections that waited."""
 
-    def share(self) -> int:
-        """Return how many requests the calling connection may handle now, within TURN_S_MAX. If the
-        result is 0, it must call `wait`."""
+    def allowance(self) -> int:
+        """Return how many requests the calling connection may handle now, within TIME_SLICE_S. If
+        the result is 0, it must call `wait`."""
         if self._is_serving:
-            return SHARE if self._waiting else REQUESTS_MAX
-        return 0 if self._waiting or self._spent_s >= TURN_S_MAX else REQUESTS_MAX
+            return CONTENDED_REQUESTS_MAX if self._waiting else REQUESTS_MAX
+        return 0 if self._waiting or self._spent_s >= TIME_SLICE_S else REQUESTS_MAX
 
-    def spent(self, seconds: float) -> None:
+    def add_time_spent(self, seconds: float) -> None:
         """Add the time that handling requests has taken."""
         before_s = self._spent_s
         self._spent_s = self._spent_s + seconds
         # Only when needed, because `call_soon` is expensive.
-        if before_s < TURN_S_MAX / 2 <= self._spent_s:
-            self._loop.call_soon(self._on_turn)
+        if before_s < TIME_SLICE_S / 2 <= self._spent_s:
+            self._loop.call_soon(self._on_next_iteration)
 
-    def _on_turn(self) -> None:
+    def _on_next_iteration(self) -> None:
         """The next iteration has begun."""
         self._spent_s = 0.0
 
@@ -70,14 +70,15 @@ class ConnectionTurns:
         self._waiting.append(work)
 
     def run(self, work: Callable[[], None]) -> None:
-        """Call `work` now if this turn has time left, and otherwise queue it. Its time counts."""
+        """Call `work` now if this iteration has time left, and otherwise queue it. Its time
+        counts."""
 
         def timed_work() -> None:
             began_s = self._loop.time()
             work()
-            self.spent(self._loop.time() - began_s)
+            self.add_time_spent(self._loop.time() - began_s)
 
-        if self.share():
+        if self.allowance():
             timed_work()
         else:
             self.wait(timed_work)
@@ -88,7 +89,7 @@ class ConnectionTurns:
         try:
             for _ in range(len(self._waiting)):
                 self._waiting.popleft()()
-                if self._spent_s >= TURN_S_MAX:
+                if self._spent_s >= TIME_SLICE_S:
                     break
         finally:
             self._is_serving = False

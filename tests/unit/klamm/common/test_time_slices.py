@@ -5,17 +5,17 @@ from itertools import pairwise
 
 import pytest
 
-from klamm.common import event_loop, turns
-from klamm.common.turns import TURN_MS, Turns
+from klamm.common import event_loop, time_slices
+from klamm.common.time_slices import TIME_SLICE_MS, TimeSlices
 from tests.clock import use_up_a_turn
 from tests.deadline import DEADLINE_S
 
 
 async def test_short_work_does_not_yield(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(turns, "TURN_MS", 1_000 * DEADLINE_S)
+    monkeypatch.setattr(time_slices, "TIME_SLICE_MS", 1_000 * DEADLINE_S)
     happened: list[str] = []
     asyncio.get_running_loop().call_soon(happened.append, "other work")
-    shared = Turns()
+    shared = TimeSlices()
     for _ in range(100):
         await shared.wait()
     assert not happened
@@ -24,7 +24,7 @@ async def test_short_work_does_not_yield(monkeypatch: pytest.MonkeyPatch) -> Non
 @pytest.mark.parametrize("task_count", [1, 10])
 async def test_one_long_piece_runs_in_an_iteration(task_count: int) -> None:
     """Otherwise a hundred long requests would delay others a hundred times as long."""
-    shared = Turns()
+    shared = TimeSlices()
     happened: list[str] = []
 
     async def work() -> None:
@@ -39,7 +39,7 @@ async def test_one_long_piece_runs_in_an_iteration(task_count: int) -> None:
 
 
 async def test_tasks_take_turns_in_order_although_one_is_cancelled() -> None:
-    shared = Turns()
+    shared = TimeSlices()
     order: list[int] = []
 
     async def work(number: int) -> None:
@@ -67,6 +67,6 @@ def test_the_longest_step_is_measured_in_cpu_time() -> None:
 
     with asyncio.Runner(loop_factory=event_loop.new_event_loop) as runner:
         runner.run(work())
-    assert event_loop.longest_step_s() >= 4 * TURN_MS / 1_000
+    assert event_loop.longest_step_s() >= 4 * TIME_SLICE_MS / 1_000
     event_loop.forget_steps()
     assert event_loop.longest_step_s() == 0
