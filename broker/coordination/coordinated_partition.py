@@ -271,7 +271,7 @@ class CoordinatedPartition(ABC, Generic[Change]):
             except ApiError:
                 if not self.leads:
                     raise
-                after = self.partition.skip_damage(at)
+                after = self.partition.mark_and_skip_damage(at)
                 if after <= at:
                     raise  # The batch is intact. The next attempt starts after a pause.
                 _log.error("records lost", partition=self.partition.name, start=at, end=after)

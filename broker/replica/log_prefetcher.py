@@ -55,12 +55,12 @@ class LogPrefetcher:
                 during the wait. Also as `prefetch`.
             Also what `read` raises.
         """
-        stamp = self._log.stamp
-        if stamp.is_current:
+        token = self._log.validity_token
+        if token.is_current:
             with suppress(NotCachedError), cached_only():
                 return read()
             await self._load(read, lane, timeout_s)
-            if stamp.is_current and self._is_readable:
+            if token.is_current and self._is_readable:
                 return read()
         raise self._changed()
 

@@ -254,7 +254,7 @@ class ProducerStateManager:
             except CorruptLogError as error:
                 if self.first_skipped is None and not isinstance(error, LostRecordsError):
                     self.first_skipped = at
-                at = log.skip_damage(at)
+                at = log.mark_and_skip_damage(at)
                 yield
                 continue
             for header, batch in iter_batches(data):

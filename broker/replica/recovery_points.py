@@ -48,12 +48,12 @@ async def _checkpoint_each(
     for partition in queue:
         await time_slices.wait()
         is_changed = partition.usable and partition.log.saved_version != partition.log.version
-        if is_changed and not partition.log.is_tail_short:
+        if is_changed and not partition.log.are_derived_files_recent:
             await partition.prefetcher.prefetch(
                 partition.log.active_segment.indexes.trial_read_for_save
             )
         point = log_directory.checkpoint_files.recovery_point(partition.name)
-        stamp = partition.log.stamp
+        token = partition.log.validity_token
         if log_directory.is_noted(partition.name, partition.log):
             point = partition.log.end_offset
         elif partition.usable:
@@ -63,7 +63,7 @@ async def _checkpoint_each(
                 failure = classify(error, Operation.CHECKPOINT, "checkpoint", partition.name)
                 partition.on_flush_failed(failure)
         # Meanwhile, the name may have passed to a later topic, or the offsets to different records.
-        if stamp.is_current:
+        if token.is_current:
             log_directory.checkpoint_files.note_recovery_point(partition.name, point)
 
 
@@ -78,16 +78,16 @@ async def _checkpoint(partition: Partition, log_directory: LogDirectory) -> Offs
     version = log.version
     durable = log.end_offset
     is_empty = durable == log.log_start_offset and not producers.has_state
-    is_flushed = (is_empty and not log.has_unwritten_start) or log.saved_version == version
-    if not is_flushed and log.is_tail_short:
+    is_flushed = (is_empty and not log.is_start_offset_unsaved) or log.saved_version == version
+    if not is_flushed and log.are_derived_files_recent:
         durable = min(durable, await asyncio.to_thread(log.checkpoint))
     elif not is_flushed:
-        block = log.block
+        coarse_end = log.coarse_end
         log.write_indexes()
         # Stop at the indexes that were written, because recovery trusts their entries up to this
         # point.
         durable = min(durable, await asyncio.to_thread(producers_saver(log, producers)))
-        log.derived_block = block
+        log.coarse_end_at_save = coarse_end
     if partition.usable and log.version == version:
         log_directory.note_flushed(
             partition.name, OpenedPartition(partition.topic_id, log, producers)

@@ -14,7 +14,7 @@ from klamm.common.errors import ApiError, ErrorCode
 from klamm.common.ids import Offset
 from klamm.storage.record_batch import iter_batches, walk_records
 from klamm.storage.records import CorruptBatchError, NewRecord, Record
-from klamm.storage.timestamp_lookup import LOOKUP_BYTES_MAX, PIECE_RECORDS
+from klamm.storage.timestamp_lookup import LOOKUP_BYTES_MAX, STEP_RECORDS
 
 READ_BYTES_MAX = 1024 * 1024
 """Limit for one read of original records; one batch can be larger."""
@@ -103,7 +103,7 @@ class OriginalRecords:
                 continue
             for record in walk_records(batch, LOOKUP_BYTES_MAX, skip_headers=True):
                 decoded += 1
-                if decoded % PIECE_RECORDS == 0:
+                if decoded % STEP_RECORDS == 0:
                     yield True
                 if wanted <= record.offset < header.next_offset:
                     self._keep(record)

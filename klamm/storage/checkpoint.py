@@ -106,7 +106,7 @@ def read_whole(files: Files, path: Path, extra_bytes: int = 0) -> bytes | None:
         file.close()
 
 
-def write_cleaned(
+def write_cleaner_checkpoint(
     files: Files, directory: Path, end: OffsetAndEpoch, expiry: Expiry | None = None
 ) -> None:
     """Record the offset up to which a log was compacted, the epoch of the record before it, and
@@ -117,8 +117,8 @@ def write_cleaned(
     write_atomically(files, directory / CLEANER_CHECKPOINT, _encode(lines))
 
 
-def read_cleaned(files: Files, directory: Path) -> OffsetAndEpoch | None:
-    """The end that `write_cleaned` has written. None if the file does not exist.
+def read_cleaner_checkpoint(files: Files, directory: Path) -> OffsetAndEpoch | None:
+    """The end that `write_cleaner_checkpoint` has written. None if the file does not exist.
 
     Raises:
         CorruptCheckpointError: The file is damaged.
@@ -128,16 +128,16 @@ def read_cleaned(files: Files, directory: Path) -> OffsetAndEpoch | None:
     return None
 
 
-def withdraw_cleaned(files: Files, directory: Path, end_offset: Offset) -> None:
-    """Durably remove what `write_cleaned` wrote if it lies beyond `end_offset`, where the log ends
-    or is about to end. Records that are fetched again may not have been compacted, even though they
-    have the same offsets and epochs.
+def invalidate_cleaner_checkpoint(files: Files, directory: Path, end_offset: Offset) -> None:
+    """Durably remove what `write_cleaner_checkpoint` wrote if it lies beyond `end_offset`, where
+    the log ends or is about to end. Records that are fetched again may not have been compacted,
+    even though they have the same offsets and epochs.
 
     Raises:
         OSError.
     """
     try:
-        cleaned = read_cleaned(files, directory)
+        cleaned = read_cleaner_checkpoint(files, directory)
     except CorruptCheckpointError:
         return  # A damaged file makes no claim.
     if cleaned is not None and cleaned.offset > end_offset:
@@ -146,8 +146,8 @@ def withdraw_cleaned(files: Files, directory: Path, end_offset: Offset) -> None:
 
 
 def read_expiry(files: Files, directory: Path) -> Expiry | None:
-    """The expiry that `write_cleaned` has written; None if there is none. Raises as
-    `read_cleaned`."""
+    """The expiry that `write_cleaner_checkpoint` has written; None if there is none. Raises as
+    `read_cleaner_checkpoint`."""
     for horizon_ms, offset in _cleaner_rows(files, directory)[1:]:
         return Expiry(horizon_ms, offset)
     return None
@@ -167,7 +167,10 @@ def write_offsets(files: Files, path: Path, offsets: Mapping[TopicPartition, Off
 
 def encode_offsets(offsets: Mapping[TopicPartition, Offset]) -> bytes:
     """The content of the file that `write_offsets` writes."""
-    lines = [f"{at.topic} {at.partition} {offset}" for at, offset in sorted(offsets.items())]
+    lines = [
+        f"{partition.topic} {partition.partition} {offset}"
+        for partition, offset in sorted(offsets.items())
+    ]
     return _encode(lines)
 
 

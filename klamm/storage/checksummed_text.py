@@ -59,12 +59,12 @@ def verify_json(data: bytes) -> int:
     return end
 
 
-def decode_json(data: bytes, kafkas_keys: frozenset[str] | None = None) -> dict[str, object]:
+def decode_json(data: bytes, kafka_keys: frozenset[str] | None = None) -> dict[str, object]:
     """Decode a file that `encode_json` has written.
 
     Args:
         data: The whole file.
-        kafkas_keys: A file with exactly these fields was written by Kafka or by hand, and needs no
+        kafka_keys: A file with exactly these fields was written by Kafka or by hand, and needs no
             checksum. A damaged checksum is still detected, because it shows up as an extra field.
 
     Raises:
@@ -78,7 +78,7 @@ def decode_json(data: bytes, kafkas_keys: frozenset[str] | None = None) -> dict[
         raise ValueError("its JSON is nested too deeply") from error
     if not isinstance(fields, dict):
         raise ValueError("it is not a JSON object")
-    if fields.keys() == kafkas_keys:
+    if fields.keys() == kafka_keys:
         return fields
     verify_json(data)
     del fields[_JSON_KEY]

@@ -115,13 +115,13 @@ class LatestOffsets:
         for header, batch in iter_batches(data):
             if self.is_full:
                 return
-            if header.is_control or self._is_aborted(header) or self._take_keys(header, batch):
+            if header.is_control or self._is_aborted(header) or self._add_keys(header, batch):
                 if header.base_offset != self._known_end:
                     self._known_start = Offset(header.base_offset)
                 self._known_end = header.next_offset
             self.end = header.next_offset
 
-    def _take_keys(self, header: BatchHeader, batch: memoryview) -> bool:
+    def _add_keys(self, header: BatchHeader, batch: memoryview) -> bool:
         """Returns whether the batch could be scanned."""
         scanned = _scan(header, batch)
         if scanned is None:
@@ -163,7 +163,7 @@ class Expiry(NamedTuple):
     """The batch's end offset."""
 
 
-class _Run(NamedTuple):
+class _EmptyRange(NamedTuple):
     """Consecutive batches without records, in one leader epoch."""
 
     start: Offset
@@ -193,7 +193,7 @@ class Cleaner:
         now_ms: int,
         delete_retention_ms: int,
         purge_before: int = OFFSET_MAX,
-        last_of_producers: frozenset[Offset] = frozenset(),
+        last_producer_batches: frozenset[Offset] = frozenset(),
         is_aborted: IsAborted = _never_aborted,
     ) -> None:
         """
@@ -202,7 +202,7 @@ class Cleaner:
             now_ms: The current time, in milliseconds since the Unix epoch.
             delete_retention_ms: How long tombstones and markers are kept.
             purge_before: Expired tombstones and markers are removed only below this offset.
-            last_of_producers: The base offsets of batches to keep even if they have no records
+            last_producer_batches: The base offsets of batches to keep even if they have no records
                 left, because replicas use them to detect duplicates from idempotent producers.
             is_aborted: The same `IsAborted` that `latest` has used.
         """
@@ -218,12 +218,12 @@ class Cleaner:
         self._now_ms = now_ms
         self._horizon_ms = min(now_ms + delete_retention_ms, INT64_MAX)
         self._purge_before = purge_before
-        self._last_of_producers = last_of_producers
+        self._last_producer_batches = last_producer_batches
         self._is_aborted = is_aborted
-        self._with_records: set[int] = set()
+        self._producers_with_records: set[int] = set()
         """The producers whose current transaction still has records. Used only for membership
         tests."""
-        self._run: _Run | None = None
+        self._empty_range: _EmptyRange | None = None
 
     @property
     def cleaned_end(self) -> Offset:
@@ -234,52 +234,52 @@ class Cleaner:
         """Compact whole batches. Fillers at their end may be returned by the next call."""
         kept: list[bytes] = []
         for header, batch in iter_batches(data):
-            cleaned = self._cleaned(header, batch)
+            cleaned = self._clean_batch(header, batch)
             if cleaned:
                 kept += (self.finish(), cleaned)
             else:
-                kept.append(self._pass_over(header))
+                kept.append(self._drop_batch(header))
             self.end = header.next_offset
         return b"".join(kept)
 
     def finish(self) -> bytes:
         """Return the last fillers, if there are any."""
-        run = self._run
-        self._run = None
-        return b"" if run is None else run.fillers
+        empty_range = self._empty_range
+        self._empty_range = None
+        return b"" if empty_range is None else empty_range.fillers
 
-    def _pass_over(self, header: BatchHeader) -> bytes:
+    def _drop_batch(self, header: BatchHeader) -> bytes:
         """Remove a batch: extend the current run of empty batches, or begin another."""
-        run = self._run
-        before = b""
+        empty_range = self._empty_range
+        fillers = b""
         if (
-            run is None
-            or run.leader_epoch != header.leader_epoch
-            or header.last_offset - run.start > OFFSET_DELTA_MAX
+            empty_range is None
+            or empty_range.leader_epoch != header.leader_epoch
+            or header.last_offset - empty_range.start > OFFSET_DELTA_MAX
         ):
-            before = self.finish()
+            fillers = self.finish()
             start = Offset(header.base_offset)
-            run = _Run(start, start, start, Epoch(header.leader_epoch))
-        purged_end = header.next_offset if self._is_purged(header) else run.purged_end
-        self._run = run._replace(purged_end=purged_end, end=header.next_offset)
-        return before
+            empty_range = _EmptyRange(start, start, start, Epoch(header.leader_epoch))
+        purged_end = header.next_offset if self._is_purged(header) else empty_range.purged_end
+        self._empty_range = empty_range._replace(purged_end=purged_end, end=header.next_offset)
+        return fillers
 
-    def _cleaned(self, header: BatchHeader, batch: memoryview) -> bytes:
+    def _clean_batch(self, header: BatchHeader, batch: memoryview) -> bytes:
         """The batch with its remaining records; empty if it can be removed."""
         if header.base_offset >= self._latest.end:
             # Its keys were not looked up, so the values that its tombstones delete are still there.
             return bytes(batch)
         if header.producer_id != NO_PRODUCER_ID and header.is_control:
-            return self._cleaned_marker(header, batch)
-        stays = bytes(batch) if header.is_control else self._cleaned_records(header, batch)
-        if stays and header.is_transactional:
-            self._with_records.add(header.producer_id)
-        return stays
+            return self._clean_marker(header, batch)
+        retained = bytes(batch) if header.is_control else self._clean_records(header, batch)
+        if retained and header.is_transactional:
+            self._producers_with_records.add(header.producer_id)
+        return retained
 
-    def _cleaned_marker(self, header: BatchHeader, batch: memoryview) -> bytes:
-        has_records = header.producer_id in self._with_records
-        self._with_records.discard(header.producer_id)
-        if has_records or header.base_offset in self._last_of_producers:
+    def _clean_marker(self, header: BatchHeader, batch: memoryview) -> bytes:
+        has_records = header.producer_id in self._producers_with_records
+        self._producers_with_records.discard(header.producer_id)
+        if has_records or header.base_offset in self._last_producer_batches:
             return bytes(batch)
         if self._is_expired(header):
             self.purged_end = header.next_offset
@@ -290,7 +290,7 @@ class Cleaner:
         data, spans = scan_batch(batch, header)
         return with_records(header, data, spans, horizon_ms)
 
-    def _cleaned_records(self, header: BatchHeader, batch: memoryview) -> bytes:
+    def _clean_records(self, header: BatchHeader, batch: memoryview) -> bytes:
         data = b""
         kept: list[Span] = []
         if not self._is_aborted(header) and self._latest.may_have_survivors(header):
@@ -309,7 +309,7 @@ class Cleaner:
             else:
                 horizon_ms = self._keep_until_expiry(header)
         is_last = header.producer_id != NO_PRODUCER_ID and (
-            header.base_offset in self._last_of_producers
+            header.base_offset in self._last_producer_batches
         )
         if not kept and not is_last:
             return b""

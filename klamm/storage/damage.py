@@ -61,7 +61,7 @@ def find_extent(
     return extent
 
 
-def let_readers_skip(
+def make_skippable(
     segment: Segment,
     position: int,
     extent: Extent,

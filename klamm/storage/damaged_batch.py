@@ -65,15 +65,21 @@ def extent_of(data: bytes, base_offset: Offset, end_offset: Offset | None = None
     if header is not None:
         # Its base offset may be damaged.
         size = header.size_bytes
-        following = Offset(base_offset + header.last_offset_delta + 1)
-        behind = header_at(data, size)
-        is_last = size == len(data) and following == end_offset
-        if is_last or (behind is not None and behind.base_offset == following):
-            return Extent(size, following)
-        after = None if behind is None else header_at(data, size + behind.size_bytes)
-        if behind and after and after.base_offset == following + behind.last_offset_delta + 1:
+        next_offset = Offset(base_offset + header.last_offset_delta + 1)
+        next_header = header_at(data, size)
+        is_last = size == len(data) and next_offset == end_offset
+        if is_last or (next_header is not None and next_header.base_offset == next_offset):
+            return Extent(size, next_offset)
+        header_after_next = (
+            None if next_header is None else header_at(data, size + next_header.size_bytes)
+        )
+        if (
+            next_header
+            and header_after_next
+            and header_after_next.base_offset == next_offset + next_header.last_offset_delta + 1
+        ):
             # The next batch's base offset is damaged, and no checksum covers that field.
-            return Extent(size, following)
+            return Extent(size, next_offset)
     found = whole_batch_in(data, base_offset)
     if found is None and end_offset is not None:
         found = len(data), end_offset
@@ -97,7 +103,7 @@ def extent_of_last(data: bytes, base_offset: Offset) -> Extent | None:
     header = read_raw_header(data)
     for count in (header.last_offset_delta + 1, header.records_count):
         extent = Extent(len(data), Offset(base_offset + count))
-        if count > 0 and _repaired(data, extent, base_offset, Epoch(0)) is not None:
+        if count > 0 and _repaired_header(data, extent, base_offset, Epoch(0)) is not None:
             return extent
     is_complete = HEADER_BYTES <= header.size_bytes <= len(data)
     if is_complete and header.base_offset == base_offset and header.last_offset_delta >= 0:
@@ -116,14 +122,16 @@ def header_to_skip(data: bytes, extent: Extent, base_offset: Offset, epoch: Epoc
         base_offset: The offset at which the batch begins.
         epoch: The leader epoch of this offset.
     """
-    header = _repaired(data, extent, base_offset, epoch)
+    header = _repaired_header(data, extent, base_offset, epoch)
     if header is not None:
         return header
     missing = missing_batch(base_offset, extent.next_offset, epoch)
     return changed_header(missing, batch_length=extent.size_bytes - LENGTH_END)
 
 
-def _repaired(data: bytes, extent: Extent, base_offset: Offset, epoch: Epoch) -> bytes | None:
+def _repaired_header(
+    data: bytes, extent: Extent, base_offset: Offset, epoch: Epoch
+) -> bytes | None:
     """The header with these values, or None unless it makes the batch's checksum correct."""
     size_bytes, next_offset = extent
     header = changed_header(
@@ -185,11 +193,11 @@ def whole_batch_in(raw: bytes, expected: Offset) -> tuple[int, Offset] | None:
     budget_bytes = SEARCH_PASSES_MAX * len(raw)
     halves = {expected >> 32, (expected + SEARCH_OFFSETS_MAX) >> 32}
     either = b"|".join(re.escape(half.to_bytes(4)) for half in sorted(halves))
-    looks_like = re.compile(b"(?:%b).{%d}\x02" % (either, MAGIC_AT - 4), re.DOTALL)
-    match = looks_like.search(raw)
+    header_pattern = re.compile(b"(?:%b).{%d}\x02" % (either, MAGIC_AT - 4), re.DOTALL)
+    match = header_pattern.search(raw)
     while match is not None:
         start = match.start()
-        match = looks_like.search(raw, start + 1)
+        match = header_pattern.search(raw, start + 1)
         if len(raw) - start < HEADER_BYTES:
             return None
         try:

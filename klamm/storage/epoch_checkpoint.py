@@ -118,8 +118,8 @@ class EpochCheckpoint:
         self._path = directory / LEADER_EPOCH_CHECKPOINT
         self._last: EpochStart | None = None
         """The last epoch that this process has written."""
-        self.is_name_synced = False
-        self._appending = threading.Lock()
+        self.is_directory_synced = False
+        self._append_lock = threading.Lock()
 
     def read(self) -> Contents:
         """Read the file. A missing file counts as empty."""
@@ -182,15 +182,15 @@ class EpochCheckpoint:
             if (file := self._files.open_existing(self._path)) is not None:
                 with closing(file):
                     file.sync()
-                if not self.is_name_synced:
+                if not self.is_directory_synced:
                     self._files.sync_directory(self._path.parent)
-                    self.is_name_synced = True
+                    self.is_directory_synced = True
         except OSError:
             self.is_synced = False
             raise
 
     def _append(self, line: bytes) -> None:
-        with self._appending, closing(self._files.open(self._path)) as file:
+        with self._append_lock, closing(self._files.open(self._path)) as file:
             if unfinished := file.size % LINE_BYTES:  # After a power failure, or on a full disk.
                 file.truncate(file.size - unfinished)
             file.append(line)

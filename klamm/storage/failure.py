@@ -14,12 +14,12 @@ from klamm.storage.disk_errors import Operation, classify, is_resource_shortage
 
 
 class Failure:
-    """Remembers whether a log has failed. `where` returns the file that is currently being
+    """Remembers whether a log has failed. `current_path` returns the file that is currently being
     written."""
 
-    def __init__(self, where: Callable[[], Path]) -> None:
+    def __init__(self, current_path: Callable[[], Path]) -> None:
         self.reason: str | None = None
-        self._where = where
+        self._current_path = current_path
 
     def check(self) -> None:
         """Check that the disk can still be used.
@@ -32,7 +32,7 @@ class Failure:
 
     def record(self, verb: str, error: OSError) -> StorageError:
         """Record that the disk has failed, and return the exception for that."""
-        failure = classify(error, Operation.OTHER, verb, self._where())
+        failure = classify(error, Operation.OTHER, verb, self._current_path())
         self.reason = str(failure)
         return failure
 
@@ -64,4 +64,4 @@ class Failure:
             with self.writing(verb, operation):
                 yield
         except OSError as error:
-            raise classify(error, operation, verb, self._where()) from error
+            raise classify(error, operation, verb, self._current_path()) from error

@@ -262,7 +262,7 @@ class FileSlice:
             raise OSError(errno.EIO, f"the file ends before byte {self._end}")
 
 
-_OPENING = threading.Lock()
+_OPEN_LOCK = threading.Lock()
 
 
 class SystemFile:
@@ -284,7 +284,7 @@ class SystemFile:
             self._size = os.fstat(self._fd).st_size
 
     def _open_once(self, flags: int = os.O_RDWR) -> None:
-        with _OPENING:  # Two threads may need the file at the same time.
+        with _OPEN_LOCK:  # Two threads may need the file at the same time.
             if self._path is not None:
                 # Do not use O_APPEND, which makes Linux ignore the position passed to pwrite.
                 self._descriptor = Descriptor(os.open(self._path, flags, 0o644))

@@ -12,7 +12,7 @@ from klamm.storage.epochs import EpochChain
 from klamm.storage.files import Files
 from klamm.storage.log_config import LogConfig
 from klamm.storage.open_segments import OpenSegments
-from klamm.storage.recovery import Recovered, Recovery
+from klamm.storage.recovery import RecoveredLog, Recovery
 from klamm.storage.segment import Segment, base_offset_of, log_path
 
 
@@ -52,21 +52,23 @@ def describe(
     Raises:
         OSError.
     """
-    found = files.stat(directory)
-    states = list[FlushedSegment]()
+    directory_stat = files.stat(directory)
+    flushed_segments = list[FlushedSegment]()
     for segment in segments:
-        state = files.stat(segment.path)
-        if state is None or state[0] != segment.size_bytes:
+        stat = files.stat(segment.path)
+        if stat is None or stat[0] != segment.size_bytes:
             return None
         timestamp_ms = segment.indexes.known_timestamp_ms
-        states.append(FlushedSegment(segment.base_offset, *state, timestamp_ms))
-    if found is None:
+        flushed_segments.append(FlushedSegment(segment.base_offset, *stat, timestamp_ms))
+    if directory_stat is None:
         return None
-    if sum(base_offset_of(name) is not None for name in files.list(directory)) != len(states):
+    if sum(base_offset_of(name) is not None for name in files.list(directory)) != len(
+        flushed_segments
+    ):
         return None
     return FlushedLog(
-        modified_ns=found[1],
-        segments=tuple(states),
+        modified_ns=directory_stat[1],
+        segments=tuple(flushed_segments),
         epoch_before_start=epochs.start.epoch,
         epochs=epochs.entries,
         end_offset=epochs.end_offset,
@@ -76,21 +78,21 @@ def describe(
 
 def _checkpoint_bytes(files: Files, directory: Path) -> int:
     """A log has no checkpoint until its first append, which is the same as an empty one."""
-    found = files.stat(directory / LEADER_EPOCH_CHECKPOINT)
-    return 0 if found is None else found[0]
+    stat = files.stat(directory / LEADER_EPOCH_CHECKPOINT)
+    return 0 if stat is None else stat[0]
 
 
 def reopen(
     files: Files, directory: Path, config: LogConfig, flushed: FlushedLog
-) -> Recovered | None:
+) -> RecoveredLog | None:
     """Open a log's segments without reading them. Returns None if its files have changed.
 
     Raises:
         OSError.
     """
-    found = files.stat(directory)
+    directory_stat = files.stat(directory)
     segments = list[Segment]()
-    if found is None or found[1] != flushed.modified_ns:
+    if directory_stat is None or directory_stat[1] != flushed.modified_ns:
         return None
     if _checkpoint_bytes(files, directory) != flushed.checkpoint_bytes:
         return None
@@ -116,6 +118,6 @@ def reopen(
     checkpoint = EpochCheckpoint(files, directory, recovery_point=end)
     checkpoint.log_start_offset = start.offset
     checkpoint.is_synced = True
-    checkpoint.is_name_synced = end > start.offset
+    checkpoint.is_directory_synced = end > start.offset
     epochs = EpochChain.from_entries(start, flushed.epochs, end)
-    return Recovered(segments, epochs, Recovery(), checkpoint)
+    return RecoveredLog(segments, epochs, Recovery(), checkpoint)

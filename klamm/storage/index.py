@@ -62,7 +62,7 @@ class _Index:
     OSError if it cannot be read.
     """
 
-    __slots__ = ("_base_offset", "_columns", "_saved", "_source", "_unloaded")
+    __slots__ = ("_base_offset", "_columns", "_saved_count", "_source", "_unloaded_count")
 
     _ENTRY: ClassVar[struct.Struct]
 
@@ -70,24 +70,24 @@ class _Index:
         self._base_offset = base_offset
         self._columns = self._empty_columns()
         """The entries in memory. The last entry is always among them."""
-        self._saved = 0
+        self._saved_count = 0
         """The file begins with this many of the entries. Anything after them is obsolete."""
-        self._unloaded = 0
+        self._unloaded_count = 0
         """This many of the first entries are only in the file."""
         self._source: tuple[Files, Path] | None = None
         """The file, once entries were unloaded."""
 
     def __len__(self) -> int:
-        return self._unloaded + len(self._columns[0])
+        return self._unloaded_count + len(self._columns[0])
 
     @property
     def size_bytes(self) -> int:
-        return (self._unloaded + len(self._columns[0])) * self._ENTRY.size
+        return (self._unloaded_count + len(self._columns[0])) * self._ENTRY.size
 
     @property
     def is_saved(self) -> bool:
         """Whether the file has all entries."""
-        return self._saved == len(self)
+        return self._saved_count == len(self)
 
     @classmethod
     def decode(cls, base_offset: Offset, data: bytes) -> Self:
@@ -98,7 +98,7 @@ class _Index:
         """
         index = cls(base_offset)
         index._columns = cls._decode_columns(data)
-        index._saved = len(index)
+        index._saved_count = len(index)
         return index
 
     @classmethod
@@ -117,8 +117,8 @@ class _Index:
             skipped = 0 if kept is None else max(0, file.size // cls._ENTRY.size - kept)
             start = skipped * cls._ENTRY.size
             index._columns = cls._decode_columns(file.read_at(start, file.size - start))
-        index._unloaded = skipped
-        index._saved = len(index)
+        index._unloaded_count = skipped
+        index._saved_count = len(index)
         index._source = files, path
         return index
 
@@ -154,22 +154,22 @@ class _Index:
         created if necessary, and not synced. After an OSError, the call can be repeated."""
         with closing(files.open(path)) as file:
             in_file = file.size // self._ENTRY.size
-            if in_file < self._unloaded:
+            if in_file < self._unloaded_count:
                 raise CorruptIndexError(f"{path} has lost entries")
-            self._saved = min(self._saved, in_file)
-            if file.size > self._saved * self._ENTRY.size:
-                file.truncate(self._saved * self._ENTRY.size)
+            self._saved_count = min(self._saved_count, in_file)
+            if file.size > self._saved_count * self._ENTRY.size:
+                file.truncate(self._saved_count * self._ENTRY.size)
             if not self.is_saved:
-                file.append(self.encode(self._saved - self._unloaded))
-        self._saved = len(self)
+                file.append(self.encode(self._saved_count - self._unloaded_count))
+        self._saved_count = len(self)
 
     def unload(self, files: Files, path: Path, kept: int) -> None:
         """Free the memory of saved entries, except for the last `kept` entries of the index, which
         must be at least one."""
-        count = min(self._saved, len(self) - kept) - self._unloaded
+        count = min(self._saved_count, len(self) - kept) - self._unloaded_count
         if count > 0:
             self._columns = [column[count:] for column in self._columns]
-            self._unloaded += count
+            self._unloaded_count += count
             self._source = files, path
 
     def _last(self) -> tuple[int, int] | None:
@@ -182,25 +182,28 @@ class _Index:
         at = bisect_right(self._columns[column], limit) - 1
         if at >= 0:
             return self._columns[0][at], self._columns[1][at]
-        if not self._unloaded:
+        if not self._unloaded_count:
             return None
-        with self._opened() as file:
+        with self._open_file() as file:
 
             def entry(number: int) -> tuple[int, int]:
                 return self._ENTRY.unpack(file.read_at(number * self._ENTRY.size, self._ENTRY.size))
 
-            at = bisect_right(range(self._unloaded), limit, key=lambda at: entry(at)[column]) - 1
+            at = (
+                bisect_right(range(self._unloaded_count), limit, key=lambda at: entry(at)[column])
+                - 1
+            )
             return entry(at) if at >= 0 else None
 
     def _count_below(self, column: int, limit: int) -> int:
         """Count the entries in memory whose number in this column is below `limit`. This first
         loads the index's last such entry and all later ones."""
-        if self._unloaded and limit <= self._columns[column][0]:
+        if self._unloaded_count and limit <= self._columns[column][0]:
             # Check them all, because a search in a damaged file could find the wrong entries.
-            with self._opened() as file:
-                data = file.read_at(0, self._unloaded * self._ENTRY.size)
+            with self._open_file() as file:
+                data = file.read_at(0, self._unloaded_count * self._ENTRY.size)
             self._columns = self._decode_columns(data + self.encode())
-            self._unloaded = 0
+            self._unloaded_count = 0
         return bisect_left(self._columns[column], limit)
 
     def _remove_from(self, column: int, limit: int) -> None:
@@ -208,10 +211,10 @@ class _Index:
         kept = self._count_below(column, limit)
         for values in self._columns:
             del values[kept:]
-        self._saved = min(self._saved, len(self))
+        self._saved_count = min(self._saved_count, len(self))
 
     @contextmanager
-    def _opened(self) -> Iterator[File]:
+    def _open_file(self) -> Iterator[File]:
         """The file with the unloaded entries. It is open only during a search, so that an index
         holds no file descriptor."""
         assert self._source is not None, "entries were unloaded"
@@ -220,7 +223,7 @@ class _Index:
         if file is None:
             raise CorruptIndexError(f"{path} is missing")
         with closing(file):
-            if file.size < self._unloaded * self._ENTRY.size:
+            if file.size < self._unloaded_count * self._ENTRY.size:
                 raise CorruptIndexError(f"{path} has lost entries")
             yield file
 

@@ -36,9 +36,9 @@ from klamm.storage.log_config import LogConfig as LogConfig
 from klamm.storage.log_config import OnCorruption
 from klamm.storage.page_cache import waiting_for_disk
 from klamm.storage.record_batch import BatchHeader, headers_in_order
-from klamm.storage.recovery import Cut, Recovered, Recoverer
+from klamm.storage.recovery import RecoveredLog, Recoverer, RecoveryTruncation
 from klamm.storage.segment import Segment, reading
-from klamm.storage.segment_indexes import BLOCK_BYTES, BLOCK_RECORDS
+from klamm.storage.segment_indexes import SAVE_INTERVAL_BYTES, SAVE_INTERVAL_RECORDS
 from klamm.storage.segment_reader import SegmentReader
 from klamm.storage.segments import Segments
 
@@ -48,10 +48,10 @@ SLICE_BYTES_MIN = 64 * 1024
 """Slices below this size are copied into memory, which is faster than sending from the file."""
 
 
-class Block(NamedTuple):
-    """The approximate position of the log's end (see `Log.block`)."""
+class CoarseEnd(NamedTuple):
+    """The approximate position of the log's end (see `Log.coarse_end`)."""
 
-    changes: int
+    change_count: int
     base_offset: Offset
     by_records: int
     by_bytes: int
@@ -76,8 +76,9 @@ class _FailedAppend(NamedTuple):
     error: OSError
 
 
-class LogStamp:
-    """Detects truncation or closing. Save `Log.stamp` before waiting, and check it afterwards."""
+class ValidityToken:
+    """Detects truncation or closing. Save `Log.validity_token` before waiting, and check it
+    afterwards."""
 
     __slots__ = ("is_current",)
 
@@ -93,7 +94,7 @@ class Log:
     """A segmented log in one directory. Create it with `Log.open` or `Log.reopen`."""
 
     def __init__(
-        self, files: Files, directory: Path, config: LogConfig, recovered: Recovered
+        self, files: Files, directory: Path, config: LogConfig, recovered: RecoveredLog
     ) -> None:
         self.directory = directory
         self.config = config
@@ -106,19 +107,19 @@ class Log:
         """The start offsets of leader epochs, and the end offset."""
         self._failure = Failure(lambda: segments.active.path)  # No reference cycle with `self`.
         self._closed = False
-        self._disk = threading.RLock()
+        self._disk_lock = threading.RLock()
         """Held while syncing, truncating or replacing files. Appends and reads do not take it."""
         self._failed_append: _FailedAppend | None = None
         """A failed append that cannot be rolled back until the current flush finishes."""
         self._checkpoint = recovered.checkpoint
         self._missing_from = recovered.report.missing_from
-        self._changes = 0
+        self._change_count = 0
         """Counts file changes and truncations, which the end offset alone would not reveal."""
         self.saved_version: Version | None = None
         """The last `version` for which both the log and its owner's files are fully on disk. The
         owner (the code that uses this log) sets it."""
-        self.derived_block: Block | None = None
-        """The `block` at which indexes and the owner's snapshot were last saved, if known.
+        self.coarse_end_at_save: CoarseEnd | None = None
+        """The `coarse_end` at which indexes and the owner's snapshot were last saved, if known.
 
         The owner sets this.
         """
@@ -130,9 +131,9 @@ class Log:
 
         If the hook raises, the log is not truncated.
         """
-        self.stamp = LogStamp()
+        self.validity_token = ValidityToken()
         self.rewritten_records = 0
-        """How many records an earlier process may have left unflushed; see `rewrite_end`."""
+        """How many records an earlier process may have left unflushed; see `rewrite_unflushed`."""
 
     @classmethod
     def open(
@@ -145,7 +146,7 @@ class Log:
         clean_shutdown: bool = False,
         known_durable: Offset | None = None,
         on_checked: Callable[[int], None] = lambda _: None,
-        before_cut: Callable[[Cut], None] = lambda _: None,
+        before_recovery_truncation: Callable[[RecoveryTruncation], None] = lambda _: None,
     ) -> "Log":
         """Open or create the log in `directory`, running crash recovery if needed.
 
@@ -162,7 +163,8 @@ class Log:
             known_durable: The offset below which batches were durable. After a power failure, any
                 later data may have holes.
             on_checked: Called periodically with the number of bytes checked since the last call.
-            before_cut: Called before recovery removes data. If it raises OSError, the data is kept.
+            before_recovery_truncation: Called before recovery removes data. If it raises OSError,
+                the data is kept.
 
         Raises:
             CorruptLogError: There is damage other than a torn tail, and the log is configured with
@@ -174,7 +176,13 @@ class Log:
         try:
             files.make_directory(directory)
             recoverer = Recoverer(
-                files, directory, config, recovery_point, known_durable, on_checked, before_cut
+                files,
+                directory,
+                config,
+                recovery_point,
+                known_durable,
+                on_checked,
+                before_recovery_truncation,
             )
             return cls(files, directory, config, recoverer.run(clean_shutdown=clean_shutdown))
         except OSError as error:
@@ -187,7 +195,7 @@ class Log:
         """Open a log without reading it.
 
         Args:
-            flushed: What `flushed` returned after the log was last flushed.
+            flushed: What `describe_flushed` returned after the log was last flushed.
 
         Returns:
             The log, or None if the files have changed since then and `open` must be used.
@@ -201,10 +209,10 @@ class Log:
         log = cls(files, directory, config, recovered)
         log._segments.mark_synced(log.end_offset)
         log.saved_version = log.version
-        log.derived_block = log.block
+        log.coarse_end_at_save = log.coarse_end
         return log
 
-    def flushed(self) -> FlushedLog | None:
+    def describe_flushed(self) -> FlushedLog | None:
         """Describe a fully flushed log so that `reopen` can open it without reading it.
 
         Returns None if the log cannot be reopened that way (see `describe`).
@@ -265,15 +273,15 @@ class Log:
         return False
 
     @property
-    def has_unwritten_start(self) -> bool:
+    def is_start_offset_unsaved(self) -> bool:
         """Whether segments were deleted since the last `checkpoint`.
 
         Until the next checkpoint, `open` would mistake those segments for lost data.
         """
         if self._checkpoint is None or self._missing_from is not None:
             return False
-        written = self._checkpoint.log_start_offset
-        return written is not None and written < self.log_start_offset
+        saved_offset = self._checkpoint.log_start_offset
+        return saved_offset is not None and saved_offset < self.log_start_offset
 
     @property
     def size_bytes(self) -> int:
@@ -282,26 +290,29 @@ class Log:
     @property
     def version(self) -> Version:
         """A value that changes whenever there is something new to flush or checkpoint."""
-        return self._changes, self.end_offset
+        return self._change_count, self.end_offset
 
     @property
-    def block(self) -> Block:
+    def coarse_end(self) -> CoarseEnd:
         """A coarse position of the log's end, which determines when to save derived files.
 
-        It changes when the end passes a multiple of BLOCK_RECORDS or BLOCK_BYTES, and on any change
-        other than an append. Indexes and snapshots need saving only then, because startup can
-        quickly rebuild them for the short tail that follows.
+        It changes when the end passes a multiple of SAVE_INTERVAL_RECORDS or SAVE_INTERVAL_BYTES,
+        and on any change other than an append. Indexes and snapshots need saving only then, because
+        startup can quickly rebuild them for the short tail that follows.
         """
         active = self._segments.active
-        by_records = self.end_offset // BLOCK_RECORDS
-        return Block(
-            self._changes, active.base_offset, by_records, active.size_bytes // BLOCK_BYTES
+        by_records = self.end_offset // SAVE_INTERVAL_RECORDS
+        return CoarseEnd(
+            self._change_count,
+            active.base_offset,
+            by_records,
+            active.size_bytes // SAVE_INTERVAL_BYTES,
         )
 
     @property
-    def is_tail_short(self) -> bool:
+    def are_derived_files_recent(self) -> bool:
         """Whether the saved indexes and snapshot are recent enough that they need no sync."""
-        return self.block == self.derived_block
+        return self.coarse_end == self.coarse_end_at_save
 
     # Appends.
 
@@ -318,7 +329,7 @@ class Log:
             NoSpaceError: The disk is full, or too many files are open; nothing was written.
             StorageError: The disk has failed, now or before.
         """
-        self._check()
+        self._ensure_usable()
         if headers is None:
             headers = headers_in_order(batches, self.end_offset, self.epochs.last_epoch)
         assert not headers or headers[0].base_offset == self.epochs.end_offset, "they come next"
@@ -351,12 +362,12 @@ class Log:
         Raises:
             OSError, StorageError: The data could not be read.
         """
-        self._check()
+        self._ensure_usable()
         self._segments.active.trial_read_for_append()
         if self._checkpoint is not None:
             self._checkpoint.trial_read_for_append()
 
-    def append_lost(self, batch: Buffer) -> None:
+    def append_placeholder(self, batch: Buffer) -> None:
         """Append a placeholder for a batch that no replica has (`damaged_batch.lost_batch`)."""
         self.append(batch)
         active = self._segments.active
@@ -368,7 +379,7 @@ class Log:
         Raises:
             NoSpaceError, StorageError: See `append`.
         """
-        self._check()
+        self._ensure_usable()
         if self._segments.active.size_bytes:
             with self._failure.attempting("roll", Operation.WRITE):
                 self._roll()
@@ -394,21 +405,22 @@ class Log:
         if durably:
             # Even a full disk is fatal here: a later sync would not rewrite the pages that this one
             # dropped.
-            with self._disk, self._failure.writing("sync", Operation.SYNC):
+            with self._disk_lock, self._failure.writing("sync", Operation.SYNC):
                 self._segments.sync(active.end_offset)
         self._segments.begin(active.end_offset, self.config.index_interval_bytes)
-        self._changes += 1
+        self._change_count += 1
         if durably:
             with self._failure.writing("sync", Operation.SYNC):
                 self.files.sync_directory(self.directory)
 
     def _undo_or_defer(self, failed: _FailedAppend) -> None:
-        """Roll back a failed append now, or leave it to `_check` if a flush is in progress."""
+        """Roll back a failed append now, or leave it to `_ensure_usable` if a flush is in
+        progress."""
         active = self._segments.active
         if active is failed.segment and active.size_bytes == failed.size_bytes:
             return
         self._failed_append = failed
-        self._changes += 1
+        self._change_count += 1
         if self.config.on_corruption is OnCorruption.REFUSE:
             self.undo_failed_append()  # Wait for the flush: a controller's log must stay readable.
         else:
@@ -416,12 +428,12 @@ class Log:
 
     def _try_to_undo(self) -> bool:
         """Undo the failed append, unless another thread is flushing. Returns whether it did."""
-        if not self._disk.acquire(blocking=False):
+        if not self._disk_lock.acquire(blocking=False):
             return False
         try:
             self.undo_failed_append()
         finally:
-            self._disk.release()
+            self._disk_lock.release()
         return True
 
     def undo_failed_append(self) -> None:
@@ -436,10 +448,14 @@ class Log:
             return
         active, size_bytes, _ = self._failed_append
         self._failed_append = None
-        self._changes += 1
+        self._change_count += 1
         segments = self._segments
         end = self.end_offset
-        with self._disk, waiting_for_disk(), self._failure.writing("roll back a partial append to"):
+        with (
+            self._disk_lock,
+            waiting_for_disk(),
+            self._failure.writing("roll back a partial append to"),
+        ):
             segments.remove_after(active)
             segments.durable_end = min(segments.durable_end, end)
             if active.end_offset == end:
@@ -500,7 +516,7 @@ class Log:
         Raises:
             ApiError, StorageError: See `read`.
         """
-        self._check()
+        self._ensure_usable()
         if not self.log_start_offset <= start <= self.end_offset:
             where = f"{self.log_start_offset} to {self.end_offset}"
             raise ApiError(ErrorCode.OFFSET_OUT_OF_RANGE, f"offset {start} is not in {where}")
@@ -508,7 +524,7 @@ class Log:
 
     def readers(self) -> tuple[SegmentReader, ...]:
         """Return a reader for each segment, oldest first."""
-        self._check()
+        self._ensure_usable()
         return tuple(SegmentReader(segment, self.epochs, self.config) for segment in self._segments)
 
     def end_of_slice(self, start: Offset, size_bytes: int) -> Offset:
@@ -529,7 +545,7 @@ class Log:
         with reading(segment):
             return segment.indexes.position_of(end) - segment.indexes.position_of(start)
 
-    def skip_damage(self, offset: Offset) -> Offset:
+    def mark_and_skip_damage(self, offset: Offset) -> Offset:
         """Return the end of the damaged batch containing `offset`, or `offset` if it is intact.
 
         The damaged batch is given a header that lets readers skip it.
@@ -538,8 +554,8 @@ class Log:
             CorruptLogError: The end of the batch cannot be determined.
             StorageError: The disk failed.
         """
-        self._changes += 1
-        return self.reader_at(offset).skip_damage(offset)
+        self._change_count += 1
+        return self.reader_at(offset).mark_and_skip_damage(offset)
 
     # Flushes and checkpoints.
 
@@ -555,7 +571,7 @@ class Log:
                 that.
             StorageError: The disk has failed, now or before. It is unknown what is durable.
         """
-        with self._disk:
+        with self._disk_lock:
             if self._closed:
                 return self._segments.durable_end
             self._failure.check()
@@ -574,18 +590,18 @@ class Log:
 
         There is no deadline, since an fsync cannot be interrupted. The caller may be cancelled.
         """
-        while not self._disk.acquire(blocking=False):
+        while not self._disk_lock.acquire(blocking=False):
             await asyncio.to_thread(self._wait_for_flush)
         try:
             yield
         finally:
-            self._disk.release()
+            self._disk_lock.release()
 
     def _wait_for_flush(self) -> None:
-        with self._disk:
+        with self._disk_lock:
             pass
 
-    def rewrite_end(self, durable_end: Offset) -> None:
+    def rewrite_unflushed(self, durable_end: Offset) -> None:
         """Rewrite the batches from `durable_end` onward, and their epochs. Call after `open`.
 
         If an fsync failed in an earlier process, the kernel may have marked pages as clean without
@@ -596,7 +612,7 @@ class Log:
             NoSpaceError: The disk is full, or too many files are open.
             StorageError: The disk failed.
         """
-        self._check()
+        self._ensure_usable()
         start = max(durable_end, self.log_start_offset)
         self.rewritten_records = max(0, self.end_offset - start)
         with self._failure.attempting("write again", Operation.WRITE):
@@ -615,7 +631,7 @@ class Log:
         Raises:
             UnflushedError, StorageError: See `checkpoint`.
         """
-        self._check()
+        self._ensure_usable()
         active = self._segments.active
         if active.size_bytes:
             with self._failure.attempting("write the indexes of", Operation.CHECKPOINT):
@@ -632,7 +648,7 @@ class Log:
             StorageError: The disk failed.
         """
         end = self.flush()
-        with self._disk:
+        with self._disk_lock:
             if self._closed or self._checkpoint is None:  # The topic may have been deleted.
                 return end
             self._failure.check()
@@ -659,13 +675,13 @@ class Log:
                 result is less than `offset`.
 
         Raises:
-            CorruptLogError: The log is damaged. It is unchanged, or truncated if `stamp` has
-                changed.
+            CorruptLogError: The log is damaged. It is unchanged, or truncated if `validity_token`
+                has changed.
             NoSpaceError: The disk is full, or too many files are open; the log is unchanged.
             StorageError: The disk failed.
         """
         self.undo_failed_append()
-        self._check()
+        self._ensure_usable()
         if offset >= self.end_offset:
             return self.end_offset
         if offset <= self.log_start_offset:
@@ -673,7 +689,7 @@ class Log:
             self.truncate_fully_and_start_at(self.log_start_offset, epoch)
             return self.end_offset
         segment = self._segments.find(Offset(offset - 1))
-        with self._disk, self._failure.writing("truncate"):
+        with self._disk_lock, self._failure.writing("truncate"):
             with reading(segment):
                 position = segment.indexes.position_of(offset)
                 for _, header in segment.file.walk(position):
@@ -698,8 +714,8 @@ class Log:
                 id. A partition's log accepts only the epoch that precedes its current start.
         """
         self.undo_failed_append()
-        self._check()
-        with self._disk, self._failure.writing("truncate"):
+        self._ensure_usable()
+        with self._disk_lock, self._failure.writing("truncate"):
             self.before_truncation(Truncation(kept_up_to=LOG_START, end_offset=offset))
             self._segments.remove_replaced()
             self._segments.remove_all()
@@ -718,15 +734,15 @@ class Log:
     def _on_truncated(self, epochs: EpochChain) -> None:
         self.epochs = epochs
         self._segments.durable_end = min(self._segments.durable_end, epochs.end_offset)
-        self._changes += 1
-        self.stamp.is_current = False
-        self.stamp = LogStamp()
+        self._change_count += 1
+        self.validity_token.is_current = False
+        self.validity_token = ValidityToken()
         self.snapshot_end = LOG_START
 
     def delete_before(self, offset: Offset) -> None:
         """Delete the segments whose records are all before `offset`, except for the active one."""
         self.detach_before(offset)
-        with self._disk:
+        with self._disk_lock:
             self.remove_detached()
 
     def detach_before(self, offset: Offset) -> tuple[Segment, ...]:
@@ -735,15 +751,15 @@ class Log:
         Call `remove_detached` afterwards. Until then, `flush` still covers these segments, because
         recovery would truncate the log at the first incomplete one.
         """
-        self._check()
+        self._ensure_usable()
         expired = self._segments.before(offset)
         if expired:
-            with self._disk:
+            with self._disk_lock:
                 start = expired[-1].end_offset
                 epoch = self.epochs.epoch_at(Offset(start - 1))
                 self._segments.detach(expired)
                 self.epochs = self.epochs.start_at(OffsetAndEpoch(epoch=epoch, offset=start))
-                self._changes += 1
+                self._change_count += 1
         return expired
 
     def remove_detached(self) -> None:
@@ -759,7 +775,7 @@ class Log:
 
     def closed_segments(self, up_to: Offset) -> tuple[Segment, ...]:
         """Return the inactive segments that end at or before `up_to`."""
-        self._check()
+        self._ensure_usable()
         return self._segments.before(up_to)
 
     def replace(self, old: Sequence[Segment], new: Segment) -> bool:
@@ -773,19 +789,19 @@ class Log:
         Raises:
             OSError: The disk failed.
         """
-        self._check()
-        with self._disk:
+        self._ensure_usable()
+        with self._disk_lock:
             is_replaced = self._segments.replace(old, new)
-            self._changes += is_replaced
+            self._change_count += is_replaced
         return is_replaced
 
-    def unless_truncated(self, stamp: LogStamp, write: Callable[[], None]) -> None:
-        """Call `write` if `stamp` is still current. May be called in another thread.
+    def unless_truncated(self, token: ValidityToken, write: Callable[[], None]) -> None:
+        """Call `write` if `token` is still current. May be called in another thread.
 
         Truncation is blocked during the call, so `before_truncation` always sees what was written.
         """
-        with self._disk:
-            if stamp.is_current:
+        with self._disk_lock:
+            if token.is_current:
                 write()
 
     def remove_replaced(self) -> None:
@@ -794,7 +810,7 @@ class Log:
         Raises:
             UnflushedError, StorageError: See `flush`.
         """
-        with self._disk, self._failure.writing("replace segments of", Operation.SYNC):
+        with self._disk_lock, self._failure.writing("replace segments of", Operation.SYNC):
             if not self._closed:  # The topic may have been deleted.
                 self._segments.remove_replaced()
 
@@ -808,7 +824,7 @@ class Log:
 
         Args:
             durably: If False, the new index entries of the active segment are not synced. That is
-                safe if `is_tail_short`.
+                safe if `are_derived_files_recent`.
 
         Raises:
             StorageError: The log could not be saved, so the shutdown is not clean.
@@ -824,10 +840,10 @@ class Log:
                     self._segments.active.indexes.save()
                 if durably:
                     self.checkpoint()
-            if self._failure.reason is None and self.has_unwritten_start:
+            if self._failure.reason is None and self.is_start_offset_unsaved:
                 self.checkpoint()
         finally:
-            with self._disk:
+            with self._disk_lock:
                 self.abandon()
 
     def abandon(self) -> None:
@@ -836,10 +852,10 @@ class Log:
         Safe to call more than once. It does not wait for a background flush, which may then fail.
         """
         self._closed = True
-        self.stamp.is_current = False
+        self.validity_token.is_current = False
         self._segments.close()
 
-    def _check(self) -> None:
+    def _ensure_usable(self) -> None:
         """Check that the log is usable, and roll back any failed append. Not thread-safe.
 
         Raises:

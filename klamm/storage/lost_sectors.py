@@ -22,35 +22,35 @@ SECTOR_BYTES = 512
 """The smallest unit that a disk writes; sectors begin at multiples of it."""
 
 
-def was_not_written(damaged: bytes, position: int, expected: Offset) -> bool:
+def was_not_written(damaged: bytes, position: int, base_offset: Offset) -> bool:
     """Whether some sectors of a batch contain zeros where the batch must have had data.
 
     Args:
         damaged: The bytes from the start of the batch up to the next whole batch.
         position: The position of the first byte in the file.
-        expected: The batch's base offset.
+        base_offset: The batch's base offset.
     """
-    end = min(_size_bytes(damaged, expected), len(damaged))
+    end = min(_size_bytes(damaged, base_offset), len(damaged))
     start = 0
     while start < end:
         stop = start + SECTOR_BYTES - (position + start) % SECTOR_BYTES
-        if not any(damaged[start:stop]) and (start or _had_more(stop, expected)):
+        if not any(damaged[start:stop]) and (start or _must_be_nonzero(stop, base_offset)):
             return True
         start = stop
     return False
 
 
-def _size_bytes(damaged: bytes, expected: Offset) -> int:
+def _size_bytes(damaged: bytes, base_offset: Offset) -> int:
     """The size of the batch. If its header is unusable, the header counts as the damaged part."""
     try:
         header = peek_header(damaged) if len(damaged) >= HEADER_BYTES else None
     except CorruptBatchError:
         header = None
-    whole = header is not None and header.base_offset == expected
-    return header.size_bytes if header is not None and whole else HEADER_BYTES
+    is_usable = header is not None and header.base_offset == base_offset
+    return header.size_bytes if header is not None and is_usable else HEADER_BYTES
 
 
-def _had_more(size: int, expected: Offset) -> bool:
+def _must_be_nonzero(size: int, base_offset: Offset) -> bool:
     """Whether the first `size` bytes of a batch must contain something other than zeros, as its
     length always does."""
-    return size >= LENGTH_END or any(expected.to_bytes(8)[:size])
+    return size >= LENGTH_END or any(base_offset.to_bytes(8)[:size])

@@ -19,7 +19,7 @@ from collections.abc import Iterator
 from functools import partial
 from typing import Protocol
 
-PIECE_BYTES = 256 * 1024
+STEP_BYTES = 256 * 1024
 """Bytes that one step of a load reads."""
 
 SAMPLE_BYTES = 128 * 1024
@@ -45,7 +45,7 @@ class _Mode(threading.local):
 _mode = _Mode()
 
 
-class _Block:
+class _ModeContext:
     """Sets the mode of this thread for a block, which must not await anything."""
 
     __slots__ = ("_before", "_is_cached_only")
@@ -61,10 +61,10 @@ class _Block:
         _mode.is_cached_only = self._before
 
 
-cached_only = partial(_Block, is_cached_only=True)
+cached_only = partial(_ModeContext, is_cached_only=True)
 """A block in which reads of files raise NotCachedError instead of waiting for the disk."""
 
-waiting_for_disk = partial(_Block, is_cached_only=False)
+waiting_for_disk = partial(_ModeContext, is_cached_only=False)
 """Suspends `cached_only`, for work that is too long to be repeated after each miss."""
 
 
@@ -124,6 +124,6 @@ def _read_cached(file: OpenFile, position: int, size: int) -> bytes:
 
 
 def _load(file: OpenFile, start: int, end: int) -> Iterator[None]:
-    for position in range(start, end, PIECE_BYTES):
-        os.pread(file.number, min(PIECE_BYTES, end - position), position)
+    for position in range(start, end, STEP_BYTES):
+        os.pread(file.number, min(STEP_BYTES, end - position), position)
         yield

@@ -199,8 +199,8 @@ def peek_header(data: bytes | bytearray | memoryview, start: int = 0) -> BatchHe
     """
     header = _tuple(BatchHeader, _HEADER.unpack_from(data, start))
     offset = header.base_offset
-    more = header.last_offset_delta
-    wrong_offsets = offset < 0 or more < 0 or offset + more >= OFFSET_MAX
+    delta = header.last_offset_delta
+    wrong_offsets = offset < 0 or delta < 0 or offset + delta >= OFFSET_MAX
     if wrong_offsets or header.magic != MAGIC or header.batch_length < _LENGTH_MIN:
         raise CorruptBatchError(_why_invalid(header))
     return header

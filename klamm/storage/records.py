@@ -35,17 +35,17 @@ RECORD_BYTES_MIN = 7
 """Size of a record without key, value and headers, whose numbers take one byte each."""
 _NULL = 0x01
 """A length of -1, in its usual encoding."""
-HEADERS_KEPT_MAX = 256
+HEADERS_CACHED_MAX = 256
 """Limit for cached headers: the records of the metadata log often have the same ones. When it is
 reached, the cache is cleared."""
-HEADERS_KEPT_BYTES_MAX = 256
+HEADERS_CACHED_BYTES_MAX = 256
 """Limit for the encoded headers of one record; longer ones are not cached."""
 INT64_MAX = 2**63 - 1
 _UINT64_MAX = 2**64 - 1
 
 
-_WRITTEN: dict[tuple[Header, ...], bytes] = {}
-_READ: dict[bytes, tuple[Header, ...]] = {}
+_ENCODED_HEADERS: dict[tuple[Header, ...], bytes] = {}
+_DECODED_HEADERS: dict[bytes, tuple[Header, ...]] = {}
 """The caches of encoded and of decoded headers. Encoded ones begin with the count of headers."""
 
 _K = TypeVar("_K")
@@ -122,15 +122,15 @@ def encode_records(
         body = b"".join(
             (
                 b"\0",
-                b"\0" if timestamp_ms is None else _written(timestamp_ms - base_timestamp_ms),
-                small[delta] if delta < _SMALL else _written(delta),
-                b"\1" if key is None else _written(len(key)) + key,
-                b"\1" if value is None else _written(len(value)),
+                b"\0" if timestamp_ms is None else _encode_varint(timestamp_ms - base_timestamp_ms),
+                small[delta] if delta < _SMALL else _encode_varint(delta),
+                b"\1" if key is None else _encode_varint(len(key)) + key,
+                b"\1" if value is None else _encode_varint(len(value)),
                 value or b"",
-                _written_headers(headers) if headers else b"\0",
+                _encode_headers(headers) if headers else b"\0",
             )
         )
-        out.append(_written(len(body)))
+        out.append(_encode_varint(len(body)))
         out.append(body)
     return b"".join(out)
 
@@ -139,9 +139,9 @@ def with_timestamp_delta(record: bytes, delta_ms: int) -> bytes:
     """Copy one valid, encoded record with another timestamp delta, which must fit in an int64."""
     _, attributes_at = read_varint(record, 0)
     _, offset_delta_at = read_varint(record, attributes_at + 1)
-    head = b"\0" + _written(delta_ms)
+    head = b"\0" + _encode_varint(delta_ms)
     rest = memoryview(record)[offset_delta_at:]
-    return b"".join((_written(len(head) + len(rest)), head, rest))
+    return b"".join((_encode_varint(len(head) + len(rest)), head, rest))
 
 
 def iter_records(
@@ -226,12 +226,12 @@ def _record(
         return Record(offset, timestamp_ms, key, value), position + 1
     if skip_headers:
         return Record(offset, timestamp_ms, key, value), after_headers(data, position)
-    written = data[position:end] if end - position <= HEADERS_KEPT_BYTES_MAX else b""
-    headers = _READ.get(written)
+    encoded = data[position:end] if end - position <= HEADERS_CACHED_BYTES_MAX else b""
+    headers = _DECODED_HEADERS.get(encoded)
     if headers is None:
         headers, position = _headers(data, position)
-        if written and position == end:
-            _keep(_READ, written, headers, len(written))
+        if encoded and position == end:
+            _add_to_cache(_DECODED_HEADERS, encoded, headers, len(encoded))
         return Record(offset, timestamp_ms, key, value, headers), position
     return Record(offset, timestamp_ms, key, value, headers), end
 
@@ -250,23 +250,23 @@ def _headers(data: bytes, position: int) -> tuple[tuple[Header, ...], int]:
     return tuple(headers), position
 
 
-def _written_headers(headers: tuple[Header, ...]) -> bytes:
-    written = _WRITTEN.get(headers)
-    if written is None:
-        out = bytearray(_written(len(headers)))
+def _encode_headers(headers: tuple[Header, ...]) -> bytes:
+    encoded = _ENCODED_HEADERS.get(headers)
+    if encoded is None:
+        out = bytearray(_encode_varint(len(headers)))
         for name, value in headers:
             _put_bytes(out, name.encode(errors="surrogateescape"))
             _put_bytes(out, value)
-        written = bytes(out)
-        _keep(_WRITTEN, headers, written, len(written))
-    return written
+        encoded = bytes(out)
+        _add_to_cache(_ENCODED_HEADERS, headers, encoded, len(encoded))
+    return encoded
 
 
-def _keep(kept: dict[_K, _V], key: _K, value: _V, size_bytes: int) -> None:
-    if size_bytes <= HEADERS_KEPT_BYTES_MAX:
-        if len(kept) >= HEADERS_KEPT_MAX:
-            kept.clear()
-        kept[key] = value
+def _add_to_cache(cache: dict[_K, _V], key: _K, value: _V, size_bytes: int) -> None:
+    if size_bytes <= HEADERS_CACHED_BYTES_MAX:
+        if len(cache) >= HEADERS_CACHED_MAX:
+            cache.clear()
+        cache[key] = value
 
 
 def read_varint(data: bytes, position: int) -> tuple[int, int]:
@@ -332,7 +332,7 @@ def _bytes(data: bytes, position: int) -> tuple[bytes | None, int]:
     return data[position:end], end
 
 
-def _written(value: int) -> bytes:
+def _encode_varint(value: int) -> bytes:
     """Encode a varint."""
     return _SMALL_VARINTS[value] if 0 <= value < _SMALL else _varint_of(value)
 
@@ -351,7 +351,7 @@ def _put_bytes(out: bytearray, value: bytes | None) -> None:
     if value is None:
         out.append(_NULL)
         return
-    out += _written(len(value))
+    out += _encode_varint(len(value))
     out += value
 
 

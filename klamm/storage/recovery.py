@@ -35,7 +35,7 @@ from klamm.common.errors import CorruptLogError
 from klamm.common.ids import LOG_START, NO_EPOCH, Epoch, Offset, OffsetAndEpoch
 from klamm.storage import checkpoint
 from klamm.storage.checkpoint import EpochStart
-from klamm.storage.damage import append_damaged, find_extent, let_readers_skip
+from klamm.storage.damage import append_damaged, find_extent, make_skippable
 from klamm.storage.damaged_batch import missing_batch, whole_batch_in
 from klamm.storage.epoch_checkpoint import Contents, EpochCheckpoint
 from klamm.storage.epochs import EpochChain
@@ -63,13 +63,13 @@ _NOT_SYNCED = "some of its sectors were never written, and it was not known to b
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Cut:
+class RecoveryTruncation:
     """Data that recovery has removed."""
 
     path: str
     position: int
     """The new size of the file; 0 if the whole file was deleted."""
-    bytes_cut: int
+    bytes_removed: int
     reason: str
     followed_by: Offset | None
     """The base offset of the first intact batch after the damage, which was also removed. None for
@@ -84,7 +84,7 @@ class Cut:
             if self.followed_by is None
             else f"and everything from offset {self.followed_by}"
         )
-        where = f"{self.bytes_cut} bytes from byte {self.position} of {self.path}"
+        where = f"{self.bytes_removed} bytes from byte {self.position} of {self.path}"
         return f"{where}, {what}: {self.reason}"
 
 
@@ -93,7 +93,7 @@ class Recovery:
     """What recovery has done, for log messages."""
 
     bytes_checked: int = 0
-    cuts: tuple[Cut, ...] = ()
+    truncations: tuple[RecoveryTruncation, ...] = ()
     missing_from: Offset | None = None
     """Where the log started before its first segments disappeared, or None if none did."""
     damaged: tuple[CorruptLogError, ...] = ()
@@ -102,11 +102,14 @@ class Recovery:
     @property
     def lost_something(self) -> bool:
         """Whether any durable batches are gone."""
-        is_cut = any(not cut.unfinished and cut.bytes_cut for cut in self.cuts)
-        return is_cut or self.missing_from is not None
+        is_truncated = any(
+            not truncation.unfinished and truncation.bytes_removed
+            for truncation in self.truncations
+        )
+        return is_truncated or self.missing_from is not None
 
 
-class Recovered(NamedTuple):
+class RecoveredLog(NamedTuple):
     """A log as it is after recovery."""
 
     segments: list[Segment]
@@ -127,7 +130,7 @@ class Recoverer:
         recovery_point: Offset = LOG_START,
         known_durable: Offset | None = None,
         on_checked: Callable[[int], None] = lambda _: None,
-        before_cut: Callable[[Cut], None] = lambda _: None,
+        before_truncation: Callable[[RecoveryTruncation], None] = lambda _: None,
     ) -> None:
         """For the arguments, see `Log.open`."""
         self._files = files
@@ -137,13 +140,13 @@ class Recoverer:
         self._recovery_point = recovery_point
         self._known_durable = known_durable
         self._on_checked = on_checked
-        self._before_cut = before_cut
+        self._before_truncation = before_truncation
         self._segments = self._open_segments(self._find_bases() or [LOG_START])
         self._tails = Tails(self._segments)
         self._checkpoint = (
             None if self._refuses else EpochCheckpoint(files, directory, recovery_point)
         )
-        self._known: EpochChain | None = None
+        self._known_epochs: EpochChain | None = None
         """The epochs in the checkpoint, without an end; None if they come from the batches."""
         self._starts: list[EpochStart] = []
         """The epochs of the batches that were scanned so far."""
@@ -151,10 +154,10 @@ class Recoverer:
         self._end = self._segments[0].base_offset
         """The end offset of these batches."""
         self._bytes_scanned = 0
-        self._cuts: list[Cut] = []
+        self._truncations: list[RecoveryTruncation] = []
         self._damaged: list[CorruptLogError] = []
 
-    def run(self, *, clean_shutdown: bool) -> Recovered:
+    def run(self, *, clean_shutdown: bool) -> RecoveredLog:
         """Recover the log, or create it if it does not exist."""
         try:
             return self._recover(clean_shutdown)
@@ -164,41 +167,43 @@ class Recoverer:
                     segment.file.close()
             raise
 
-    def _recover(self, clean_shutdown: bool) -> Recovered:
+    def _recover(self, clean_shutdown: bool) -> RecoveredLog:
         segments = self._segments
         base = segments[0].base_offset
-        written = Contents(base) if self._checkpoint is None else self._checkpoint.read()
-        self._epoch_before_start = written.epoch_before(base)
+        contents = Contents(base) if self._checkpoint is None else self._checkpoint.read()
+        self._epoch_before_start = contents.epoch_before(base)
         start = OffsetAndEpoch(epoch=self._epoch_before_start, offset=base)
-        accepted = 0
-        if not written.is_damaged and written.starts and written.starts[0][1] <= base:
-            self._known = EpochChain.from_entries(start, written.starts, Offset(OFFSET_MAX))
+        accepted_count = 0
+        if not contents.is_damaged and contents.starts and contents.starts[0][1] <= base:
+            self._known_epochs = EpochChain.from_entries(start, contents.starts, Offset(OFFSET_MAX))
             # Exclude a segment that ends at the recovery point. It may have been closed after the
             # flush, and closing writes the index entries for its tail.
-            flushed = sum(segment.base_offset < self._recovery_point for segment in segments) - 1
-            count = len(segments) if clean_shutdown else max(flushed, 0)
-            accepted, self._end = self._tails.accept(count, self._known)
-        if accepted < len(segments):
-            self._scan_from(accepted)
+            flushed_count = (
+                sum(segment.base_offset < self._recovery_point for segment in segments) - 1
+            )
+            count = len(segments) if clean_shutdown else max(flushed_count, 0)
+            accepted_count, self._end = self._tails.accept(count, self._known_epochs)
+        if accepted_count < len(segments):
+            self._scan_from(accepted_count)
         segments[-1].indexes.end_offset = self._end
-        starts = self._starts if self._known is None else self._known.entries
+        starts = self._starts if self._known_epochs is None else self._known_epochs.entries
         epochs = EpochChain.from_entries(start, starts, self._end)
         # Whoever removes the first segments on purpose writes the new start first.
-        former_start = base if written.is_damaged else min(base, written.log_start_offset)
-        self._rewrite_checkpoint(written, former_start, epochs)
+        former_start = base if contents.is_damaged else min(base, contents.log_start_offset)
+        self._rewrite_checkpoint(contents, former_start, epochs)
         report = Recovery(
             bytes_checked=self._tails.bytes_checked + self._bytes_scanned,
-            cuts=tuple(self._cuts),
+            truncations=tuple(self._truncations),
             missing_from=former_start if former_start < base else None,
             damaged=tuple(self._damaged),
         )
-        return Recovered(segments, epochs, report, self._checkpoint)
+        return RecoveredLog(segments, epochs, report, self._checkpoint)
 
     def _rewrite_checkpoint(self, old: Contents, former_start: Offset, epochs: EpochChain) -> None:
         """Rewrite the checkpoint if it is damaged, lacks epochs, has many obsolete lines, disagrees
         with the log about its start, or has lines that could later be mistaken for the log's
         history."""
-        has_epochs = self._known is not None or not epochs.epochs
+        has_epochs = self._known_epochs is not None or not epochs.epochs
         fits = not old.is_damaged and has_epochs and old.log_start_offset == epochs.start_offset
         is_long = old.lines > len(epochs.epochs) + OBSOLETE_LINES_MAX
         if self._checkpoint is not None and (is_long or not fits):
@@ -237,38 +242,38 @@ class Recoverer:
 
     def _scan_from(self, first: int) -> None:
         """Check every batch from segment `first` on, and truncate the log at the first damage."""
-        at = first - 1
+        index = first - 1
         for segment in self._segments[first:]:
-            if at >= first and segment.base_offset < self._end:
+            if index >= first and segment.base_offset < self._end:
                 # A crash has interrupted compaction after it replaced the segment before this one.
                 segment.remove()
                 self._segments.remove(segment)
                 continue
-            at += 1
-            if at > 0 and segment.base_offset != self._end:
-                before = self._segments[at - 1]
+            index += 1
+            if index > 0 and segment.base_offset != self._end:
+                previous = self._segments[index - 1]
                 reason = f"offsets {self._end} to {segment.base_offset} are missing after it"
-                gap = Damage(before.size_bytes, reason)
-                if self._skip(before, gap) is None:
-                    if self._proves_what_was_before(segment):
-                        self._cut(at - 1, gap)
+                gap = Damage(previous.size_bytes, reason)
+                if self._keep_damaged_batch(previous, gap) is None:
+                    if self._implies_earlier_complete(segment):
+                        self._truncate(index - 1, gap)
                     else:
-                        self._remove_from(at)
+                        self._remove_from(index)
                     return
-            if at > 0:
-                self._segments[at - 1].seal()
+            if index > 0:
+                self._segments[index - 1].seal()
             damage = self._scan(segment)
             if damage is not None:
-                self._cut(at, damage)
+                self._truncate(index, damage)
                 return
-            if at < len(self._segments) - 1:
+            if index < len(self._segments) - 1:
                 with unless_disk_is_full():
                     segment.indexes.save()
 
     def _resume(self, segment: Segment) -> int:
         """The position at which the scan can begin: earlier batches were durable at the last
         checkpoint. Their epochs are taken from the checkpoint."""
-        if self._recovery_point <= segment.base_offset or self._known is None:
+        if self._recovery_point <= segment.base_offset or self._known_epochs is None:
             return 0
         resumed = segment.indexes.resume(self._recovery_point)
         if resumed is None:
@@ -282,14 +287,14 @@ class Recoverer:
         if not start:
             segment.indexes.begin()
         damage = self._scan_at(segment, start)
-        while damage is not None and (end := self._skip(segment, damage)) is not None:
+        while damage is not None and (end := self._keep_damaged_batch(segment, damage)) is not None:
             skipped = damage.position
             damage = self._scan_at(segment, end)
             if damage is not None and damage.position == skipped:
                 break  # Repairing the header did not help, and would not help a second time.
         return damage
 
-    def _skip(self, segment: Segment, damage: Damage) -> int | None:
+    def _keep_damaged_batch(self, segment: Segment, damage: Damage) -> int | None:
         """Leave a damaged batch in the log, with a header that lets readers skip it. If nothing is
         left of the batch, write a placeholder, so that the next segment can stay.
 
@@ -306,7 +311,9 @@ class Recoverer:
             return None
         next_base = None if following is None else following.base_offset
         epoch = (
-            max(self._last_epoch, Epoch(0)) if self._known is None else self._known.latest_at(end)
+            max(self._last_epoch, Epoch(0))
+            if self._known_epochs is None
+            else self._known_epochs.latest_at(end)
         )
         error = CorruptLogError(str(segment.path), position, damage.reason)
         if segment.size_bytes - position < HEADER_BYTES:
@@ -319,7 +326,7 @@ class Recoverer:
             if extent is None or extent.next_offset - segment.base_offset > RELATIVE_OFFSET_MAX:
                 return None
             is_first = not segment.file.is_damaged
-            header, is_whole = let_readers_skip(segment, position, extent, end, epoch)
+            header, is_whole = make_skippable(segment, position, extent, end, epoch)
             if is_whole:  # Repaired headers are no reason to truncate, however many there are.
                 self._damaged += [error] if is_first else []
                 return position
@@ -345,7 +352,9 @@ class Recoverer:
 
     def _scan_at(self, segment: Segment, start: int) -> Damage | None:
         checksummed = self._config.epochs_checksummed
-        scan = Scan(segment.file, start, self._end, self._last_epoch, checksummed, self._known)
+        scan = Scan(
+            segment.file, start, self._end, self._last_epoch, checksummed, self._known_epochs
+        )
         reported = verified = start
         for position, header in scan:
             self._note_epoch(header)
@@ -361,15 +370,15 @@ class Recoverer:
         self._bytes_scanned += scan.position - start
         return scan.damage
 
-    def _cut(self, at: int, damage: Damage) -> None:
-        segment = self._segments[at]
+    def _truncate(self, index: int, damage: Damage) -> None:
+        segment = self._segments[index]
         rest = segment.file.read(damage.position, segment.size_bytes)
         found = whole_batch_in(rest, self._end)
         followed_by = None if found is None else found[1]
         if followed_by is None:
-            later = filter(self._proves_what_was_before, self._segments[at + 1 :])
+            later = filter(self._implies_earlier_complete, self._segments[index + 1 :])
             followed_by = next((segment.base_offset for segment in later), None)
-        if found is not None and self._was_not_synced(at, damage.position, rest[: found[0]]):
+        if found is not None and self._was_not_synced(index, damage.position, rest[: found[0]]):
             damage = Damage(damage.position, f"{damage.reason}; {_NOT_SYNCED}")
         elif followed_by is not None and self._refuses:
             raise CorruptLogError(
@@ -378,14 +387,14 @@ class Recoverer:
                 f"{damage.reason}; complete batches follow from offset {followed_by}, so this is "
                 "not a torn write, and truncating the log would lose durable records",
             )
-        self._remove_from(at + 1)
+        self._remove_from(index + 1)
         if damage.position == segment.size_bytes:
             return
-        self._note_cut(
-            Cut(
+        self._record_truncation(
+            RecoveryTruncation(
                 path=str(segment.path),
                 position=damage.position,
-                bytes_cut=segment.size_bytes - damage.position,
+                bytes_removed=segment.size_bytes - damage.position,
                 reason=damage.reason,
                 followed_by=followed_by,
                 unfinished=(damage.unfinished and followed_by is None) or self._is_unflushed,
@@ -393,11 +402,11 @@ class Recoverer:
         )
         segment.file.truncate(damage.position)
 
-    def _note_cut(self, cut: Cut) -> None:
-        self._before_cut(cut)
-        self._cuts.append(cut)
+    def _record_truncation(self, truncation: RecoveryTruncation) -> None:
+        self._before_truncation(truncation)
+        self._truncations.append(truncation)
 
-    def _proves_what_was_before(self, segment: Segment) -> bool:
+    def _implies_earlier_complete(self, segment: Segment) -> bool:
         """Whether the segments before this one must have been complete, either because this one
         contains batches or because the log syncs each segment before it starts the next."""
         return segment.size_bytes > 0 or self._refuses
@@ -407,10 +416,10 @@ class Recoverer:
         """Whether a power failure may have damaged what follows the batches accepted so far."""
         return self._known_durable is not None and self._end >= self._known_durable
 
-    def _was_not_synced(self, at: int, position: int, damaged: bytes) -> bool:
+    def _was_not_synced(self, index: int, position: int, damaged: bytes) -> bool:
         """Whether a power failure may have lost this data while keeping what was written after
         it."""
-        if not self._is_unflushed or at < len(self._segments) - 1:
+        if not self._is_unflushed or index < len(self._segments) - 1:
             return False
         return was_not_written(damaged, position, self._end)
 
@@ -420,11 +429,11 @@ class Recoverer:
             return
         for segment in reversed(self._segments[first:]):
             size_bytes = segment.size_bytes
-            self._note_cut(
-                Cut(
+            self._record_truncation(
+                RecoveryTruncation(
                     path=str(segment.path),
                     position=0,
-                    bytes_cut=size_bytes,
+                    bytes_removed=size_bytes,
                     reason="the previous segment ends before it starts",
                     followed_by=segment.base_offset if size_bytes else None,
                     unfinished=self._is_unflushed,

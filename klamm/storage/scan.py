@@ -87,8 +87,8 @@ class Scan:
         if header.size_bytes > left:
             reason = f"only {left} bytes of a {header.size_bytes}-byte batch are present"
             return Damage(self.position, reason, unfinished=header.base_offset == self.offset)
-        wrong = self._problem_with(header)
-        return header if wrong is None else Damage(self.position, wrong)
+        problem = self._problem_with(header)
+        return header if problem is None else Damage(self.position, problem)
 
     def _problem_with(self, header: BatchHeader) -> str | None:
         batch = self._view(header.size_bytes)

@@ -134,13 +134,15 @@ class Segment:
         if used_bytes + size_bytes > min(config.segment_bytes, POSITION_MAX):
             return False
         try:
-            if config.segment_ms != SEGMENT_MS_MAX and self._spans(headers, config.segment_ms):
+            if config.segment_ms != SEGMENT_MS_MAX and self._exceeds_span(
+                headers, config.segment_ms
+            ):
                 return False
             return self.indexes.offset_index_bytes < config.index_bytes_max
         except CorruptLogError:
             return False  # Reads report the damage, and no more is written to this segment.
 
-    def _spans(self, headers: list[BatchHeader], span_ms: int) -> bool:
+    def _exceeds_span(self, headers: list[BatchHeader], span_ms: int) -> bool:
         """Whether one of these batches would be more than `span_ms` newer than the segment's
         first."""
         first_ms = self.first_timestamp_ms

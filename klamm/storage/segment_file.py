@@ -106,7 +106,7 @@ class SegmentFile:
 
     def read(self, start: int, end: int) -> bytes:
         """Bytes of the file between two positions."""
-        data = self._in_use().read_at(start, end - start)
+        data = self._use_file().read_at(start, end - start)
         if len(data) != end - start:
             raise CorruptLogError(
                 str(self.path), start + len(data), f"the file ends before byte {end}"
@@ -115,11 +115,11 @@ class SegmentFile:
 
     def read_some(self, start: int, size: int) -> bytes:
         """Up to `size` bytes from `start`; fewer only at the end of the file."""
-        return self._in_use().read_at(start, size)
+        return self._use_file().read_at(start, size)
 
     def slice(self, start: int, end: int) -> bytes | FileSlice:
         """As `read`, for a socket; see `File.slice`."""
-        return self._in_use().slice(start, end - start, self.verified.clear)
+        return self._use_file().slice(start, end - start, self.verified.clear)
 
     def header_at(self, position: int) -> BatchHeader:
         """The header of the batch at `position`.
@@ -165,7 +165,7 @@ class SegmentFile:
         expected = None if position else self.base_offset
         window = b""
         window_start = position
-        before = position
+        previous_position = position
         while position < end:
             at = position - window_start
             if len(window) < at + HEADER_BYTES:
@@ -173,30 +173,35 @@ class SegmentFile:
                 window_start = position
                 at = 0
             if len(window) < HEADER_BYTES:
-                raise self._damage_at(position, before, "a header is truncated")
+                raise self._damage_at(position, previous_position, "a header is truncated")
             try:
                 header = peek_header(window, at)
             except CorruptBatchError as error:
-                raise self._damage_at(position, before, str(error)) from error
+                raise self._damage_at(position, previous_position, str(error)) from error
             if position + header.size_bytes > end:
                 reason = f"the file contains only part of the batch's {header.size_bytes} bytes"
-                raise self._damage_at(position, before, reason)
+                raise self._damage_at(position, previous_position, reason)
             if not 0 <= header.last_offset - self.base_offset <= RELATIVE_OFFSET_MAX:
-                raise self._damage_at(position, before, f"unexpected offset {header.last_offset}")
+                raise self._damage_at(
+                    position, previous_position, f"unexpected offset {header.last_offset}"
+                )
             if expected is not None and header.base_offset != expected:
                 reason = f"a batch starts at offset {header.base_offset}, expected {expected}"
-                raise self._damage_at(position, before, reason)
+                raise self._damage_at(position, previous_position, reason)
             yield position, header
-            before = position
+            previous_position = position
             position = position + header.size_bytes
             expected = header.next_offset
 
-    def _damage_at(self, position: int, before: int, reason: str) -> CorruptLogError:
+    def _damage_at(self, position: int, previous_position: int, reason: str) -> CorruptLogError:
         """Build the error for an invalid header. We got here by following the length and offsets of
-        the batch at `before`, so if that batch fails its checksum, it is the damaged one."""
-        data = self.read_some(before, position - before)
+        the batch at `previous_position`, so if that batch fails its checksum, it is the damaged
+        one."""
+        data = self.read_some(previous_position, position - previous_position)
         if data and not verify_checksum(data) and not is_placeholder(data):
-            return CorruptLogError(str(self.path), before, "the checksum does not match the data")
+            return CorruptLogError(
+                str(self.path), previous_position, "the checksum does not match the data"
+            )
         return CorruptLogError(str(self.path), position, reason)
 
     # Writes.
@@ -219,13 +224,13 @@ class SegmentFile:
 
     def overwrite(self, position: int, header: bytes) -> None:
         """Give the batch at `position` another header. Durable after the next `sync`."""
-        self._in_use().overwrite(position, header)
+        self._use_file().overwrite(position, header)
         self.end_unsynced = True
 
     def rewrite_from(self, position: int) -> None:
         """Write everything from `position` on again. Durable after the next `sync`."""
         modified_ms = self.modified_ms
-        self._in_use().rewrite(position, self.size_bytes - position)
+        self._use_file().rewrite(position, self.size_bytes - position)
         if self.modified_ms != modified_ms:  # Records without timestamps take their age from it.
             with suppress(PermissionError):  # Only the file's owner may set it.
                 self.set_modified(modified_ms)
@@ -274,7 +279,7 @@ class SegmentFile:
         self._on_use = None
         self._file.close()
 
-    def _in_use(self) -> File:
+    def _use_file(self) -> File:
         """The file, for an access in the log's own thread."""
         on_use = self._on_use  # Another thread may close an expired segment meanwhile.
         if on_use is not None:

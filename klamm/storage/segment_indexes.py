@@ -46,12 +46,12 @@ INDEX_ENTRIES_KEPT = 256
 """Entries of each index of the active segment that stay in memory after they were written. By
 default they cover the last megabyte, where most readers are. A sealed segment keeps one entry."""
 
-BLOCK_RECORDS = 64
-BLOCK_BYTES = 64 * 1024
-"""See `Log.block`. Startup reads this much in about a millisecond."""
+SAVE_INTERVAL_RECORDS = 64
+SAVE_INTERVAL_BYTES = 64 * 1024
+"""See `Log.coarse_end`. Startup reads this much in about a millisecond."""
 
 
-class _Loaded(NamedTuple):
+class _Indexes(NamedTuple):
     offset_index: OffsetIndex
     time_index: TimeIndex
 
@@ -82,7 +82,7 @@ class SegmentIndexes:
         self._log_file = log_file
         self._base_offset = log_file.base_offset
         self._stays_loaded = stays_loaded
-        self._loaded: _Loaded | None = None
+        self._loaded: _Indexes | None = None
         """None after a start, until the indexes are needed."""
         self._bytes_since_entry = 0
         self._max_entry = TimeEntry(NO_TIMESTAMP, self._base_offset)
@@ -283,7 +283,7 @@ class SegmentIndexes:
 
     def begin(self) -> None:
         """Clear the indexes and the end offset. `note_batch` then builds them again."""
-        self._loaded = _Loaded(OffsetIndex(self._base_offset), TimeIndex(self._base_offset))
+        self._loaded = _Indexes(OffsetIndex(self._base_offset), TimeIndex(self._base_offset))
         self._bytes_since_entry = 0
         self._max_entry = TimeEntry(NO_TIMESTAMP, self._base_offset)
         self._confirmed_to = Offset(OFFSET_MAX)
@@ -310,12 +310,12 @@ class SegmentIndexes:
         """Rebuild both indexes from the headers of the batches."""
         end_offset = self.end_offset
         position = 0
-        # A segment that is smaller than a block may have no index files yet, and takes a single
-        # read.
-        is_tail = self._log_file.size_bytes < BLOCK_BYTES
+        # A segment that is smaller than the save interval may have no index files yet, and takes a
+        # single read.
+        is_small = self._log_file.size_bytes < SAVE_INTERVAL_BYTES
         try:
             self.begin()
-            with nullcontext() if is_tail else waiting_for_disk():
+            with nullcontext() if is_small else waiting_for_disk():
                 for position, header in self._log_file.walk(0, REBUILD_WALK_BYTES):
                     self.note_batch(header, position)
         except BaseException:
@@ -401,7 +401,7 @@ class SegmentIndexes:
         max_entry = time_index.last() or TimeEntry(NO_TIMESTAMP, self._base_offset)
         if max_entry.timestamp_ms < header.max_timestamp_ms:
             return None  # The end of the time index is missing.
-        self._loaded = _Loaded(offset_index, time_index)
+        self._loaded = _Indexes(offset_index, time_index)
         self._max_entry = max_entry
         self._bytes_since_entry = header.size_bytes
         self.end_offset = header.next_offset
@@ -416,17 +416,17 @@ class SegmentIndexes:
         """
         return self._read_offset_index(kept=1).last()
 
-    def _load(self) -> _Loaded:
+    def _load(self) -> _Indexes:
         """Load the index files, or rebuild the indexes if that fails."""
         try:
-            self._loaded = read = self._read_files()
-            max_entry = read.time_index.last()
+            self._loaded = from_files = self._read_files()
+            max_entry = from_files.time_index.last()
             if max_entry is None or not self._matches_log(max_entry):
                 raise CorruptIndexError("the largest timestamp does not match the log")
             max_entry = self._max_entry_with_tail(max_entry)
             if max_entry.timestamp_ms < (self.flushed_timestamp_ms or NO_TIMESTAMP):
                 raise CorruptIndexError("the time index is truncated")
-            if self._loaded is read:  # Otherwise they were rebuilt by the check.
+            if self._loaded is from_files:  # Otherwise they were rebuilt by the check.
                 self._max_entry = max_entry
         except CorruptIndexError:
             self.rebuild()
@@ -455,10 +455,10 @@ class SegmentIndexes:
                 max_entry = TimeEntry(header.max_timestamp_ms, header.last_offset)
         return max_entry
 
-    def _read_files(self) -> _Loaded:
+    def _read_files(self) -> _Indexes:
         kept = None if self._stays_loaded else INDEX_ENTRIES_KEPT
         time_index = TimeIndex.read(self._base_offset, self._files, self.time_index_path, kept)
-        return _Loaded(self._read_offset_index(kept), time_index)
+        return _Indexes(self._read_offset_index(kept), time_index)
 
     def _read_offset_index(self, kept: int | None) -> OffsetIndex:
         index = OffsetIndex.read(self._base_offset, self._files, self.offset_index_path, kept)
@@ -518,13 +518,15 @@ class SegmentIndexes:
 
 
 def _last_entry_before_tail(index: OffsetIndex, recovery_point: Offset) -> OffsetEntry | None:
-    """The last entry before the block that contains the recovery point (see `Log.block`). Later
-    entries were not synced with their records, so they may describe records that were lost, or the
-    time index may lack their timestamps."""
+    """The last entry before the save interval that contains the recovery point (see
+    `Log.coarse_end`). Later entries were not synced with their records, so they may describe
+    records that were lost, or the time index may lack their timestamps."""
     last = index.at_or_before(Offset(recovery_point - 1))
     if last is None:
         return None
-    by_records = index.at_or_before(Offset(recovery_point - recovery_point % BLOCK_RECORDS - 1))
-    by_bytes = index.at_or_before_position(last.position - last.position % BLOCK_BYTES - 1)
+    by_records = index.at_or_before(
+        Offset(recovery_point - recovery_point % SAVE_INTERVAL_RECORDS - 1)
+    )
+    by_bytes = index.at_or_before_position(last.position - last.position % SAVE_INTERVAL_BYTES - 1)
     entries = filter(None, (by_records, by_bytes))
     return max(entries, key=lambda entry: entry.position, default=None)

@@ -10,7 +10,7 @@ log raises an error.
 
 from klamm.common.errors import CorruptLogError, LostRecordsError
 from klamm.common.ids import Offset
-from klamm.storage.damage import base_offset_at, find_extent, let_readers_skip
+from klamm.storage.damage import base_offset_at, find_extent, make_skippable
 from klamm.storage.damaged_batch import is_lost
 from klamm.storage.epochs import EpochChain
 from klamm.storage.files import FileSlice
@@ -79,8 +79,8 @@ class SegmentReader:
             position = self.segment.indexes.max_timestamp_batch()
         return b"" if position is None else self.read_batch(position)
 
-    def skip_damage(self, offset: Offset) -> Offset:
-        """See `Log.skip_damage`."""
+    def mark_and_skip_damage(self, offset: Offset) -> Offset:
+        """See `Log.mark_and_skip_damage`."""
         position = -1
         while True:
             try:
@@ -91,11 +91,11 @@ class SegmentReader:
                     raise
                 # It may be another batch, whose header hid where this one begins.
                 position = error.position
-                (start, end) = self._skip(error)
+                (start, end) = self._mark_damaged_batch(error)
                 if start <= offset < end:
                     return end
 
-    def _skip(self, error: CorruptLogError) -> tuple[Offset, Offset]:
+    def _mark_damaged_batch(self, error: CorruptLogError) -> tuple[Offset, Offset]:
         """The base offset and end offset of the damaged batch that made a read fail. They are equal
         if only its header was damaged."""
         segment = self.segment
@@ -111,7 +111,7 @@ class SegmentReader:
             if extent is None:
                 raise error
             epoch = self._epochs.latest_at(base_offset)
-            header, is_whole = let_readers_skip(segment, position, extent, base_offset, epoch)
+            header, is_whole = make_skippable(segment, position, extent, base_offset, epoch)
             return base_offset, base_offset if is_whole else header.next_offset
 
     def _find(
@@ -156,8 +156,8 @@ class SegmentReader:
             segment.indexes.remember(stop, end)  # The next batch will begin there.
         if end == first:
             # This batch ends after `stop`, or its header is damaged.
-            behind = segment.file.batch_end(first)
-            self._read(first, behind, start, verify=True)
+            batch_end = segment.file.batch_end(first)
+            self._read(first, batch_end, start, verify=True)
         return end
 
     def _read(self, first: int, end: int, start: Offset, *, verify: bool = False) -> bytes:

@@ -31,12 +31,12 @@ class Segments:
         self.active = segments[-1]
         self.durable_end = self._bases[0]
         """Everything before this offset was synced by this process."""
-        self._names_unsynced = True
+        self._directory_unsynced = True
         self._replaced: list[Segment] = []
         """Compacted segments whose files still exist; see `replace`."""
         self._detached: list[Segment] = []
         """Expired segments whose files still exist, the oldest first."""
-        self._removing = threading.Lock()
+        self._removal_lock = threading.Lock()
         """Held while those files are deleted. Using the log's own lock would delay its flushes."""
         self.seal_closed()
         self.active.indexes.unload()
@@ -72,7 +72,7 @@ class Segments:
         self._all.append(segment)
         self._bases.append(base_offset)
         self.active = segment
-        self._names_unsynced = True
+        self._directory_unsynced = True
 
     def seal_closed(self) -> None:
         """Let all segments but the active one release their files and indexes."""
@@ -116,7 +116,7 @@ class Segments:
     def remove_detached(self) -> None:
         """Delete the files of detached segments, the oldest first, so that a crash leaves the newer
         ones. May be called in any thread."""
-        with self._removing:
+        with self._removal_lock:
             while self._detached:
                 self._detached[0].remove()
                 del self._detached[0]
@@ -129,16 +129,16 @@ class Segments:
             False if nothing was done because the old segments have since changed or been deleted.
         """
         first = bisect_right(self._bases, new.base_offset) - 1
-        behind = first + len(old)
-        if self._all[first:behind] != [*old] or old[-1].end_offset != new.end_offset:
+        end_index = first + len(old)
+        if self._all[first:end_index] != [*old] or old[-1].end_offset != new.end_offset:
             return False
         new.swap_in()
-        self._all[first:behind] = [new]
-        self._bases[first:behind] = [new.base_offset]
+        self._all[first:end_index] = [new]
+        self._bases[first:end_index] = [new.base_offset]
         old[0].file.close()
         self.seal_closed()
         self._replaced += old[1:]
-        self._names_unsynced = True
+        self._directory_unsynced = True
         return True
 
     def remove_replaced(self) -> None:
@@ -151,13 +151,13 @@ class Segments:
 
     def sync(self, end: Offset) -> None:
         """Make all batches before `end` durable, along with any rollback of an append."""
-        if self._names_unsynced:
-            self._names_unsynced = False  # A new segment may set it again during the sync.
+        if self._directory_unsynced:
+            self._directory_unsynced = False  # A new segment may set it again during the sync.
             try:
                 self._files.sync_directory(self._directory)
                 self._files.sync_directory(self._directory.parent)
             except OSError:
-                self._names_unsynced = True
+                self._directory_unsynced = True
                 raise
         for segment in tuple(self._detached):
             if segment.end_offset > self.durable_end and segment.file.state is not FileState.CLOSED:
@@ -176,7 +176,7 @@ class Segments:
     def mark_synced(self, end: Offset) -> None:
         """An earlier process has synced everything before `end`."""
         self.durable_end = end
-        self._names_unsynced = False
+        self._directory_unsynced = False
 
     def close(self) -> None:
         for segment in (*self._all, *self._replaced):

@@ -69,7 +69,7 @@ class PartFile:
         Raises:
             CorruptSnapshotError: It is incomplete or damaged.
         """
-        for _ in _verifying(self._file, self._path):
+        for _ in _verify_batches(self._file, self._path):
             pass
 
     def sync(self) -> None:
@@ -102,7 +102,9 @@ class SnapshotFiles:
         """The complete snapshots, ordered by offset."""
         names = self._files.list(self._directory)
         found = (parse_name(name) for name in names)
-        return tuple(sorted((position for position in found if position is not None), key=_order))
+        return tuple(
+            sorted((snapshot_id for snapshot_id in found if snapshot_id is not None), key=_order)
+        )
 
     def clean(self) -> None:
         """Delete the files that an earlier process left unfinished. Call this at startup."""
@@ -150,9 +152,9 @@ class SnapshotFiles:
         """
         verify_file(self._files, self._directory / format_name(snapshot_id))
 
-    def verifying(self, snapshot_id: OffsetAndEpoch) -> Iterator[int]:
+    def verify_in_steps(self, snapshot_id: OffsetAndEpoch) -> Iterator[int]:
         """As `verify`, batch by batch. Yields the number of bytes that were verified so far."""
-        return verifying_file(self._files, self._directory / format_name(snapshot_id))
+        return verify_file_in_steps(self._files, self._directory / format_name(snapshot_id))
 
     def set_aside(self, snapshot_id: OffsetAndEpoch) -> None:
         """Rename a damaged snapshot, so that it is not used, and an administrator can examine
@@ -166,10 +168,10 @@ class SnapshotFiles:
         path = self._directory / format_name(snapshot_id)
         if not self._files.exists(path):
             return
-        gone = path.with_name(path.name + ".deleted")
-        self._files.rename(path, gone)
+        deleted_path = path.with_name(path.name + ".deleted")
+        self._files.rename(path, deleted_path)
         self._files.sync_directory(self._directory)
-        self._files.remove(gone)
+        self._files.remove(deleted_path)
 
     def _open(self, snapshot_id: OffsetAndEpoch) -> File | None:
         return self._files.open_existing(self._directory / format_name(snapshot_id))
@@ -181,17 +183,17 @@ def verify_file(files: Files, path: Path) -> None:
     Raises:
         CorruptSnapshotError: It does not exist, or is incomplete or damaged.
     """
-    for _ in verifying_file(files, path):
+    for _ in verify_file_in_steps(files, path):
         pass
 
 
-def verifying_file(files: Files, path: Path) -> Iterator[int]:
+def verify_file_in_steps(files: Files, path: Path) -> Iterator[int]:
     """As `verify_file`, batch by batch. Yields the number of bytes that were verified so far."""
     file = files.open_to_read(path)
     if file is None:
         raise CorruptSnapshotError(f"{path} does not exist")
     try:
-        yield from _verifying(file, path)
+        yield from _verify_batches(file, path)
     finally:
         file.close()
 
@@ -216,7 +218,7 @@ def _order(snapshot_id: OffsetAndEpoch) -> tuple[int, int]:
     return snapshot_id.offset, snapshot_id.epoch
 
 
-def _verifying(file: File, path: Path) -> Iterator[int]:
+def _verify_batches(file: File, path: Path) -> Iterator[int]:
     offset: int = 0
     checked = 0
     kind: int | None = None

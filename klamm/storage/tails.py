@@ -38,11 +38,11 @@ class Tails:
         """
         end = self._segments[0].base_offset
         for number, segment in enumerate(self._segments[:count]):
-            tail = self._find_tail(segment, epochs)
+            tail_end = self._find_tail(segment, epochs)
             following = self._segments[number + 1 : number + 2]
-            if tail is None or (following and tail != following[0].base_offset):
+            if tail_end is None or (following and tail_end != following[0].base_offset):
                 return AcceptedSegments(number, end)
-            segment.indexes.end_offset = end = tail
+            segment.indexes.end_offset = end = tail_end
             if following:
                 segment.seal()
         return AcceptedSegments(count, end)

@@ -25,7 +25,7 @@ HEADERS_MAX = 1_000
 """Batches that one step of a search for a batch examines."""
 LOOKUP_BYTES_MAX = 64 * 1024 * 1024
 """Limit for the decompressed records of a batch, in bytes."""
-PIECE_RECORDS = 20_000
+STEP_RECORDS = 20_000
 """Records that are decoded in one step, which takes a tenth of a second."""
 
 
@@ -68,10 +68,10 @@ def next_batch(log: Log, timestamp_ms: int, start: Offset) -> tuple[Offset, byte
             indexes = segment.indexes
             if indexes.max_timestamp_ms >= timestamp_ms:
                 first = max(indexes.position_before(timestamp_ms), indexes.position_of(at))
-                for seen, (position, header) in enumerate(segment.file.walk(first)):
+                for count, (position, header) in enumerate(segment.file.walk(first)):
                     if header.max_timestamp_ms >= timestamp_ms and header.records_count:
                         return header.next_offset, reader.read_batch(position)
-                    if seen == HEADERS_MAX:
+                    if count == HEADERS_MAX:
                         return header.next_offset, b""
         at = segment.end_offset
     return log.end_offset, b""
@@ -124,7 +124,7 @@ def first_at_or_after(
         if record.timestamp_ms >= timestamp_ms and record.offset >= start:
             yield _found(record, batch)
             return
-        if number % PIECE_RECORDS == 0:
+        if number % STEP_RECORDS == 0:
             yield None
 
 
@@ -136,7 +136,7 @@ def max_timestamp_record(batch: bytes, start: Offset = LOG_START) -> Iterator[Fo
         is_newer = record.timestamp_ms > (NO_TIMESTAMP if found is None else found.timestamp_ms)
         if is_newer and record.offset >= start:
             found = record
-        if number % PIECE_RECORDS == 0:
+        if number % STEP_RECORDS == 0:
             yield None
     if found is not None:
         yield _found(found, batch)

@@ -17,7 +17,7 @@ from klamm.storage.epoch_checkpoint import LEADER_EPOCH_CHECKPOINT
 from klamm.storage.epochs import EpochChain
 from klamm.storage.log import Log
 from klamm.storage.record_batch import iter_batches
-from klamm.storage.segment_indexes import BLOCK_RECORDS
+from klamm.storage.segment_indexes import SAVE_INTERVAL_RECORDS
 from tests.sim.disk import Inode, SimFiles
 
 _INDEX_ENTRIES = {".index": struct.Struct(">i4x"), ".timeindex": struct.Struct(">8xi")}
@@ -106,7 +106,7 @@ def _check_segment(disk: SimFiles, path: Path, end: Offset) -> None:
 
 def _tail_start(end: Offset) -> int:
     """Simulated records are small, so their number ends a block before their size does."""
-    return end - end % BLOCK_RECORDS
+    return end - end % SAVE_INTERVAL_RECORDS
 
 
 def _durable_content(disk: SimFiles, path: Path) -> bytes:

@@ -206,7 +206,7 @@ def encode_saved(saved: Saved) -> Offset:
     return Offset(saved.high_watermark | bits)
 
 
-def read_cleaned(log: Log) -> OffsetAndEpoch | None:
+def read_cleaner_checkpoint(log: Log) -> OffsetAndEpoch | None:
     """The offset up to which a log was compacted, and the epoch of the record before it; None if it
     never was.
 
@@ -214,7 +214,7 @@ def read_cleaned(log: Log) -> OffsetAndEpoch | None:
         OSError.
     """
     try:
-        return checkpoint.read_cleaned(log.files, log.directory)
+        return checkpoint.read_cleaner_checkpoint(log.files, log.directory)
     except checkpoint.CorruptCheckpointError as error:
         report_damaged_checkpoint(error=error)
         return None
@@ -226,14 +226,14 @@ def read_expiry(log: Log) -> Expiry | None:
     Raises:
         OSError.
     """
-    with suppress(checkpoint.CorruptCheckpointError):  # `read_cleaned` reports it.
+    with suppress(checkpoint.CorruptCheckpointError):  # `read_cleaner_checkpoint` reports it.
         return checkpoint.read_expiry(log.files, log.directory)
     return None
 
 
-def write_cleaned(log: Log, end: OffsetAndEpoch, expiry: Expiry | None = None) -> None:
-    """Write what `read_cleaned` and `read_expiry` read."""
-    checkpoint.write_cleaned(log.files, log.directory, end, expiry)
+def write_cleaner_checkpoint(log: Log, end: OffsetAndEpoch, expiry: Expiry | None = None) -> None:
+    """Write what `read_cleaner_checkpoint` and `read_expiry` read."""
+    checkpoint.write_cleaner_checkpoint(log.files, log.directory, end, expiry)
 
 
 def report_damaged_checkpoint(**fields: object) -> None:

@@ -64,8 +64,8 @@ from klamm.storage.checksummed_text import decode_lines, encode_lines
 from klamm.storage.disk_errors import Operation, classify, is_resource_shortage
 from klamm.storage.files import Files, rewrite_whole, unless_disk_is_full
 from klamm.storage.log import Log, LogConfig, Truncation
-from klamm.storage.recovery import Cut
-from klamm.storage.segment_indexes import BLOCK_BYTES, BLOCK_RECORDS
+from klamm.storage.recovery import RecoveryTruncation
+from klamm.storage.segment_indexes import SAVE_INTERVAL_BYTES, SAVE_INTERVAL_RECORDS
 from klamm.telemetry import metrics
 from klamm.telemetry.logs import logger
 
@@ -335,7 +335,7 @@ class LogDirectory:
         """
         if Mark.RECREATED in self._marks.of(name, stored.topic_id):
             rewrite_whole(self._files_in(name), self._path(name) / PARTITION_METADATA)
-        stored.log.rewrite_end(self.checkpoint_files.recovery_point(name))
+        stored.log.rewrite_unflushed(self.checkpoint_files.recovery_point(name))
         if stored.log.rewritten_records >= config.flush_messages:
             stored.log.flush()  # Flush before a leader commits them, and while off the event loop.
 
@@ -354,7 +354,7 @@ class LogDirectory:
         if end_offset < self.checkpoint_files.log_start(name):
             with unless_disk_is_full():
                 self.checkpoint_files.lower_log_start(name, end_offset)
-        checkpoint.withdraw_cleaned(self._files_in(name), self._path(name), end_offset)
+        checkpoint.invalidate_cleaner_checkpoint(self._files_in(name), self._path(name), end_offset)
 
     def _before_truncation(self, name: TopicPartition, truncation: Truncation) -> None:
         """Lower the offsets on the disk that the truncation would leave beyond the log's end.
@@ -368,17 +368,21 @@ class LogDirectory:
             self.checkpoint_files.lower_log_start(name, truncation.end_offset)
             self.checkpoint_files.lower_high_watermark(name, truncation.end_offset)
             files = self._files_in(name)
-            checkpoint.withdraw_cleaned(files, self._path(name), truncation.kept_up_to)
+            checkpoint.invalidate_cleaner_checkpoint(files, self._path(name), truncation.kept_up_to)
         except OSError as error:
             if is_resource_shortage(error, Operation.WRITE):
                 raise classify(error, Operation.WRITE, "write to", self._directory) from error
             raise
 
-    def _mark_cut(self, name: TopicPartition, topic_id: TopicId, cut: Cut) -> None:
+    def _mark_truncated(
+        self, name: TopicPartition, topic_id: TopicId, truncation: RecoveryTruncation
+    ) -> None:
         """Mark a log that recovery is about to truncate, because nothing else would show afterwards
         that the data was there."""
-        if cut.bytes_cut:
-            self._marks.add(name, topic_id, Mark.PERHAPS_LOST if cut.unfinished else Mark.LOST)
+        if truncation.bytes_removed:
+            self._marks.add(
+                name, topic_id, Mark.PERHAPS_LOST if truncation.unfinished else Mark.LOST
+            )
 
     def _has_records(self, path: Path) -> bool:
         segments = (path / entry for entry in self._files.list(path) if entry.endswith(".log"))
@@ -570,7 +574,7 @@ class LogDirectory:
         """
         stored.log.saved_version = stored.log.version
         self._flushed.pop(str(name), None)
-        state = stored.log.flushed()
+        state = stored.log.describe_flushed()
         # The next startup has to rediscover any damage or marks.
         if state is not None and stored.log.damaged_from is None and name not in self._marks:
             flushed_partition = FlushedPartition(stored.topic_id, stored.producers.has_state, state)
@@ -627,7 +631,7 @@ class LogDirectory:
                     stored.producers.snapshot(data.epochs),
                     durably=stored.producers.has_state,
                 )
-            data.close(durably=not data.is_tail_short)
+            data.close(durably=not data.are_derived_files_recent)
         except (OSError, StorageError) as error:
             _log.error("failed to close log", partition=name, error=error)
             return False
@@ -661,21 +665,21 @@ class LogDirectory:
             recovery_point=recovery_point,
             known_durable=Offset(LONG_MAX) if self.last_use.is_all_durable else recovery_point,
             on_checked=self._on_checked,
-            before_cut=partial(self._mark_cut, name, topic_id),
+            before_recovery_truncation=partial(self._mark_truncated, name, topic_id),
         )
         data.before_truncation = partial(self._before_truncation, name)
         if (
             data.end_offset == self.checkpoint_files.recovery_points.get(name)
-            and not data.recovery.cuts
+            and not data.recovery.truncations
         ):
             data.saved_version = data.version
-        for cut in data.recovery.cuts:
+        for truncation in data.recovery.truncations:
             _log.warning(
                 "log truncated during recovery",
-                path=cut.path,
-                position=cut.position,
-                bytes_cut=cut.bytes_cut,
-                reason=cut.reason,
+                path=truncation.path,
+                position=truncation.position,
+                bytes_cut=truncation.bytes_removed,
+                reason=truncation.reason,
             )
         for damage in data.recovery.damaged:
             metrics.BROKER_LOG_DAMAGE.inc()
@@ -685,8 +689,8 @@ class LogDirectory:
         except CorruptLogError:
             data.abandon()
             raise
-        if data.end_offset < BLOCK_RECORDS and data.size_bytes < BLOCK_BYTES:
-            data.derived_block = data.block  # The whole log is a short tail.
+        if data.end_offset < SAVE_INTERVAL_RECORDS and data.size_bytes < SAVE_INTERVAL_BYTES:
+            data.coarse_end_at_save = data.coarse_end  # The whole log is a short tail.
         return OpenedPartition(topic_id, data, producers)
 
     def _producers(self, path: Path, data: Log) -> ProducerStateManager:
@@ -752,7 +756,7 @@ def producers_saver(log: Log, producers: ProducerStateManager) -> Callable[[], O
     also raise OSError."""
     encode = producers.snapshot_encoder(log.epochs)
     end_offset = log.end_offset
-    stamp = log.stamp
+    token = log.validity_token
     is_whole = log.damaged_from is None
 
     def write(snapshot: bytes) -> None:
@@ -763,7 +767,7 @@ def producers_saver(log: Log, producers: ProducerStateManager) -> Callable[[], O
     def save() -> Offset:
         durable = log.checkpoint()
         if is_whole:
-            log.unless_truncated(stamp, partial(write, encode()))
+            log.unless_truncated(token, partial(write, encode()))
         return durable
 
     return save

@@ -51,7 +51,7 @@ class SnapshotScrub:
     async def _verify(
         self, snapshot_id: OffsetAndEpoch, found: Callable[[CorruptSnapshotError], None]
     ) -> None:
-        positions = self._snapshots.verifying(snapshot_id)
+        positions = self._snapshots.verify_in_steps(snapshot_id)
         try:
             while await wrap(_read_some)(positions):
                 await _pause()

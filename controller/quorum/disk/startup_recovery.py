@@ -309,7 +309,7 @@ class _StartupRecovery:
 
     def _make_durable(self, log: Log, saved: SavedState) -> None:
         # Earlier segments were synced before the active one began.
-        log.rewrite_end(max(self._file.bounds.end_offset, log.active_segment.base_offset))
+        log.rewrite_unflushed(max(self._file.bounds.end_offset, log.active_segment.base_offset))
         end: Offset = log.flush()
         write_atomically(self._files, self._directory / QUORUM_STATE, format_state(saved))
         bounds = replace(self._file.bounds, end_offset=end, epoch=saved.epoch)
@@ -325,4 +325,4 @@ def _of_a_later_version(path: Path, error: LaterVersionError) -> StartError:
 
 
 def _cuts(log: Log) -> tuple[str, ...]:
-    return tuple(str(cut) for cut in log.recovery.cuts)
+    return tuple(str(cut) for cut in log.recovery.truncations)

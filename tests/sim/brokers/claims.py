@@ -24,7 +24,7 @@ from broker.replica.partition import Partition
 from klamm.common.ids import LOG_START, Epoch, NodeId, Offset, TopicId, TopicPartition
 from klamm.storage.epoch_checkpoint import EpochCheckpoint
 from klamm.storage.files import Files
-from klamm.storage.log import Log, LogStamp
+from klamm.storage.log import Log, ValidityToken
 from klamm.storage.recovery import Recoverer
 from klamm.storage.segment_indexes import SegmentIndexes
 from tests.sim.brokers.broker import DATA
@@ -45,7 +45,7 @@ class FlushClaims:
         self._world = world
         self._logs: dict[tuple[object, Path], Log] = {}
         """The log that was opened last in each directory of each disk."""
-        self._checked: dict[LogStamp, Offset] = {}
+        self._checked: dict[ValidityToken, Offset] = {}
         """Up to where each log was found durable. Followers repeat their claim with each fetch."""
         self._rebuilt: defaultdict[SimFiles, set[Path]] = defaultdict(set)
         """The segments whose indexes were rebuilt. For membership only."""
@@ -81,7 +81,7 @@ class FlushClaims:
 
     def _on_scanned(self, recoverer: Recoverer, _first: int) -> None:
         """If a power cut has torn the epochs' checkpoint, recovery rebuilds all indexes."""
-        if recoverer._known is None:
+        if recoverer._known_epochs is None:
             for segment in recoverer._segments:
                 if segment.base_offset < recoverer._recovery_point:
                     self._on_rebuilt(segment.indexes)
@@ -103,7 +103,7 @@ class FlushClaims:
 
     def _claiming(self, method: Callable[[Log], Offset]) -> Callable[[Log], Offset]:
         def checked(log: Log) -> Offset:
-            stamp = log.stamp
+            stamp = log.validity_token
             end = method(log)
             if stamp.is_current and end > self._checked.get(stamp, LOG_START):
                 self._checked[stamp] = min(end, log.end_offset)

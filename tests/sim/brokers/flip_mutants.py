@@ -95,7 +95,7 @@ MUTANTS = (
         "a last batch whose length is too large is cut off, and the replica counts as complete",
         _patches(
             (damage, "extent_of_last", _nothing),
-            (log_directory.LogDirectory, "_mark_cut", _nothing),
+            (log_directory.LogDirectory, "_mark_truncated", _nothing),
         ),
         "all killed/leader/last length",
     ),

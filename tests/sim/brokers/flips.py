@@ -479,9 +479,9 @@ def run_case(bit: int, profile: str) -> None:
         with (
             mock.patch.object(verification, "PASS_MS_MIN", 2_000),
             # Otherwise so few records would be one tail, for which no derived file is read.
-            mock.patch.object(log, "BLOCK_RECORDS", 1),
-            mock.patch.object(segment_indexes, "BLOCK_RECORDS", 1),
-            mock.patch.object(log_directory, "BLOCK_RECORDS", 1),
+            mock.patch.object(log, "SAVE_INTERVAL_RECORDS", 1),
+            mock.patch.object(segment_indexes, "SAVE_INTERVAL_RECORDS", 1),
+            mock.patch.object(log_directory, "SAVE_INTERVAL_RECORDS", 1),
         ):
             loop.run_world(main())
     except (AssertionError, KlammError) as error:

@@ -258,7 +258,7 @@ MUTANTS = (
     Mutant(
         "markers are compacted away",
         "compaction deletes a marker while records of its transaction remain",
-        _patch(Cleaner, "_cleaned_marker", _markers_go),
+        _patch(Cleaner, "_clean_marker", _markers_go),
         "compacted transaction",
     ),
     Mutant(

@@ -116,7 +116,7 @@ MUTANTS = (
     Mutant(
         "a broker forgets a failed fsync",
         "a start trusts the records that it finds in the page cache to reach the disk",
-        _patch(Log, "rewrite_end", lambda self, durable_end: None),
+        _patch(Log, "rewrite_unflushed", lambda self, durable_end: None),
         SICK,
     ),
 )

@@ -210,10 +210,10 @@ def _failed_fsyncs_are_tried_again() -> list[Patch]:
 
 
 def _the_end_is_not_written_again() -> list[Patch]:
-    def rewrite_end(self: Log, durable_end: Offset) -> None:
+    def rewrite_unflushed(self: Log, durable_end: Offset) -> None:
         pass
 
-    return [(Log, "rewrite_end", rewrite_end)]
+    return [(Log, "rewrite_unflushed", rewrite_unflushed)]
 
 
 def _damage_is_cut_and_forgotten() -> list[Patch]:

@@ -46,10 +46,10 @@ def _with_fillers(
 def _cleaned_anywhere(self: Cleaner, header: BatchHeader, batch: memoryview) -> bytes:
     self._purge_before = header.next_offset
     if header.is_control:
-        return self._cleaned_marker(header, batch)
-    stays = self._cleaned_records(header, batch)
+        return self._clean_marker(header, batch)
+    stays = self._clean_records(header, batch)
     if stays and header.is_transactional:
-        self._with_records.add(header.producer_id)
+        self._producers_with_records.add(header.producer_id)
     return stays
 
 
@@ -91,7 +91,7 @@ MUTANTS = (
         "segment stays open",
         "a segment whose first batch has no timestamp is never closed by time",
         _patches(
-            (Segment, "_spans", _spans_from_the_first_batch),
+            (Segment, "_exceeds_span", _spans_from_the_first_batch),
             (PartitionLog, "roll_if_open_for", _nothing),
         ),
     ),
@@ -108,7 +108,7 @@ MUTANTS = (
     Mutant(
         "compaction beyond its keys",
         "a pass removes tombstones whose keys it has not looked up",
-        _patches((Cleaner, "_cleaned", _cleaned_anywhere)),
+        _patches((Cleaner, "_clean_batch", _cleaned_anywhere)),
     ),
     Mutant(
         "horizon overflows",

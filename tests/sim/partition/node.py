@@ -215,7 +215,7 @@ class Node:
         full disk."""
         with ExitStack() as stack:
             if self.id == BROKER_WITH_STALE_SNAPSHOTS:
-                stack.enter_context(mock.patch.object(Log, "is_tail_short", False))
+                stack.enter_context(mock.patch.object(Log, "are_derived_files_recent", False))
                 for module in (expiry, compaction):
                     stack.enter_context(
                         mock.patch.object(module, "save_producers_up_to", _save_nothing)

@@ -267,7 +267,7 @@ def test_a_search_in_a_highly_compressed_batch_is_done_in_steps(
     """A few bytes can contain millions of records. Once, a search for one of the last was
     refused."""
     for module in (timestamp_lookup, list_offsets):
-        monkeypatch.setattr(module, "PIECE_RECORDS", 100)
+        monkeypatch.setattr(module, "STEP_RECORDS", 100)
     steps: list[object] = []
 
     async def run(work: Callable[..., Any], *args: Any) -> Any:

@@ -224,4 +224,4 @@ def test_no_record_is_lost_in_a_power_cut_after_the_next_start() -> None:
         assert again.log.end_offset == 1
         files.crash(Random(seed))
         found = LogDirectory(files, root, SystemClock()).load(config)[NAME]
-        assert (found.log.end_offset, found.log.recovery.cuts) == (1, ())
+        assert (found.log.end_offset, found.log.recovery.truncations) == (1, ())

@@ -20,7 +20,7 @@ from klamm.common.ids import LOG_START, Offset
 from klamm.common.time_slices import TimeSlices
 from klamm.storage.checkpoint import read_offsets
 from klamm.storage.record_batch import read_records
-from klamm.storage.segment_indexes import BLOCK_RECORDS
+from klamm.storage.segment_indexes import SAVE_INTERVAL_RECORDS
 from tests.sim.disk import SimFiles
 from tests.unit.broker.api.worlds import partition_image
 from tests.unit.broker.replica.power_cuts import (
@@ -147,9 +147,9 @@ async def expire_all_records(broker: Broker) -> None:
 
 
 async def flush_short_tails(broker: Broker) -> None:
-    """The second checkpoint passes a multiple of BLOCK_RECORDS."""
+    """The second checkpoint passes a multiple of SAVE_INTERVAL_RECORDS."""
     broker.lead(configs={"internal.segment.bytes": "1000000"})
-    broker.produce(BLOCK_RECORDS - 3)
+    broker.produce(SAVE_INTERVAL_RECORDS - 3)
     broker.record_moments()
     for _ in range(3):
         broker.produce(2)

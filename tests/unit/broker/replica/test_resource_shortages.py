@@ -25,7 +25,7 @@ from klamm.common.time_slices import TimeSlices
 from klamm.storage.checkpoint import CLEAN_SHUTDOWN, write_offsets
 from klamm.storage.epoch_checkpoint import LEADER_EPOCH_CHECKPOINT
 from klamm.storage.record_batch import assign_offsets
-from klamm.storage.segment_indexes import BLOCK_BYTES
+from klamm.storage.segment_indexes import SAVE_INTERVAL_BYTES
 from klamm.storage.timestamp_lookup import max_timestamp_batch
 from tests.deadline import wait_until
 from tests.sim.disk import SimFiles
@@ -186,7 +186,7 @@ async def test_a_producer_snapshot_without_space_leaves_the_partition_online(
     replicas: Replicas, files: SimFiles
 ) -> None:
     replicas.publish(partition_image(replicas=(ME,)))
-    append(replicas, b"1" * BLOCK_BYTES)
+    append(replicas, b"1" * SAVE_INTERVAL_BYTES)
     leads = replicas.partition()
     storage = replicas.manager._log_directory
     files.fail("append", errno.ENOSPC, path=PRODUCERS_SNAPSHOT)

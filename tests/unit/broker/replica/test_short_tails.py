@@ -15,7 +15,7 @@ from klamm.storage.log import Log
 from klamm.storage.page_cache import NotCachedError, cached_only
 from klamm.storage.record_batch import build_batch
 from klamm.storage.records import NewRecord
-from klamm.storage.segment_indexes import BLOCK_RECORDS, SegmentIndexes
+from klamm.storage.segment_indexes import SAVE_INTERVAL_RECORDS, SegmentIndexes
 from tests.clock import FakeClock
 from tests.unit.broker.api.worlds import ME, Replicas, partition_image
 from tests.unit.broker.replica.power_cuts import COMPACTED, DATA, NAME, Broker, restarted
@@ -54,17 +54,17 @@ async def test_the_fsyncs_of_a_flush(tmp_path: Path) -> None:
     replicas = Replicas(tmp_path)
     replicas.publish(partition_image(isr=(ME,)))
     counts = []
-    for sequence in range(BLOCK_RECORDS + 1):
+    for sequence in range(SAVE_INTERVAL_RECORDS + 1):
         produce(replicas.partition(), sequence)
         with mock.patch("os.fsync") as fsync:
             await recovery_points._checkpoint(replicas.partition(), replicas.manager._log_directory)
         counts.append(fsync.call_count)
     assert 1 < counts[0] <= 5
-    assert counts[1:] == [1] * (BLOCK_RECORDS - 2) + [5, 1]
+    assert counts[1:] == [1] * (SAVE_INTERVAL_RECORDS - 2) + [5, 1]
 
 
 async def test_a_start_after_a_power_cut_reads_only_the_tail() -> None:
-    last = BLOCK_RECORDS + 5
+    last = SAVE_INTERVAL_RECORDS + 5
     broker = await with_records(last + 1)
     broker.files.crash(Random(0))
     with mock.patch.object(SegmentIndexes, "rebuild", side_effect=AssertionError):
@@ -121,10 +121,10 @@ async def test_the_largest_timestamp_of_a_tail_survives_a_power_cut(moment: str)
     await broker.replicas.manager.load()
     broker.lead(configs={"internal.segment.bytes": "1000000", "index.interval.bytes": "100"})
     log = broker.partition.log
-    peak = BLOCK_RECORDS + 1
-    for sequence in range(BLOCK_RECORDS + 10):
+    peak = SAVE_INTERVAL_RECORDS + 1
+    for sequence in range(SAVE_INTERVAL_RECORDS + 10):
         produce(broker.partition, sequence, NOW_MS + (9_000 if sequence == peak else 0))
-        if sequence >= BLOCK_RECORDS:
+        if sequence >= SAVE_INTERVAL_RECORDS:
             await broker.checkpoint()
     path = log.active_segment.indexes.time_index_path
     synced = broker.files.durable()[path]
@@ -137,7 +137,7 @@ async def test_the_largest_timestamp_of_a_tail_survives_a_power_cut(moment: str)
     broker.files.crash(Random(0))
     broker.files.replace_content(path, synced)
     partition = await restarted(broker.files)
-    produce(partition, BLOCK_RECORDS + 10, NOW_MS)
+    produce(partition, SAVE_INTERVAL_RECORDS + 10, NOW_MS)
     assert partition.log.active_segment.indexes.max_timestamp_ms == NOW_MS + 9_000
 
 
@@ -165,11 +165,11 @@ async def test_recovery_trusts_no_index_entry_that_was_not_synced(writer: str) -
     broker.lead(configs={"internal.segment.bytes": "1000000"})
     log = broker.partition.log
     path = log.active_segment.indexes.time_index_path
-    peak = BLOCK_RECORDS + 1
-    count = peak + (10 if writer == "a roll" else BLOCK_RECORDS)
+    peak = SAVE_INTERVAL_RECORDS + 1
+    count = peak + (10 if writer == "a roll" else SAVE_INTERVAL_RECORDS)
     for sequence in range(count):
         produce(broker.partition, sequence, NOW_MS + (9_000 if sequence == peak else 0))
-        if sequence == BLOCK_RECORDS:
+        if sequence == SAVE_INTERVAL_RECORDS:
             await broker.checkpoint()
     if writer == "a checkpoint of a flushed log":
         log.flush()
@@ -212,7 +212,7 @@ async def test_a_record_that_arrives_during_a_flush_is_flushed_by_the_next_one()
 async def test_the_recovery_point_stays_while_too_many_open_files_keep_an_index_unsynced() -> None:
     broker = await with_records(3)
     checkpoint_files = broker.replicas.manager._log_directory.checkpoint_files
-    broker.produce(BLOCK_RECORDS)
+    broker.produce(SAVE_INTERVAL_RECORDS)
     path = broker.partition.log.active_segment.indexes.time_index_path
     broker.partition.log.roll()
     broker.files.fail("open", errno.EMFILE, path=str(path), once=False)
@@ -221,7 +221,7 @@ async def test_the_recovery_point_stays_while_too_many_open_files_keep_an_index_
     assert checkpoint_files.recovery_point(NAME) == 3
     broker.files.heal()
     await broker.checkpoint()
-    assert checkpoint_files.recovery_point(NAME) == 3 + BLOCK_RECORDS
+    assert checkpoint_files.recovery_point(NAME) == 3 + SAVE_INTERVAL_RECORDS
     assert broker.files.durable()[path] == broker.files.content(path)
 
 

@@ -111,7 +111,7 @@ async def test_an_append_that_fails_during_a_flush_is_undone_before_the_next_use
         for use in (append, read):
             with pytest.raises(NoSpaceError):
                 use(log)
-    assert log.flushed() is None, "a start would trust the files"
+    assert log.describe_flushed() is None, "a start would trust the files"
     next_use(log)
     log.flush()
     segments = [data for path, data in files.durable().items() if path.suffix == ".log"]

@@ -30,13 +30,13 @@ def test_kafkas_format_with_a_checksum() -> None:
     assert disk.content(PATH) == encode_lines(b"0\n2\na 10 1\nb 0 7\n")
     assert checkpoint.read_offsets(disk, PATH) == offsets
     end = OffsetAndEpoch(Epoch(4), Offset(20))
-    checkpoint.write_cleaned(disk, DIRECTORY, end)
-    assert checkpoint.read_cleaned(disk, DIRECTORY) == end
+    checkpoint.write_cleaner_checkpoint(disk, DIRECTORY, end)
+    assert checkpoint.read_cleaner_checkpoint(disk, DIRECTORY) == end
 
 
 def test_missing_files() -> None:
     assert checkpoint.read_offsets(files(), PATH) == {}
-    assert checkpoint.read_cleaned(files(), DIRECTORY) is None
+    assert checkpoint.read_cleaner_checkpoint(files(), DIRECTORY) is None
 
 
 def test_every_flipped_bit_is_detected() -> None:

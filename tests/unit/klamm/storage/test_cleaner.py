@@ -128,7 +128,7 @@ def test_each_epoch_keeps_its_start_offset() -> None:
 
 def test_the_last_batch_of_a_producer_stays_even_if_it_is_empty() -> None:
     batches = [batch(0, "a1", producer_id=7), batch(1, "a2", producer_id=7), batch(2, "a3")]
-    cleaned = compacted(batches, last_of_producers=frozenset({Offset(1)}))
+    cleaned = compacted(batches, last_producer_batches=frozenset({Offset(1)}))
     assert shown(cleaned) == ["0-0:", "1-1:", "2-2: 2a3"]
     assert [header.producer_id for header, _ in iter_batches(b"".join(cleaned))] == [-1, 7, -1]
 
@@ -313,7 +313,7 @@ def test_a_marker_is_deleted_some_time_after_the_last_record_of_its_transaction(
     later = compacted(once, NOW_MS + DAY_MS)
     assert headers(later) == [(0, 0, 0), (2, 1, 0), (3, 1, 1), (4, 1, 0)]
     last = frozenset([Offset(1)])
-    kept = compacted(once, NOW_MS + DAY_MS, last_of_producers=last)
+    kept = compacted(once, NOW_MS + DAY_MS, last_producer_batches=last)
     assert headers(kept) == headers(once), (
         "the last marker of a producer must stay, because it has the producer's epoch"
     )

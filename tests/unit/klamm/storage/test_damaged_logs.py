@@ -28,7 +28,7 @@ def around_damage(log: Log) -> list[bytes]:
     at = log.log_start_offset
     batches = list[bytes]()
     while at < log.end_offset:
-        after = log.skip_damage(at)
+        after = log.mark_and_skip_damage(at)
         if after == at:
             batches.append(log.read(at, 1))
             after = peek_header(batches[-1]).next_offset
@@ -111,7 +111,7 @@ def test_a_batch_that_claims_to_end_behind_the_log_is_damaged() -> None:
     files.damage(PATH, len(files.content(PATH)) // 2 + 7, 1)
     with pytest.raises(CorruptLogError, match="starts at offset 5, expected 4"):
         log.read(Offset(6), 1)
-    assert log.skip_damage(Offset(6)) == 6
+    assert log.mark_and_skip_damage(Offset(6)) == 6
 
 
 def test_the_next_batch_has_a_damaged_base_offset() -> None:
@@ -141,16 +141,16 @@ def test_a_lost_batch_stays_lost_without_being_damage() -> None:
     files = SimFiles()
     log = open_log(files)
     before = fill(log, [1, 1], epoch=1)
-    log.append_lost(lost_batch(Offset(2), Offset(5), Epoch(1)))
+    log.append_placeholder(lost_batch(Offset(2), Offset(5), Epoch(1)))
     behind = fill(log, [1], epoch=1)
     log.close()
     for options in ({"clean_shutdown": True}, {"known_durable": ALL}, {}):
         log = open_log(files.clone(), **options)
         assert not log.recovery.damaged
-        assert not log.recovery.cuts
+        assert not log.recovery.truncations
         with pytest.raises(LostRecordsError):
             log.read(Offset(3), 1)
-        assert log.skip_damage(Offset(2)) == 5
+        assert log.mark_and_skip_damage(Offset(2)) == 5
         assert around_damage(log) == before + behind
 
 

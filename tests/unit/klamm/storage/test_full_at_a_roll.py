@@ -113,7 +113,9 @@ def test_a_restart_after_a_refused_roll_finds_no_part_of_it(
         kept = everything(log)
         assert len(kept) >= len(batches) - 2
         assert kept[: len(batches)] == batches[: len(kept)]
-        assert not log.recovery.cuts or seed, "the end of a process must leave no incomplete batch"
+        assert not log.recovery.truncations or seed, (
+            "the end of a process must leave no incomplete batch"
+        )
         if seed == 0:
             assert len(kept) >= len(batches)
         kept += fill(log, [1] * 30)

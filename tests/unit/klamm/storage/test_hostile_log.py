@@ -59,7 +59,7 @@ def test_a_segment_with_too_many_offsets_counts_as_damaged() -> None:
     files.replace_content(FIRST, b"".join(huge_batch(at << 31) for at in range(4)))
     log = open_log(files)
     assert log.end_offset == 1 << 31
-    assert "out of range for this segment" in log.recovery.cuts[0].reason
+    assert "out of range for this segment" in log.recovery.truncations[0].reason
 
 
 def test_batches_with_very_many_offsets_get_segments_of_their_own() -> None:

@@ -22,7 +22,7 @@ from klamm.storage.log import Log, LogConfig
 from klamm.storage.open_segments import OPEN_SEGMENTS_MAX
 from klamm.storage.record_batch import build_batch, peek_header
 from klamm.storage.records import NewRecord
-from klamm.storage.segment_indexes import BLOCK_RECORDS
+from klamm.storage.segment_indexes import SAVE_INTERVAL_RECORDS
 from tests.sim.disk import PowerCutError, SimFile, SimFiles
 from tests.unit.klamm.storage.logs import (
     DIRECTORY,
@@ -78,7 +78,7 @@ def test_a_checkpoint_writes_only_what_is_new(monkeypatch: pytest.MonkeyPatch) -
     log = open_log(files, DENSE)
     for restarts in (False, False, True):
         # Up to the end of a block, because a start replaces the entries of a tail.
-        fill(log, [1] * (8 * BLOCK_RECORDS - log.end_offset % BLOCK_RECORDS))
+        fill(log, [1] * (8 * SAVE_INTERVAL_RECORDS - log.end_offset % SAVE_INTERVAL_RECORDS))
         point = checkpoint(log)
         if restarts:
             files.kill()
@@ -163,7 +163,7 @@ def test_few_closed_segments_are_open(tmp_path: Path, start: str) -> None:
     log = Log.open(SystemFiles(), tmp_path, config)
     batches = fill(log, [1] * 30)
     point = checkpoint(log)
-    flushed = log.flushed()
+    flushed = log.describe_flushed()
     assert flushed is not None
     if start != "none":
         log.abandon()

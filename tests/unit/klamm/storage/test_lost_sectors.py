@@ -84,7 +84,7 @@ def test_lost_sectors_of_unsynced_batches_are_truncated(durable: int, size: int)
         files = in_files(with_lost_sectors(batches, durable, sectors, behind=1_000))
         log = open_log(files, LARGE, known_durable=Offset(durable))
         assert everything(log) == batches[:kept]
-        left = log.recovery.cuts
+        left = log.recovery.truncations
         if any(cut.followed_by is not None for cut in left):
             behind_whole_ones += 1
             assert "never written" in str(left[0])
@@ -104,7 +104,7 @@ def test_lost_sectors_of_durable_batches_count_as_damage() -> None:
             except CorruptLogError:
                 assert files.content(FIRST) == content, "the damaged log was truncated"
             else:
-                assert all(cut.followed_by is None for cut in log.recovery.cuts)
+                assert all(cut.followed_by is None for cut in log.recovery.truncations)
                 assert everything(log) == batches[:kept]
 
 
@@ -152,7 +152,7 @@ def test_lost_sectors_before_another_segment_count_as_damage() -> None:
 
 def test_the_log_of_a_partition_is_truncated_in_any_case() -> None:
     files = in_files(with_lost_sectors(whole(20), 2, {7}))
-    assert open_log(files, SMALL).recovery.cuts[0].followed_by is not None
+    assert open_log(files, SMALL).recovery.truncations[0].followed_by is not None
 
 
 def test_zeros_that_belong_to_the_header_do_not_count_as_a_lost_sector() -> None:
@@ -227,7 +227,7 @@ def test_after_a_power_cut_with_lost_sectors_all_durable_records_are_left(seed: 
         files.crash(Random(100 * operation + seed))
         again = open_log(files, config, known_durable=known)
         kept = everything(again)
-        behind_whole_ones += any(cut.followed_by for cut in again.recovery.cuts)
+        behind_whole_ones += any(cut.followed_by for cut in again.recovery.truncations)
         assert durable <= len(kept) <= 30
         assert kept == [batch(at) for at in range(len(kept))]
         if ended:

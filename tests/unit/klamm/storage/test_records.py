@@ -57,7 +57,7 @@ HEADERS = st.sampled_from(
         (),
         (("principal", b"Broker:1"), ("request", b"CreateTopics")),
         (("principal", b"Broker:1"), ("request", None)),
-        (("größe", bytes(records.HEADERS_KEPT_BYTES_MAX)),),
+        (("größe", bytes(records.HEADERS_CACHED_BYTES_MAX)),),
     ]
 ) | st.lists(st.tuples(st.text(max_size=3), VALUES), max_size=3).map(tuple)
 RECORDS = st.builds(
@@ -96,14 +96,14 @@ def test_many_records() -> None:
 
 
 def test_the_cache_of_headers_is_limited() -> None:
-    for record in range(2 * records.HEADERS_KEPT_MAX + 3):
+    for record in range(2 * records.HEADERS_CACHED_MAX + 3):
         one = NewRecord(b"", headers=((f"{record}", b"x" * record),))
         (back,) = read(encode_records([one], TIME_MS), 1)
         assert back.headers == one.headers
-    for kept in (records._READ, records._WRITTEN):
-        assert 0 < len(kept) <= records.HEADERS_KEPT_MAX
-    assert max(map(len, records._READ)) <= records.HEADERS_KEPT_BYTES_MAX
-    assert max(map(len, records._WRITTEN.values())) <= records.HEADERS_KEPT_BYTES_MAX
+    for kept in (records._DECODED_HEADERS, records._ENCODED_HEADERS):
+        assert 0 < len(kept) <= records.HEADERS_CACHED_MAX
+    assert max(map(len, records._DECODED_HEADERS)) <= records.HEADERS_CACHED_BYTES_MAX
+    assert max(map(len, records._ENCODED_HEADERS.values())) <= records.HEADERS_CACHED_BYTES_MAX
 
 
 def test_cached_headers_do_not_match_a_part_of_other_headers() -> None:

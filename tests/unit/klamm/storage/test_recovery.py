@@ -18,9 +18,9 @@ from klamm.storage.record_batch import (
     changed_header,
     iter_batches,
 )
-from klamm.storage.recovery import Cut
+from klamm.storage.recovery import RecoveryTruncation
 from klamm.storage.segment import log_path
-from klamm.storage.segment_indexes import BLOCK_RECORDS
+from klamm.storage.segment_indexes import SAVE_INTERVAL_RECORDS
 from tests.sim.disk import PowerCutError, SimFiles
 from tests.unit.klamm.storage.logs import (
     DIRECTORY,
@@ -75,7 +75,7 @@ def test_an_incomplete_last_batch_is_truncated(config: LogConfig) -> None:
             assert everything(log) == batches[:-1], (name, size)
             assert torn.content(FIRST) == whole[:start]
             is_cut = len(tail(size)) > start
-            assert [cut.followed_by for cut in log.recovery.cuts] == [None] * is_cut
+            assert [cut.followed_by for cut in log.recovery.truncations] == [None] * is_cut
             assert fill(log, [1], epoch=3)
 
 
@@ -84,11 +84,11 @@ def test_a_truncation_is_reported() -> None:
     whole = files.content(FIRST)
     files.replace_content(FIRST, whole[:-1])
     start = len(whole) - len(batches[-1])
-    assert open_log(files).recovery.cuts == (
-        Cut(
+    assert open_log(files).recovery.truncations == (
+        RecoveryTruncation(
             path=str(FIRST),
             position=start,
-            bytes_cut=len(batches[-1]) - 1,
+            bytes_removed=len(batches[-1]) - 1,
             reason=f"only {len(batches[-1]) - 1} bytes "
             f"of a {len(batches[-1])}-byte batch are present",
             followed_by=None,
@@ -103,7 +103,9 @@ def batch_base(data: bytes) -> int:
 
 
 def test_the_text_of_a_report() -> None:
-    cut = Cut(path="/d/0.log", position=7, bytes_cut=3, reason="so", followed_by=None)
+    cut = RecoveryTruncation(
+        path="/d/0.log", position=7, bytes_removed=3, reason="so", followed_by=None
+    )
     assert str(cut) == "3 bytes from byte 7 of /d/0.log, a torn write at the end of the log: so"
 
 
@@ -136,7 +138,7 @@ def test_the_metadata_log_refuses_damage_before_its_last_batch() -> None:
             continue
         if at % size in range(12, 16):
             # The checksum does not cover the epoch, which is accepted unless it goes back.
-            assert log.recovery.cuts == ()
+            assert log.recovery.truncations == ()
             assert log.end_offset == 4
         else:
             assert at >= 3 * size
@@ -179,7 +181,7 @@ def test_the_log_of_a_partition_is_truncated_at_a_changed_bit() -> None:
         if at % size in range(12, 16) and len(kept) > at // size:
             continue  # As above.
         assert kept == batches[: at // size]
-        (cut,) = log.recovery.cuts
+        (cut,) = log.recovery.truncations
         # The checksum does not cover the base offset and the epoch, so the batch itself is valid.
         behind = at // size + 1 if at < 3 * size else None
         assert cut.followed_by == behind or at % size in {*range(8), *range(12, 16)}
@@ -232,7 +234,7 @@ def test_a_batch_that_no_repair_makes_valid_is_truncated() -> None:
     log.close()
     log = open_log(files, replace(SMALL, epochs_checksummed=True), known_durable=ALL)
     assert everything(log) == [sealed(0, count=1)]
-    (cut,) = log.recovery.cuts
+    (cut,) = log.recovery.truncations
     assert "differs from the checksummed epoch" in cut.reason
 
 
@@ -258,7 +260,7 @@ def test_a_batch_with_another_magic_is_damaged(magic: int) -> None:
         open_log(files.clone(), REFUSE)
     log = open_log(files)
     assert everything(log) == batches[:1]
-    assert [cut.followed_by for cut in log.recovery.cuts] == [2]
+    assert [cut.followed_by for cut in log.recovery.truncations] == [2]
 
 
 def test_damage_in_an_older_segment_does_not_count_as_an_incomplete_batch() -> None:
@@ -271,7 +273,9 @@ def test_damage_in_an_older_segment_does_not_count_as_an_incomplete_batch() -> N
         open_log(files.clone(), REFUSE)
     log = open_log(files, SMALL)
     assert everything(log) == batches[: per_segment - 1]
-    assert [cut.followed_by for cut in log.recovery.cuts if cut.path == str(FIRST)] == [per_segment]
+    assert [cut.followed_by for cut in log.recovery.truncations if cut.path == str(FIRST)] == [
+        per_segment
+    ]
     assert [name for name in files.list(DIRECTORY) if name.endswith(".log")] == [FIRST.name]
 
 
@@ -315,7 +319,7 @@ def test_segments_behind_a_truncated_one_stay(clean: bool, number: int, left: in
             try:
                 data = log.read(at, 1)
             except CorruptLogError:
-                at = log.skip_damage(at)
+                at = log.mark_and_skip_damage(at)
             else:
                 found[at] = data
                 at = Offset(at + 1)
@@ -394,10 +398,10 @@ def test_recovery_is_idempotent(config: LogConfig) -> None:
     path = DIRECTORY / max(name for name in files.list(DIRECTORY) if name.endswith(".log"))
     files.replace_content(path, files.content(path)[:-3])
     first = open_log(files, config)
-    assert len(first.recovery.cuts) == 1
+    assert len(first.recovery.truncations) == 1
     after = files.snapshot()
     again = open_log(files, config)
-    assert again.recovery.cuts == ()
+    assert again.recovery.truncations == ()
     assert again.epochs == first.epochs
     assert files.snapshot() == after
     assert everything(again) == batches[:-1]
@@ -456,7 +460,7 @@ def test_a_recovery_point_within_a_segment(checkpointed: int, epochs: tuple[int,
     scanned = open_log(files.clone(), config)
     resumed = open_log(files, config, recovery_point=point)
     unchecked = scanned.recovery.bytes_checked - resumed.recovery.bytes_checked
-    block_start = checkpointed - checkpointed % BLOCK_RECORDS
+    block_start = checkpointed - checkpointed % SAVE_INTERVAL_RECORDS
     assert unchecked >= scanned.recovery.bytes_checked * block_start // 300 - 300
     for one in (scanned, resumed):
         one.append(batch(300, epoch=9, timestamp=500))
@@ -485,7 +489,7 @@ def test_a_closed_segment_without_its_end_is_noticed(clean: bool) -> None:
     kept = len(files.content(FIRST)) // len(batches[0])
     log = open_log(files, clean_shutdown=clean, recovery_point=Offset(30))
     assert everything(log) == batches[:kept]
-    assert log.recovery.cuts[-1].followed_by == kept + 1
+    assert log.recovery.truncations[-1].followed_by == kept + 1
 
 
 @pytest.mark.parametrize("clean", [True, False])

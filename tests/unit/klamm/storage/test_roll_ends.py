@@ -59,9 +59,9 @@ def test_missing_data_at_the_end_of_a_closed_segment_counts_as_damage(
     lenient = open_log(files.clone(), SMALL)
     assert everything(lenient) == first[:-1]
     # Without a sync before the roll, an empty segment may follow an incomplete batch.
-    told = [cut for cut in lenient.recovery.cuts if cut.followed_by is not None]
+    told = [cut for cut in lenient.recovery.truncations if cut.followed_by is not None]
     assert bool(told) == (behind != "empty")
-    assert all(cut.bytes_cut or cut.position == 0 for cut in lenient.recovery.cuts)
+    assert all(cut.bytes_removed or cut.position == 0 for cut in lenient.recovery.truncations)
 
 
 @pytest.mark.parametrize("seed", range(20))

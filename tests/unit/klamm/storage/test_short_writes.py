@@ -70,7 +70,7 @@ def test_logs_and_small_files_are_complete_after_short_writes(
     for at in range(40):
         log.append(batch(at, size=70))
     assert everything(log) == whole
-    log.rewrite_end(Offset(20))
+    log.rewrite_unflushed(Offset(20))
     log.close()
     assert everything(Log.open(SystemFiles(), tmp_path / "log", SMALL)) == whole
     write_atomically(SystemFiles(), tmp_path / "vote", encode_json({"epoch": 7, "why": "x" * 300}))
